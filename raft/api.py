@@ -329,10 +329,12 @@ def test_cluster(
     machine: Callable[[], object] = KeyValueStore,  # noqa: PT028 -- Despite its name, not a test.
     size: int = 3,  # noqa: PT028
 ) -> Deferred[tuple[str, ...]]:
-    """Start three nodes in this process, over real sockets, with data in a temporary directory.
+    """Start `size` nodes in this process, over real sockets, with data in a temporary directory.
 
-    Fires with their names once they have a leader. Stop each with `stop_node`. The directory is
-    removed when the last node stops or the program exits.
+    `machine` is called once for each node, to create its state machine.
+
+    Fires with the nodes' names once they have a leader. Stop each with `stop_node`. The directory
+    is removed when the last node stops or the program exits.
     """
     return Deferred.fromCoroutine(_start_cluster(machine, size))
 

@@ -254,7 +254,11 @@ _HOLDERS: Final = frozenset({list, tuple, dict, bytearray})
 
 
 def is_wide(payload: bytes | memoryview) -> bool:
-    """Return whether `payload` may have too many values to be decoded in one call."""
+    """Return whether `payload` may have too many values to be decoded in one call.
+
+    Such a payload is decoded in parts. Without msgpack's compiled parser, the result is always
+    False.
+    """
     return (
         len(payload) > WIDE_BYTES
         and is_deeper(payload, FEW_VALUES, FEW_VALUES) is None

@@ -308,7 +308,10 @@ class Timeout(RaftError):
         return error
 
     def after(self, seconds: float | None, operation: str = "") -> Self:
-        """Add the timeout and the name of the operation, such as "write", to the message."""
+        """Add the timeout and the name of the operation, such as "write", to the message.
+
+        This changes the error in place, and returns it.
+        """
         self._seconds, self._operation = seconds, operation or self._operation
         return self
 

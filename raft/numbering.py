@@ -183,7 +183,7 @@ class Numbering:
         return max(0, self.low_mark + self.opened.results - self.next_sequence)
 
     def next(self, count: int = 1) -> SessionCall:
-        """Allocate the next `count` sequence numbers.
+        """Allocate the next `count` sequence numbers, and return the `SessionCall` of the first.
 
         Raises:
             Overloaded: so many commands are unanswered that the cluster could evict a result before

@@ -310,7 +310,11 @@ def make_node(
 
 
 def makeService(options: Options) -> IService:
-    """Check the file and return the service that twistd will start."""
+    """Check the file and return the service that twistd will start.
+
+    This also prepares the process for a node: the reactor's clock, its signal handling, the limit
+    of open files and the allocator. An invalid file ends the process with code 1.
+    """
     # Importing the reactor installs it, so the import must wait until twistd has chosen one.
     from twisted.internet import reactor
 

@@ -72,7 +72,11 @@ class BatchConnection(Protocol):
 
 
 class BatchLink(Protocol):
-    """A client's connection to a node, or an embedded node's own route to the leader."""
+    """A client's connection to a node, or an embedded node's own route to the leader.
+
+    A queue reports the fate of each batch to its link, so that a client can detect a silent node.
+    `now` is a time on the clock of the queue's owner.
+    """
 
     @property
     def connection(self) -> BatchConnection:
@@ -80,19 +84,25 @@ class BatchLink(Protocol):
 
     @property
     def usable(self) -> bool:
-        """Whether a batch can be sent now."""
+        """Whether the link is open, so that batches may be sent over it.
+
+        This does not take the queue's congestion window into account.
+        """
 
     def asked(self, now: float) -> None:
-        """Record that a batch was sent."""
+        """Count a batch that is about to be sent as unanswered on this link."""
 
     def answered(self, now: float) -> None:
-        """Record that a batch was answered."""
+        """Stop counting a batch as unanswered, because its results have arrived."""
 
     def failed(self, failure: Failure, now: float) -> None:
-        """Record that a batch has failed as a whole."""
+        """Stop counting a batch as unanswered, because it has failed as a whole."""
 
     def expired(self, now: float) -> None:
-        """Record that a batch had no answer at its deadline."""
+        """Handle a batch that had no answer at its deadline.
+
+        A client's link closes its connection if the node has been silent for too long.
+        """
 
 
 class BatchQueue(Protocol):
@@ -168,7 +178,11 @@ class RequestBatch:
         self.rest: RequestBatch | None = None
 
     def cancel(self, request: Deferred[Any]) -> None:
-        """Cancel a request: remove it if it is unsent, and otherwise ignore its answer."""
+        """Cancel a request: remove it if it is unsent, and otherwise ignore its answer.
+
+        A request that has a sequence number, or may have been sent before a restart, counts as
+        sent. The queue decides with which error its Deferred fails.
+        """
         batch = self
         # Deferreds compare by identity.
         while batch.rest is not None and request not in batch.requests:
@@ -200,7 +214,10 @@ class RequestBatch:
         return rest
 
     def take(self) -> list[Request]:
-        """Mark the batch as done, and remove and return its requests."""
+        """Mark the batch as done, and remove and return its requests.
+
+        Their size is released from the queue. The requests get no outcome here.
+        """
         taken, self.requests, self.payloads = self.requests, [], []
         self.queue.size_bytes -= self.size_bytes
         self.size_bytes = 0
@@ -209,7 +226,10 @@ class RequestBatch:
         return taken
 
     def keep(self, positions: list[int]) -> None:
-        """Keep only the requests at the given positions."""
+        """Keep only the requests at the given positions, and release the size of the others.
+
+        The others get no outcome here.
+        """
         before = self.size_bytes
         self.requests = [self.requests[position] for position in positions]
         self.payloads = [self.payloads[position] for position in positions]
@@ -218,7 +238,10 @@ class RequestBatch:
 
 
 def boxes_of(payloads: list[bytes], limit_bytes: float) -> Iterator[tuple[int, int]]:
-    """Yield the ranges of `payloads` that fill one box each. An oversized payload is alone."""
+    """Yield the ranges [begin, end) of `payloads` that fill one box of `limit_bytes` each.
+
+    A payload that exceeds the limit gets a box of its own.
+    """
     before = [0, *accumulate([len(payload) + REQUEST_BYTES for payload in payloads])]
     begin = 0
     while begin < len(payloads):

@@ -114,7 +114,12 @@ class Pipeline:
         self._rest = None
 
     def take(self) -> list[bytes] | None:
-        """Return the payloads of the next chunk for the caller to send, or None if none is due."""
+        """Read and encode the next chunk of commands, and return its payloads for sending.
+
+        The result is None if the pipeline has stopped or `depth` chunks are in flight. It is an
+        empty list if no command of the chunk could be encoded. Every chunk needs a call of
+        `settle`. An `Exception` from the iterable stops the pipeline, and `finish` raises it.
+        """
         if self._rest is None or len(self._in_flight) >= self.depth:
             return None
         payloads: list[bytes] = []
@@ -153,7 +158,11 @@ class Pipeline:
         return len(payloads) + len(refused) == count
 
     def settle(self, outcomes: list[Any]) -> None:
-        """Record the result or `RaftError` of each payload of the oldest chunk in flight."""
+        """Record the result or `RaftError` of each payload of the oldest chunk in flight.
+
+        The outcomes are added to `ready`, and the size of the next chunk is adapted. An error that
+        concerns more than its own command, such as a timeout, stops the pipeline.
+        """
         chunk = self._in_flight.popleft()
         if chunk.payloads:
             seconds = self._clock() - chunk.taken_at
@@ -192,7 +201,10 @@ class Pipeline:
         (self._not_applied if is_definite else self._unknown).append(position)
 
     def finish(self) -> None:
-        """Raise the error that ended the call early, once. Call it after the last outcome."""
+        """Raise the error that ended the `write_many` early, if there is one.
+
+        Call it after the last outcome. A second call raises nothing.
+        """
         failure, raised = self._failure, self._raised
         self._failure = self._raised = None
         if failure is not None:

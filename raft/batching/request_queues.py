@@ -118,7 +118,10 @@ class RequestQueue:
     def add(
         self, payload: bytes, timeout_seconds: float, options: AnswerOptions | None = None
     ) -> Deferred[Any]:
-        """Queue an encoded request, and return its Deferred. This is the hot path."""
+        """Queue an encoded request, and return its Deferred. This is the hot path.
+
+        The Deferred fails at once if the queue is closed, full, or too slow for this timeout.
+        """
         size = len(payload) + REQUEST_BYTES
         if self.size_bytes + size > self.limit_bytes and self.size_bytes:
             return fail(Overloaded(f"{self.size_bytes} bytes of requests have no answer yet"))
@@ -156,7 +159,11 @@ class RequestQueue:
         timeout_seconds: float,
         options: AnswerOptions | None,
     ) -> None:
-        """Queue a chunk of `write_many`, which has its own flow control and no size limit."""
+        """Queue a chunk of `write_many`, which has its own flow control and no size limit.
+
+        Each of `requests` gets the outcome of the payload at the same position. They all fail at
+        once if the queue is closed.
+        """
         if self.closed is not None:
             answer_all(requests, self.closed)
             return
@@ -271,7 +278,10 @@ class RequestQueue:
         self._released()
 
     def close(self, error: RaftError) -> None:
-        """Refuse new requests, and fail all pending ones."""
+        """Fail all pending and future requests with `error`.
+
+        Writes that may have been sent fail with `OutcomeUnknown` instead.
+        """
         self.closed = error
         self.open = None
         batches = [*self.sent.values(), *self.returned.values(), *self.waiting]
@@ -287,7 +297,10 @@ class RequestQueue:
             answer_all(requests, self._cut_off(error) if sent else error)
 
     def cancelled(self, request: Deferred[Any], unsent: bool) -> None:
-        """Deliver the outcome of a cancelled request. By default that is `CancelledError`."""
+        """Do nothing, so that a cancelled request fails with `CancelledError`.
+
+        Subclasses may fail it with another error.
+        """
 
     def _answered(self, results: Results, batch: RequestBatch, link: BatchLink) -> None:
         now = self._seconds()

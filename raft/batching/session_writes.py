@@ -79,7 +79,11 @@ class ClientSession:
             self.numbering.answered(batch.sequence, len(batch.requests))
 
     def dropped(self, batch: RequestBatch) -> None:
-        """Count the numbers of `batch` as answered, although they may never reach the log."""
+        """Count the numbers of `batch` as answered, although they may never reach the log.
+
+        If an earlier number is still unanswered, no later one may be sent until it is; see
+        `may_send`.
+        """
         self.answered(batch)
         if batch.sequence > self.numbering.low_mark:
             insort(self._holes, batch.sequence)
@@ -145,7 +149,11 @@ class SessionWriteQueue(WriteQueue):
         return any(batch.requests for batch in self.waiting)
 
     def send(self, link: BatchLink) -> None:
-        """Resend the batches that await a retry, then send new ones, as the session allows."""
+        """Resend the batches that await a retry, then send new ones, as the session allows.
+
+        If there is no session, one is requested instead. If `link` is not the one that was used
+        last, the batches in flight are cancelled and resent on it.
+        """
         self._is_refusal_reported = False
         self._settle()
         client_session = self.client_session
@@ -278,7 +286,11 @@ class SessionWriteQueue(WriteQueue):
         self._hooks.wake()
 
     def end_session(self) -> None:
-        """Mark the current session as ended, so that a new one is opened."""
+        """Mark the current session as ended, so that a new one is opened.
+
+        If the application may be repeating commands from before its restart, the waiting commands
+        fail with `OutcomeUnknown`.
+        """
         client_session = self.client_session
         if client_session is None:
             return

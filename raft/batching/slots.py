@@ -21,7 +21,7 @@ class Slot:
         self.called = False
 
     def callback(self, result: Any) -> None:
-        """Store the result."""
+        """Store the result, and complete the chunk if this was its last missing outcome."""
         self.called, self.outcome = True, result
         owner = self._owner
         owner.missing -= 1
@@ -29,7 +29,7 @@ class Slot:
             owner.complete()
 
     def errback(self, fail: Failure | BaseException) -> None:
-        """Store the error."""
+        """Store the error as the outcome. Anything but a `RaftError` becomes `OutcomeUnknown`."""
         error = fail.value if isinstance(fail, Failure) else fail
         self.callback(error if isinstance(error, RaftError) else OutcomeUnknown(repr(error)))
 
@@ -56,7 +56,10 @@ class Slots:
             self._waiting.callback(self._outcomes)
 
     def wait(self) -> Deferred[list[Any]]:
-        """Fire with all outcomes. Cancelling ends only the wait."""
+        """Fire with a list of each command's result or `RaftError`, once all are known.
+
+        Cancelling ends only the wait.
+        """
         if self._outcomes is not None:
             return succeed(self._outcomes)
         if not self.each:

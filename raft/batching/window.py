@@ -54,7 +54,11 @@ class Window:
         return self.sent_bytes >= self.limit_bytes
 
     def sent(self, size_bytes: int, now: float) -> Passage:
-        """Count a box of `size_bytes` that is sent at `now`, in monotonic seconds."""
+        """Count a box of `size_bytes` that is sent at `now`, in monotonic seconds.
+
+        Pass the result to `ended`, `expired`, `refused` or `left` when the box is no longer in
+        flight.
+        """
         self.sent_bytes += size_bytes
         return size_bytes, self.sent_bytes, now
 

@@ -68,6 +68,9 @@ def heard_leader(server: Server, asker: str) -> bool:
     Both pre-vote and stickiness use this predicate [RULES E5, E6]. A leader counts itself as heard
     while a quorum answers it. If `asker` is the known leader itself, it must have restarted, and so
     does not count.
+
+    The result is always False without `check_quorum`. With leader leases, it is also True for an
+    election timeout after a start, and after the last contact with a leader that was forgotten.
     """
     if not server.options.check_quorum:
         return False
@@ -187,7 +190,10 @@ def answer_pre_vote(server: Server, sender: str, request: PreVote) -> None:
 
 
 def count_pre_vote(server: Server, sender: str, result: PreVoteResult) -> None:
-    """Count a pre-vote for the proposed term, or adopt the newer term of a refusal."""
+    """Count a pre-vote for the proposed term, or adopt the newer term of a refusal.
+
+    With a majority of pre-votes, the server becomes a candidate.
+    """
     state = server.state
     if not result.vote_granted:
         if result.term > server.current_term:
@@ -224,7 +230,10 @@ def answer_vote_request(server: Server, sender: str, request: RequestVote) -> No
 
 
 def count_vote(server: Server, sender: str, result: RequestVoteResult) -> None:
-    """Count a vote of the current term. Votes are a set, so a duplicate is harmless [RULES E3]."""
+    """Count a vote of the current term. Votes are a set, so a duplicate is harmless [RULES E3].
+
+    With a majority that includes its own saved vote, the candidate becomes the leader.
+    """
     state = server.state
     if isinstance(state, Candidate) and result.term == server.current_term and result.vote_granted:
         state.granted.add(sender)
@@ -232,7 +241,7 @@ def count_vote(server: Server, sender: str, result: RequestVoteResult) -> None:
 
 
 def count_own_vote(server: Server) -> None:
-    """Count the candidate's own vote once it is saved."""
+    """Count the candidate's own vote once it is saved, and lead if that makes a majority."""
     state = server.state
     if isinstance(state, Candidate) and server.saved_ticket >= server.hard_state_ticket:
         state.granted.add(server.id)

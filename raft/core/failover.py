@@ -33,7 +33,10 @@ TURN_SHARE: Final = 0.1
 
 
 def peer_down(server: Server, peer: str) -> None:
-    """Forget the leader if it is `peer`, and schedule this server's campaign."""
+    """Forget the leader if it is `peer`, and schedule this server's campaign.
+
+    It does nothing unless both `pre_vote` and `check_quorum` are on.
+    """
     options = server.options
     # Without both options, one mistaken follower could depose a healthy leader.
     if peer == server.leader_id != server.id and options.pre_vote and options.check_quorum:

@@ -66,7 +66,10 @@ def may_elect(server: Server, candidate: str, last_log_term: int) -> bool:
 
 
 def update_standing(server: Server, event: Founding) -> None:
-    """Record what the peers have reported, and stop campaigning if this server is barred."""
+    """Record what the peers have reported, and stop campaigning if this server is barred.
+
+    A server whose log has never held a leader's entry also gets a new election deadline.
+    """
     server.standing, server.founders = event.standing, event.founders
     server.founding_until = server.now + event.wait_seconds if event.wait_seconds else -math.inf
     if has_history(server):

@@ -68,7 +68,10 @@ def receive(server: Server, sender: str, keepalive: KeepAlive) -> None:
 
 
 def resume(server: Server, began_at: float, progress_seconds: float = 0.0) -> None:
-    """Give a server time to read what has arrived during its slow call [RULES E11].
+    """Postpone timeouts, so that the server can read what arrived during a slow call [RULES E11].
+
+    The call into the state machine began at `began_at`. One that made no progress for
+    `busy_timeout_seconds` gets no grace period.
 
     A large message, or a reconnection, takes several reactor turns. The grace period is given only
     if there was contact before the call, so a series of calls cannot postpone a timeout for ever.

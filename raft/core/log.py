@@ -99,12 +99,18 @@ class Log:
         return self.configurations[-2:][0][1]
 
     def configuration_at(self, index: int) -> tuple[int, Configuration]:
-        """Return (index, configuration) of the last configuration at or below `index`."""
+        """Return (index, configuration) of the last configuration at or below `index`.
+
+        If the log no longer has one that old, the result is the oldest that it has.
+        """
         at = bisect_right(self.configurations, index, key=lambda pair: pair[0])
         return self.configurations[max(0, at - 1)]
 
     def term_at(self, index: int) -> int:
-        """Return the term of entry `index`; raise KeyError if the log does not hold it."""
+        """Return the term of entry `index`; raise KeyError if the log does not hold it.
+
+        The entry just before `first_index` counts as held: its term is `prev_term`.
+        """
         if index == self.first_index - 1:
             return self.prev_term
         if not self.first_index <= index <= self.last_index:
@@ -112,7 +118,10 @@ class Log:
         return self._terms[bisect_right(self._ends, index)]
 
     def matches(self, index: int, term: int) -> bool:
-        """Return whether the log holds entry `index` with that term."""
+        """Return whether the log holds entry `index` with that term.
+
+        The entry just before `first_index` counts too. Any earlier entry gives False.
+        """
         return self.first_index - 1 <= index <= self.last_index and self.term_at(index) == term
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
@@ -148,7 +157,10 @@ class Log:
         return min(self._ends[at], end)
 
     def append(self, end: int, term: int, size_bytes: int) -> None:
-        """Add the entries from the end of the log up to `end`."""
+        """Extend the log with entries of `term`, up to but excluding index `end`.
+
+        `size_bytes` is the total size of their records.
+        """
         self.last_index = end - 1
         totals = self._totals
         total = (totals[-1] if totals else self._base_bytes) + size_bytes
@@ -230,12 +242,14 @@ class Log:
         self._unsaved.append((ticket, self.last_index))
 
     def saved(self, ticket: int) -> None:
-        """Record that all saves up to `ticket` are durable."""
+        """Advance `saved_index`, because all saves up to number `ticket` are durable."""
         while self._unsaved and self._unsaved[0][0] <= ticket:
             self.saved_index = self._unsaved.popleft()[1]
 
     def cut(self, start: int, max_bytes: int, max_entries: int) -> Entries:
-        """Return the entries from `start` on that fit in one message: at least one, if any exist.
+        """Return the metadata of the entries from `start` on that fit in one message.
+
+        The log is not changed. The result has at least one entry, if any exists.
 
         The range normally ends between runs. It ends within a run if `max_entries` requires that,
         or if the first run alone is too large, as a proposal of many commands can be. The mean

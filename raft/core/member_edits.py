@@ -16,7 +16,10 @@ Members = tuple[Member, ...]
 
 
 def merged(members: Members, given: Iterable[Member]) -> Members:
-    """Return `members` with those `given` added or updated; none is removed."""
+    """Return `members` with those `given` added or updated; none is removed.
+
+    An update keeps the addresses and the incarnation that it leaves empty, but always sets `voter`.
+    """
     wanted = {member.id: member for member in members}
     for member in given:
         known = wanted.get(member.id)

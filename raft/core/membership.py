@@ -75,6 +75,8 @@ def pin(server: Server, event: PinIncarnations) -> None:
 
     Nothing else changes, so the majorities stay the same. A pinned member that returns with another
     data directory counts as a different server [RULES M7, M9].
+
+    It does nothing unless this server may append a configuration now.
     """
     if not may_change(server):
         return
@@ -110,7 +112,10 @@ def knows_voter_liveness(server: Server) -> bool:
 
 
 def change(server: Server, event: ChangeConfiguration) -> None:
-    """Begin to change the member list to `event.members`, or reject the request."""
+    """Begin to change the member list to `event.members`, or reject the request.
+
+    The first step is appended and reported as `Accepted`. `advance` takes the later steps.
+    """
     reason = _refusal(server, event)
     if reason is not None:
         server.pending.rejected.append(Rejected(event.request, reason))
@@ -203,7 +208,11 @@ def _towards(heading: Configuration) -> Configuration:
 
 
 def advance(server: Server) -> None:
-    """Continue a membership change in progress, whichever leader began it [RULES M3, M5, M6]."""
+    """Continue a membership change in progress, whichever leader began it [RULES M3, M5, M6].
+
+    Only a leader does anything. It also forgets removed servers that know of their removal, and
+    gives up the leadership if it is no longer a voter.
+    """
     leader = server.state
     if not isinstance(leader, Leader):
         return
@@ -266,7 +275,10 @@ def _track_rounds(server: Server, catching_up: CatchUp, progress: Progress) -> N
 
 
 def transfer_failed(leader: Leader, peer: str) -> None:
-    """Count a failed snapshot transfer as a slow round, as it could fail for ever [RULES M5]."""
+    """Count a failed snapshot transfer to a joining voter as a slow catch-up round [RULES M5].
+
+    Otherwise transfers that always fail would keep the membership change open for ever.
+    """
     if peer in leader.catching_up:
         leader.catching_up[peer].long_rounds += 1
 
@@ -295,7 +307,11 @@ def _end_catching_up(server: Server, leader: Leader) -> None:
 
 
 def unfit(server: Server, event: Unfit) -> None:
-    """Abandon the change because a newcomer must not become a voter, even if it keeps up."""
+    """Abandon the change because a newcomer must not become a voter, even if it keeps up.
+
+    It does nothing unless this server leads, `event.server` is still catching up, and a
+    configuration may be appended now.
+    """
     leader = server.state
     if (
         isinstance(leader, Leader)

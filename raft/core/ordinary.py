@@ -75,7 +75,10 @@ def step(server: Server, event: Event | None, now: float) -> Outputs | None:
 
 
 def is_at_rest(server: Server) -> bool:
-    """Return whether this server leads other voters and has no write or read in flight."""
+    """Return whether this server leads other voters, and nothing is waiting for a quorum.
+
+    That is so if the whole log is committed, and no round of read confirmation is in flight.
+    """
     state, log = server.state, server.log
     return (
         type(state) is Leader

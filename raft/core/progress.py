@@ -55,7 +55,10 @@ class Progress:
 
     @property
     def inflight_count(self) -> int:
-        """How many messages with entries are unanswered."""
+        """How many messages with entries are unacknowledged in the `REPLICATE` pace.
+
+        It is 0 in any other pace. In particular a probe is not counted; `paused` tracks that.
+        """
         return len(self._inflight)
 
     @property
@@ -74,7 +77,11 @@ class Progress:
         self.acked_sequence = max(self.acked_sequence, sequence)
 
     def sent(self, end: int, size_bytes: int, sequence: int) -> None:
-        """Record that the entries up to `end` are in flight."""
+        """Record that message number `sequence` was sent, with the entries below index `end`.
+
+        A probe only pauses further sending. Otherwise `next_index` advances to `end`, and the
+        message counts against the window.
+        """
         self.append_sequence = sequence
         if self.pace is Pace.PROBE:
             self.paused = True
@@ -84,7 +91,11 @@ class Progress:
         self.inflight_bytes += size_bytes
 
     def matched(self, index: int, sequence: int) -> None:
-        """Record that the follower has saved everything up to `index`."""
+        """Record that the follower has saved everything up to `index`.
+
+        This frees the window of the messages up to there. `sequence` is the number of the leader's
+        latest message, not that of the answer.
+        """
         while self._inflight and self._inflight[0][0] <= index + 1:
             self.inflight_bytes -= self._inflight.popleft()[1]
         if index > self.match_index:
@@ -92,7 +103,10 @@ class Progress:
             self.next_index = max(self.next_index, index + 1)
 
     def probe(self, next_index: int) -> None:
-        """Start probing for the follower's position at `next_index`, but above the match index."""
+        """Start probing for the follower's position at `next_index`, but above the match index.
+
+        The messages in flight are forgotten.
+        """
         self._change(Pace.PROBE)
         self.next_index = max(next_index, self.match_index + 1)
 
@@ -109,7 +123,10 @@ class Progress:
         self._change(Pace.SNAPSHOT)
 
     def quarantine(self) -> None:
-        """Ignore the follower from now on, because it has lost acknowledged entries [RULES L5]."""
+        """Ignore the follower from now on, because it has lost acknowledged entries [RULES L5].
+
+        Its match index is reset to 0.
+        """
         self._change(Pace.QUARANTINED)
         self.match_index = 0
 

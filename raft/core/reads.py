@@ -45,7 +45,10 @@ if TYPE_CHECKING:
 
 
 def ask(server: Server, read: Read) -> None:
-    """Handle a read from this node: confirm it by lease, queue it, or ask the leader."""
+    """Handle a read from this node: confirm it by lease, queue it, or ask the leader.
+
+    A server that knows no leader rejects the read.
+    """
     leader = server.state
     if isinstance(leader, Leader):
         until = lease_end(server, leader) if read.lease else -math.inf
@@ -77,7 +80,11 @@ def ask_again(server: Server) -> None:
 
 
 def note_beat(server: Server, leader: Leader) -> None:
-    """Record when a heartbeat was sent. An answer to it or to a later one extends the lease."""
+    """Record the send time of the heartbeat that is about to go out, if leader leases are on.
+
+    An answer to it or to a later message extends the lease. At most four are recorded per heartbeat
+    interval.
+    """
     if not server.options.clock_drift_bound:
         return
     # Read rounds may send a thousand heartbeats per second, so only a sample is recorded.
@@ -147,7 +154,10 @@ def receive_read_index(server: Server, result: ReadIndexResult) -> None:
 
 
 def cancel(server: Server, requests: Sequence[int]) -> None:
-    """Forget the reads whose callers no longer wait for them."""
+    """Forget the reads whose callers no longer wait for them.
+
+    `requests` are this node's own request numbers. Reads that followers have forwarded are kept.
+    """
     gone = set(requests)
     server.asked_leader = {
         number: request
@@ -182,7 +192,11 @@ def fail_all(server: Server) -> None:
 
 
 def advance(server: Server) -> None:
-    """Confirm the round that a quorum has answered, and begin the next [RULES R3, R4]."""
+    """Confirm the round that a quorum has answered, and begin the next [RULES R3, R4].
+
+    A round is one set of heartbeats that confirms all reads that were waiting when it began. None
+    begins before an entry of this term is committed.
+    """
     leader = server.state
     if not isinstance(leader, Leader) or not (leader.round or leader.waiting_reads):
         return
@@ -205,7 +219,10 @@ def begin_round(server: Server, leader: Leader, origins: list[ReadOrigin]) -> No
 
 
 def remember_quorum(server: Server, leader: Leader, sequence: int) -> None:
-    """Record the voters that confirmed the round with this sequence number [RULES R11]."""
+    """Set `leader.read_quorum` to the voters that have answered message `sequence` or later.
+
+    Until the next full heartbeat, this leader's own reads may ask only these [RULES R11].
+    """
     leader.read_quorum = tuple(
         peer
         for peer, progress in leader.progress.items()

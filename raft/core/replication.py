@@ -86,7 +86,11 @@ def follow_configuration(server: Server, leader: Leader) -> None:
 
 
 def propose(server: Server, proposal: Propose) -> None:
-    """Append commands, unless this server is not a leader that can accept them [RULES L10]."""
+    """Append the proposal's entries and report `Accepted`, or report `Rejected` [RULES L10].
+
+    It is rejected if this server does not lead, is transferring the leadership, or has too many
+    uncommitted bytes.
+    """
     reason = _refusal(server, proposal.size_bytes)
     if reason is not None:
         server.pending.rejected.append(Rejected(proposal.request, reason))
@@ -253,7 +257,11 @@ def acknowledge_saved(server: Server) -> None:
 
 
 def receive_result(server: Server, sender: str, result: AppendEntriesResult) -> None:
-    """Update a follower's match index from its answer, or choose the next probe [RULES L5]."""
+    """Update a follower's match index from its answer, or choose the next probe [RULES L5].
+
+    A follower that turns out to have lost acknowledged entries is quarantined, unless it says that
+    it is repairing its log.
+    """
     found = answering(server, sender, result.term, result.sequence)
     if found is None:
         return
@@ -303,7 +311,11 @@ def _forget_match(server: Server, leader: Leader, peer: str, result: AppendEntri
 def answering(
     server: Server, sender: str, term: int, sequence: int
 ) -> tuple[Leader, Progress] | None:
-    """Record an answer as contact; return the leader and progress, or None to ignore it."""
+    """Record an answer from `sender` as contact, and return (leader state, sender's progress).
+
+    The result is None, and nothing is recorded, unless this server leads `term`. The same holds if
+    the sender is unknown or quarantined, or the answer predates its current `Progress`.
+    """
     leader = server.state
     if not isinstance(leader, Leader) or term != server.current_term:
         return None
@@ -406,6 +418,8 @@ def heartbeat(server: Server, leader: Leader, only: tuple[str, ...] = ()) -> Non
     For a follower in PROBE, the heartbeat repeats the probe, so a lost probe costs one interval.
     For the others it names the last known match, which is always accepted, even with many entries
     in flight. The answer reports what the follower has received.
+
+    Without `only`, this also sets the next heartbeat deadline. Quarantined followers get nothing.
     """
     if not only:
         leader.heartbeat_deadline = server.now + _heartbeat_seconds(server, leader)
@@ -453,7 +467,11 @@ def advance(server: Server) -> None:
 
 
 def replicate(server: Server) -> None:
-    """Send new entries to each follower. This runs last in a step, to batch a turn's entries."""
+    """On a leader, send each follower the entries that it lacks, as flow control allows.
+
+    A follower whose next entry is compacted gets a snapshot instead. This runs last in a step, so
+    that a turn's entries are sent together.
+    """
     leader = server.state
     if isinstance(leader, Leader):
         cuts: dict[int, Entries] = {}

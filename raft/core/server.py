@@ -288,18 +288,26 @@ class Server:
         return self.lost != (0, 0)
 
     def would_elect(self, last_index: int, last_term: int) -> bool:
-        """Return whether this server may vote for a log with this last entry (5.4.1)."""
+        """Return whether a log with this last entry is up to date enough for a vote (5.4.1).
+
+        During a repair it must also cover what this server has lost. Whether the server has already
+        voted is not checked.
+        """
         return (
             self.log.is_up_to_date(last_index, last_term) and (last_term, last_index) >= self.lost
         )
 
     @property
     def peers(self) -> list[str]:
-        """The other members, in order of their ids."""
+        """The ids of the other members, including learners and outgoing voters, sorted."""
         return sorted(self.configuration.ids - {self.id})
 
     def match_index(self, peer: str) -> int:
-        """Return the match index of `peer`, or 0 if this server is not the leader."""
+        """Return the index up to which `peer` is known to have saved this leader's log.
+
+        For the leader itself it is its own saved index. It is 0 for an unknown peer, and on a
+        server that does not lead.
+        """
         if not isinstance(self.state, Leader):
             return 0
         if peer == self.id:
@@ -479,7 +487,10 @@ class Server:
         self.become_follower(None)
 
     def vote_for(self, candidate: str) -> None:
-        """Give this term's one vote to `candidate`."""
+        """Record this term's one vote for `candidate`, and request a save of it.
+
+        This sends no message. Raises `InvariantViolated` after a vote for another candidate.
+        """
         if self.voted_for not in (None, candidate):
             raise InvariantViolated(
                 f"cannot cast a second vote in term {self.current_term}, for {candidate}, after "
@@ -490,7 +501,11 @@ class Server:
             self._hard_state_changed()
 
     def become_follower(self, leader: str | None) -> Follower:
-        """Follow `leader`, or wait for one if it is None. The old role's state is discarded."""
+        """Follow `leader`, or wait for one if it is None. The old role's state is discarded.
+
+        Pending reads fail and a leadership transfer ends. Nothing happens if the server is already
+        a follower with that same `leader`.
+        """
         if isinstance(self.state, Follower) and self.state.leader == leader:
             return self.state
         was_leading = isinstance(self.state, Leader)
@@ -506,7 +521,10 @@ class Server:
         transfer.abandon(self)
 
     def append(self, end: int, size_bytes: int, entry: out.Append) -> None:
-        """Append entries of the current term up to `end`; `entry` describes them to the node."""
+        """Append entries of the current term below index `end`, and request their save.
+
+        `entry` tells the node which bytes belong to them.
+        """
         self.log.append(end, self.current_term, size_bytes)
         self.pending.append.append(entry)
         self.log_changed()
@@ -527,14 +545,21 @@ class Server:
         return index
 
     def configuration_changed(self) -> None:
-        """Adapt to the members of the latest configuration."""
+        """React to a new latest configuration.
+
+        A leader updates the set of peers that it replicates to. Any other server draws a new
+        election deadline, since it may have gained or lost its vote.
+        """
         if isinstance(self.state, Leader):
             replication.follow_configuration(self, self.state)
         else:
             elections.reset_timer(self)
 
     def truncate(self, start: int) -> None:
-        """Remove the entries from `start` on, which conflict with the leader's [RULES L3]."""
+        """Remove the entries from `start` on, which conflict with the leader's [RULES L3].
+
+        Raises `InvariantViolated` if that would remove a committed entry.
+        """
         if start <= self.commit_index:
             raise InvariantViolated(
                 f"entry {start} conflicts with the leader's, but cannot be removed, because the "
@@ -562,11 +587,15 @@ class Server:
         self.log.saved(ticket)
 
     def log_changed(self) -> None:
-        """Make this step's save cover the current log."""
+        """Request a save in this step, after which the log as it is now counts as durable."""
         self.log.await_save(self.need_ticket())
 
     def need_ticket(self) -> int:
-        """Return the ticket of this step's save, taking the next one if it has none yet."""
+        """Make sure that this step has a save, and return that save's ticket.
+
+        A ticket is the serial number by which the node reports a save as durable. The first call in
+        a step allocates a new one, and later calls return the same one.
+        """
         if not self.pending.ticket:
             self.last_ticket += 1
             self.pending.ticket = self.last_ticket
@@ -578,7 +607,11 @@ class Server:
         self.hard_state_ticket = self.need_ticket()
 
     def send(self, receiver: str, message: ms.Message, after: int = 0) -> None:
-        """Send `message` once ticket `after` and the current term and vote are saved [RULES E1]."""
+        """Add `message` to this step's outputs.
+
+        The node sends it once the save with ticket `after`, and the current term and vote, are
+        durable [RULES E1].
+        """
         ticket = max(after, self.hard_state_ticket)
         if ticket <= self.saved_ticket:
             ticket = 0

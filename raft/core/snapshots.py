@@ -50,7 +50,7 @@ def saved(server: Server, event: SnapshotSaved) -> None:
 
 
 def start(server: Server, leader: Leader, peer: str, progress: Progress) -> None:
-    """Begin to send the snapshot to `peer`, whose next entry is no longer in the log."""
+    """Ask the node to send its newest snapshot to `peer`, and stop sending it entries."""
     progress.send_snapshot()
     progress.snapshot_index = server.snapshot_index
     leader.sequence += 1

@@ -15,7 +15,11 @@ if TYPE_CHECKING:
 
 
 def begin(server: Server, target: str | None, request: int = 0) -> None:
-    """Begin a leadership transfer, if this server is the leader and `target` is a voter."""
+    """Begin a leadership transfer, if this server is the leader and `target` is a voter.
+
+    If `target` is None, the most up-to-date other voter is chosen. A refusal, which includes
+    another transfer being in progress, is reported as `TransferEnded`.
+    """
     leader = server.state
     if not isinstance(leader, Leader):
         reason = Refusal.NOT_LEADER if server.leader_id else Refusal.NO_LEADER

@@ -167,7 +167,7 @@ class BackupWriter:
         return writer
 
     def write(self, content: bytes) -> None:
-        """Add content."""
+        """Append `content` to the temporary file, in checksummed and possibly encrypted chunks."""
         for start in range(0, len(content), MOST_CHUNK_BYTES):
             self._put_chunk(content[start : start + MOST_CHUNK_BYTES])
 
@@ -182,7 +182,7 @@ class BackupWriter:
             self.size_bytes += len(plain)
 
     def commit(self) -> None:
-        """Make the file durable under its name: sync, rename, sync the directory.
+        """Write the footer, and make the file durable under its final name.
 
         Raises:
             BadConfiguration: a file with the final name has appeared meanwhile.

@@ -17,7 +17,11 @@ class Checkpoint(NamedTuple):
     effects: bytes
 
     def contradicts(self, other: Checkpoint) -> bool:
-        """Return whether two checkpoints of one entry show that the states differ."""
+        """Return whether two checkpoints of one entry show that the states differ.
+
+        Digests that started at different entries (`origin`) cannot be compared, and contradict
+        nothing.
+        """
         return (self.origin == other.origin and self.digest != other.digest) or (
             self.effects_origin == other.effects_origin and self.effects != other.effects
         )

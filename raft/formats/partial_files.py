@@ -15,6 +15,8 @@ from raft.errors import BadConfiguration
 def open_partial(path: str) -> tuple[str, int]:
     """Create a private temporary file beside the absolute `path`; return its name and descriptor.
 
+    Temporary files that killed writers of the same `path` have left are deleted first.
+
     Raises:
         BadConfiguration: `path` already exists.
         OSError: the file cannot be created.

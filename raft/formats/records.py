@@ -190,6 +190,9 @@ def summarise(
     They must be consecutive entries of replicated kinds, with terms that never decrease. If there
     are none, the summary begins at `start`. If `skips` is given, the index of each skip entry is
     added to it, mapped to the index that it skips.
+
+    Raises `BadRecord` if a record is damaged, out of order or of a local kind. `arrival`, the
+    number under which the node keeps the bytes, is copied into the summary.
     """
     offset, end = 0, len(records)
     runs: list[Run] = []

@@ -85,7 +85,11 @@ class Assembly:
     diverged: Callable[[DivergenceFound], None]
 
     def build(self) -> Recovered:
-        """Recover the log and create all components, without starting any."""
+        """Recover the log and create all components, without starting any.
+
+        This records the start in the data directory, and restores the state machine from the
+        snapshot. It returns what was found in the storage, which `begin` needs.
+        """
         node, directory = self.node, self.directory
         node.storage = self.make_storage(node.settings, directory.identity.incarnation)
         recovered = _recover(node, directory)
@@ -122,7 +126,10 @@ class Assembly:
         return recovered
 
     def begin(self, recovered: Recovered, built_from: float) -> None:
-        """Start taking part in the cluster. `built_from` is the time at which `build` began."""
+        """Start taking part in the cluster. `built_from` is the time at which `build` began.
+
+        If the data directory is marked as diverged, the node fails with `Diverged` instead.
+        """
         node = self.node
         started_at = node.clock()
         node.slow_calls.start()

@@ -185,8 +185,8 @@ class Components:
     ) -> Deferred[str]:
         """Transfer leadership, and fire with the new leader's id.
 
-        The new leader is `target`. If that is None, it is the best of `transfer_targets`, or of all
-        voters if none are given.
+        The new leader is `target`. If that is None, it is the most up-to-date voter. If
+        `transfer_targets` are given, the transfer fails as soon as none of them is connected.
         """
         core = self.pending.core
         return transfer_leadership(
@@ -199,7 +199,10 @@ class Components:
             self.directory.note_peers(peers)
 
     def take_cluster_id(self, cluster_id: str) -> None:
-        """Adopt `cluster_id` as the id of this node's cluster, and record it durably."""
+        """Adopt `cluster_id` as the id of this node's cluster, and record it durably.
+
+        Connected peers are then checked again against the incarnations in the configuration.
+        """
         if self.directory is None:
             raise NodeStopped()
         self.directory.set_cluster_id(cluster_id)
@@ -208,7 +211,11 @@ class Components:
         self.network.review(self.members.is_another)
 
     def park(self, batch: ReadBatch) -> None:
-        """Accept an encoded query that waits until the state machine has an answer."""
+        """Accept an encoded query that waits until the state machine has an answer.
+
+        The batch is refused at once if the node is not serving, or if the state machine does not
+        support waiting queries.
+        """
         if not self.serving.is_on:
             batch.finish(self.serving.refusal())
         elif self.parked is None:
@@ -217,7 +224,10 @@ class Components:
             self.parked.take(batch)
 
     def read_batch(self, batch: ReadBatch) -> None:
-        """Accept encoded queries, or refuse them if only the leader may answer them."""
+        """Queue encoded queries, or refuse them if they need the leader and this node is not it.
+
+        With the setting `forward`, any node accepts them.
+        """
         context = self.context
         leads = context.server.role is out.Role.LEADER
         if leads or context.settings.forward or batch.terms.on_any_node:
@@ -250,7 +260,11 @@ class Components:
             self.directory.release()
 
     async def close(self, keeps_listener: bool) -> None:
-        """Stop all components, and close files and ports."""
+        """Stop all components, and close files and ports.
+
+        With `keeps_listener`, the client port stays open, so that a diverged node can report its
+        status. Unless the node has failed, a final checkpoint of the digest is written.
+        """
         self.slow_calls.stop()
         self.founding.stop()
         self.log_repair.stop()

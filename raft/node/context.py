@@ -94,24 +94,34 @@ class TurnQueue:
     _call: Any = None
 
     def post(self, event: ev.Event) -> None:
-        """Queue an event for the next step."""
+        """Queue an event for the core's next step, and schedule a turn."""
         self.events.append(event)
         self.schedule()
 
     def schedule(self, has_read: bool = False) -> None:
-        """Schedule a turn, for the end of this reactor iteration at the latest."""
+        """Schedule a turn, for the end of this reactor iteration at the latest.
+
+        It does nothing if a turn is due already or the node has stopped. While `is_held` is set,
+        the turn waits for `release`. `has_read` is passed to `take`.
+        """
         if not self.is_due and self.is_open:
             self.is_due = True
             if not self.is_held:
                 self._call = self.reactor.callLater(0, self._take, has_read)
 
     def review(self) -> None:
-        """Schedule a turn with a full step, because something has changed outside the core."""
+        """Schedule a turn that bypasses the fast path, so that all components run their checks.
+
+        Call it when something has changed outside the core.
+        """
         self.review_at = -math.inf
         self.schedule()
 
     def review_by(self, deadline: float) -> None:
-        """Make the first turn after `deadline` take a full step."""
+        """Make the first turn after `deadline` bypass the fast path, so that all checks run.
+
+        This does not schedule a turn.
+        """
         self.review_at = min(self.review_at, deadline)
 
     def release(self, at_once: bool = True) -> None:

@@ -569,7 +569,11 @@ class RaftService(Service):
     # -- Snapshots, backups and repair ---------------------------------------------------
 
     def take_snapshot(self) -> Deferred[int]:
-        """Take a snapshot now, and fire with the index up to which the log may be compacted."""
+        """Take a snapshot now, and fire with the index up to which the log may be compacted.
+
+        If a snapshot is being taken already, or nothing was applied since the last one, it fires
+        with the index of that snapshot.
+        """
         self.serving.check_thread()
         return self.components.snapshots.take() if self.serves else fail(self.not_running())
 
@@ -680,7 +684,10 @@ class RaftService(Service):
         return self.components.forwarder.is_needed
 
     def status(self) -> dict[str, object]:
-        """Return what this node knows of itself and its cluster, as plain values."""
+        """Return what this node knows of itself and its cluster, as plain values.
+
+        A node that is not serving reports little more than its id, its role and its failure.
+        """
         if self.serves:
             return status_of(self.components.status_parts, self.usage())
         return stopped_status(self.id, self.replica, self.failure)
@@ -932,7 +939,10 @@ class RaftService(Service):
         return self.serving.refusal()
 
     def checked_seconds(self, timeout: float | None) -> float:
-        """Return a call's timeout in seconds. Raise if it is invalid or the node is stopped."""
+        """Return a call's timeout in seconds. Raise if it is invalid or the node is stopped.
+
+        None means the default timeout. A call from another thread raises `WrongThread`.
+        """
         return self.serving.seconds_of(timeout)
 
     def park(self, batch: ReadBatch) -> None:

@@ -178,6 +178,8 @@ class Digest:
         """Add the encoded result of entry `index` to the digest.
 
         The caller may instead append a boolean or integer result directly to the list `told`.
+
+        It affects `value` only at the next call of `reach`.
         """
         self.told += (index, folded(content))
 
@@ -247,7 +249,10 @@ class Digest:
         self._blocks.append(_Block(index, value))
 
     def at(self, index: int) -> int | None:
-        """Return the digest at entry `index`; None if it is unknown, or forgotten."""
+        """Return the digest at entry `index`; None if it is unknown, or forgotten.
+
+        It is also None for an entry that the digest has not reached yet.
+        """
         if index >= self.index:
             return self.value if index == self.index else None
         block = next((each for each in reversed(self._blocks) if each.after <= index), None)

@@ -135,7 +135,9 @@ class MachineNotes:
     """Whether a batch is open. The batch of a gradual restore stays open over several turns."""
 
     def open(self, machine_version: int) -> ReplicaProgress | None:
-        """Open the state machine and load the sessions; return the progress, or None if it is new.
+        """Open the state machine, and load the sessions and skipped entries from its notes.
+
+        Returns the stored progress, or None if the state machine has never committed a batch.
 
         Raises:
             StateMachineFailed: the state machine cannot be opened, or its notes cannot be read.

@@ -157,7 +157,7 @@ _taken: Final[dict[int, weakref.ref[object]]] = {}
 
 
 def take(machine: object) -> None:
-    """Claim `machine` for one replica.
+    """Record that a replica uses `machine`, so that no other replica can.
 
     Otherwise a second replica would apply the log again to an in-memory state machine that already
     holds the state. An object that does not support weak references is not checked.

@@ -73,7 +73,11 @@ class Outcomes:
         self.errors = 0
 
     def encoded(self, result: Value) -> Result:
-        """Return the outcome of a command with this `result`."""
+        """Return `result` as an encoded outcome, without adding it to the digest.
+
+        A result that cannot be encoded, or is nested too deeply, is logged and becomes
+        `ResultDropped`.
+        """
         try:
             content = self._codec.encode_result(result)
         except BaseException as error:
@@ -94,7 +98,10 @@ class Outcomes:
         return unencodable(result)
 
     def answered(self, result: Value, index: int, is_wanted: bool = True) -> Result:
-        """Add the `result` of entry `index` to the digest; return its outcome if it `is_wanted`."""
+        """Add the `result` of entry `index` to the digest, and return its encoded outcome.
+
+        Unless `is_wanted`, the placeholder `NOTHING` may be returned, which saves the encoding.
+        """
         if type(result) is float:
             self.digest.told += (index, NAN if isnan(result) else result)
             return self.encoded(result) if is_wanted else NOTHING
@@ -122,6 +129,8 @@ class Outcomes:
 
     def failed(self, error: BaseException, index: int, payload: bytes) -> Result:
         """Return the outcome of a command for which the state machine raised `error`.
+
+        The error is also counted and added to the digest.
 
         Raises:
             NodeFailed: the exception is one that must stop this node.

@@ -275,7 +275,10 @@ class Replica:
 
     @property
     def machine_version(self) -> int:
-        """The version of the state, which is the active version if the machine is versioned."""
+        """The version of the state: the active version if the state machine is versioned.
+
+        Otherwise it is the state machine's own `machine_version` attribute, or 0.
+        """
         return self.versions.active if self.versions.has_any else self._machine_version
 
     @property
@@ -305,7 +308,11 @@ class Replica:
         return self._outcomes.digest
 
     def checkpoint(self) -> Checkpoint | None:
-        """Return the digests that a replay up to the last applied entry must produce, if known."""
+        """Return the digests that a replay up to the last applied entry must produce, if known.
+
+        The result is None for an on-disk state machine, before the first entry, during a restore,
+        and after a failure or a divergence.
+        """
         is_unsettled = self._failure is not None or self.is_restoring or self.is_diverged
         if is_unsettled or self.is_durable or not self.last_applied:
             return None
@@ -351,7 +358,11 @@ class Replica:
                 self.restorations.current = Restoration(*progress.restoration)
 
     def close(self) -> None:
-        """Close an on-disk state machine. Only `open` may be called afterwards."""
+        """Close an on-disk state machine, and release the state machine for another replica.
+
+        An in-memory one is released only if nothing was applied to it. Only `open` may be called
+        afterwards.
+        """
         if self._notes is not None:
             self._notes.machine.close()
         if self._is_open and (self.is_durable or not self.last_applied):
@@ -964,7 +975,10 @@ class Replica:
             ) from error
 
     def _touch(self, session: bytes, now_us: int, index: int) -> Session | None:
-        """Mark a session as used at entry `index`; return it, or None if it has ended."""
+        """Mark a session as used at entry `index`; return it, or None if it has ended.
+
+        Sessions that are due expire first, and are added to the digest.
+        """
         found = self.sessions.touch(session, now_us)
         if self._ended:
             self._digest_ended_sessions(index)
@@ -1135,11 +1149,15 @@ class Replica:
         return ILongQueryStateMachine(self.machine).quick_query if has_views else None
 
     def read_view(self) -> IReadView | None:
-        """Return a view of the current state, on which slow queries can run in another thread."""
+        """Return a view of the current state, on which slow queries can run in another thread.
+
+        The state machine must provide `ILongQueryStateMachine`. It may return None while other
+        views are open.
+        """
         return ILongQueryStateMachine(self.machine).read_view()
 
     def query(self, payload: bytes) -> Result:
-        """Answer a query from the current state.
+        """Return the encoded outcome of an encoded query, from the current state.
 
         A query changes nothing, so an exception from the state machine does not stop the node. Any
         exception other than `CommandError` becomes `CommandFailed` with the class name. The codec's

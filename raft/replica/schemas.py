@@ -37,6 +37,9 @@ def migrates(machine: IClassMachine | None, payload: bytes) -> bool:
 def switch(machine: ISchemaStateMachine | None, payload: bytes, context: Context) -> bool:
     """Apply a SCHEMA entry, and return whether it took effect.
 
+    It has no effect if the schema that it replaces is not the active one, or if a replicated class
+    ignores the new one.
+
     Raises:
         MigrationFailed: a migration raised, so the switch did not happen on any node.
         StateMachineFailed: this node's code cannot apply the entry.

@@ -114,7 +114,10 @@ class Session:
         return sequence >= self._end
 
     def keep(self, sequence: int, outcomes: list[Result], limits: SessionLimits) -> None:
-        """Cache the outcomes of consecutive numbers from `sequence` on, within `limits`."""
+        """Cache the outcomes of consecutive numbers from `sequence` on, within `limits`.
+
+        If the limits are exceeded, the results with the lowest numbers are dropped.
+        """
         results, size_bytes = self.results, self.size_bytes
         for outcome in outcomes:
             results[sequence] = outcome
@@ -251,7 +254,10 @@ class Sessions:
     def register(
         self, index: int, nonce: bytes, now_us: int, limits: SessionLimits | None
     ) -> Session:
-        """Open the session that entry `index` registers, evicting the oldest beyond the limit."""
+        """Open the session that entry `index` registers, evicting the oldest beyond the limit.
+
+        Idle sessions expire first. `limits`, unless None, replace those of all sessions.
+        """
         if limits is not None and limits != self.limits:
             self.limits = limits
             self._due_us = 0
@@ -285,7 +291,10 @@ class Sessions:
         return found
 
     def close(self, session: bytes, now_us: int) -> bool:
-        """End a session at its client's request; return whether it existed."""
+        """End a session at its client's request; return whether it existed.
+
+        All sessions that are due at `now_us` expire first, which may include this one.
+        """
         self.expire(now_us)
         if self._by_id.pop(session, None) is None:
             return False

@@ -102,7 +102,10 @@ class Skips:
         self._forget_to(index)
 
     def migration_failed(self, index: int, error: str) -> None:
-        """Count the schema switch at entry `index` as skipped, because its migration failed."""
+        """Count the schema switch at entry `index` as skipped, because its migration failed.
+
+        Leaders are then asked not to append a switch again, and `error` is kept for the status.
+        """
         self.done.add(index)
         self.unconfirmed.add(index)
         self.withheld.add(SWITCH)
@@ -113,7 +116,7 @@ class Skips:
         self.next = min(self.expected, default=NEVER)
 
     def refused(self, outcomes: Outcomes, index: int) -> Result:
-        """Return the outcome of the command of entry `index`, which is not executed."""
+        """Return the error outcome of the skipped entry `index`, and add it to the digest."""
         return outcomes.refused(CommandFailed(SKIPPED), index)
 
     def apply(self, outcomes: Outcomes, index: int, payload: bytes) -> Result:

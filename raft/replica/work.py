@@ -29,6 +29,8 @@ class Work:
         """Run the steps for entry `index` until the deadline; return whether all are done.
 
         `begin` creates the steps if they have not been started. At least one step is run.
+
+        Steps that raise also count as done; `result` then raises that exception.
         """
         if self._steps is None or index != self._index:
             # An entry can be skipped while the work for it is paused.

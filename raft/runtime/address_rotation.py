@@ -21,7 +21,11 @@ class AddressRotation:
         self._count = 0
 
     def ordered(self, name: str, addresses: Sequence[T], ip_of: Callable[[T], str]) -> list[T]:
-        """Return `addresses`, beginning with the one that was tried first least recently."""
+        """Return the `addresses` of host `name`, ordered by when each last came first.
+
+        The one that came first longest ago, or never, leads. That is recorded, so the next call
+        begins with another one.
+        """
         found = sorted(addresses, key=lambda each: self._tried.get((name, ip_of(each)), 0))
         if len(self._tried) > REMEMBERED_ADDRESSES:
             self._tried.clear()

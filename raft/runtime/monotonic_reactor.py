@@ -45,7 +45,11 @@ def monotonic_reactor(reactor: Any) -> Any:
 
 
 def check_thread(reactor: Any, what: str) -> None:
-    """Raise `WrongThread` if `reactor` is a real one that runs in another thread."""
+    """Raise `WrongThread` if `reactor` is a real one that runs in another thread.
+
+    `what` is the subject of the error's message. Only a `MonotonicReactor` that has begun to run is
+    checked.
+    """
     if type(reactor) is MonotonicReactor and reactor.thread and reactor.thread != get_ident():
         raise WrongThread(
             f"{what} was called from the thread {threading.current_thread().name!r}; use "
@@ -104,7 +108,7 @@ class MonotonicReactor:
         return self._pool
 
     def close(self) -> None:
-        """Stop its threads and cancel all delayed calls.
+        """Stop this wrapper's thread pool, and cancel all delayed calls of the wrapped reactor.
 
         Only for a reactor dedicated to one node.
         """

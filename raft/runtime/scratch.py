@@ -30,7 +30,10 @@ _held: dict[str, tuple[int, int]] = {}
 
 
 def make_scratch(prefix: str) -> str:
-    """Create a temporary directory, which is removed by `remove_scratch` or at exit."""
+    """Create a temporary directory and return its path. `remove_scratch` or exit removes it.
+
+    This first deletes the directories with the same `prefix` that killed processes have left.
+    """
     _remove_abandoned(prefix)
     path = tempfile.mkdtemp(prefix=prefix)
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)

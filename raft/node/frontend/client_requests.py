@@ -68,6 +68,8 @@ def ranges_of(
     """Yield the sequence range of each part of a box of `count` commands in `session`.
 
     The number of a refused command belongs to the part before it, or else to the first part.
+
+    `refused` has the positions of the commands that failed validation, and so are in no part.
     """
     accepted = [at for at in range(count) if at not in refused] if refused else range(count)
     begin = reached = 0
@@ -118,7 +120,12 @@ class ClientRequests:
         session: SessionCall | None = None,
         caller: NamedCaller | None = None,
     ) -> None:
-        """Validate and queue commands, or forward them to the leader if `forward` is set."""
+        """Validate and queue commands, or forward them to the leader if `forward` is set.
+
+        `answer` is called once, with the packed outcomes or with an error for all commands. An
+        invalid command gets an error as its own outcome. `NodeStopped` and `Overloaded` may also be
+        raised.
+        """
         if not self.serving.is_on:
             raise NodeStopped()
         if self._withheld.kept and self._answers_retry(session, len(commands), answer):
@@ -213,7 +220,11 @@ class ClientRequests:
     def read_batch(
         self, queries: list[bytes], timeout_seconds: float, terms: ReadTerms, answer: StatedAnswer
     ) -> None:
-        """Answer queries with the consistency in `terms`, and report the state's index and age."""
+        """Queue queries with the consistency in `terms`, and pass their results to `answer`.
+
+        The results are packed, and come with the index and age of the state that was read, except
+        for a single query with the default terms. Raises `NodeStopped` if the node is not serving.
+        """
         if not self.serving.is_on:
             raise NodeStopped()
         if len(queries) == 1 and terms is PLAIN_TERMS:
@@ -283,7 +294,10 @@ def parts_of(payloads: list[bytes]) -> Iterator[list[bytes]]:
 def gathered(
     answer: Answered, refused: dict[int, Outcome], parts: list[list[bytes]]
 ) -> list[Answered]:
-    """Return a callback for each part, which together give `answer` one combined result."""
+    """Return a callback for each part, which together give `answer` one combined result.
+
+    `refused` has the outcomes of the commands that are in no part, by their position in the result.
+    """
     if len(parts) == 1 and not refused:
         return [answer]
     collector = OutcomeCollector(answer, refused)

@@ -102,19 +102,19 @@ class ClientService:
         with_index: bool = False,
         session: SessionCall | None = None,
     ) -> None:
-        """Append commands."""
+        """Append commands or forward them to the leader, and pass their results to `answer`."""
         self.requests.write_batch(commands, timeout_seconds, answer, with_index, session)
 
     def read_batch(
         self, queries: list[bytes], timeout_seconds: float, terms: ReadTerms, answer: StatedAnswer
     ) -> None:
-        """Answer queries."""
+        """Queue encoded queries, and pass their packed results to `answer`."""
         self.requests.read_batch(queries, timeout_seconds, terms, answer)
 
     def wait_for(
         self, query: bytes, timeout_seconds: float, min_index: int, answer: StatedAnswer
     ) -> None:
-        """Answer a query once the state machine has an answer to it."""
+        """Answer a query once the state machine has an answer to it, or else at the timeout."""
 
         def notify(result: list[Outcome] | RaftError) -> None:
             if isinstance(result, RaftError):
@@ -134,13 +134,13 @@ class ClientService:
     def keep_sessions(
         self, sessions: Sequence[bytes], timeout_seconds: float
     ) -> Deferred[list[bool]]:
-        """Keep sessions alive."""
+        """Keep sessions alive, and fire with whether each of them exists."""
         return self.requests.serving.call(timeout_seconds, partial(self.sessions.keep, sessions))
 
     def close_sessions(
         self, sessions: Sequence[bytes], timeout_seconds: float
     ) -> Deferred[list[bool]]:
-        """End sessions."""
+        """End sessions, and fire with whether each of them existed."""
         return self.requests.serving.call(timeout_seconds, partial(self.sessions.close, sessions))
 
     def status(self) -> dict[str, object]:
@@ -183,7 +183,7 @@ class ClientService:
         return self.node.transfer_leadership(target, timeout_seconds)
 
     def take_snapshot(self) -> Deferred[int]:
-        """Take a snapshot."""
+        """Take a snapshot, and fire with its last index."""
         return self.node.take_snapshot()
 
     def skip(self, index: int, timeout_seconds: float) -> Deferred[int]:
@@ -195,11 +195,11 @@ class ClientService:
         return self.node.finalize_upgrade(timeout_seconds)
 
     def begin_backup(self, timeout_seconds: float) -> Deferred[tuple[str, bytes]]:
-        """Begin a backup of this node's state."""
+        """Begin a backup of this node's state, and fire with its name and encoded metadata."""
         return Deferred.fromCoroutine(self.backups.begin(timeout_seconds))
 
     def backup_piece(self, name: str, number: int) -> Deferred[bytes]:
-        """Fire with chunk `number` of the backup `name`."""
+        """Fire with chunk `number` of the backup `name`, or with b"" after the last chunk."""
         return Deferred.fromCoroutine(self.backups.chunk(name, number))
 
     def end_backup(self, name: str) -> None:
@@ -242,7 +242,10 @@ class NamedService(ClientService):
         with_index: bool = False,
         session: SessionCall | None = None,
     ) -> None:
-        """Append the commands that the caller may write."""
+        """Write commands for the caller, refusing each one that its role does not allow.
+
+        Raises `Unauthorized` if `session` belongs to another client.
+        """
         caller = self.caller
         if session is not None and session.id != caller.last_session:
             caller.require_own("Write", [session.id])

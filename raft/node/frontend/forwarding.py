@@ -78,7 +78,7 @@ class Forwarder:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no request is waiting for the leader's answer."""
+        """Whether no request is waiting for the connection to the leader, or for its answer."""
         return not self._waiting and not (self._connection and self._connection.outstanding)
 
     @property
@@ -112,7 +112,11 @@ class Forwarder:
         ask: Callable[[ClientConnection, int], Deferred[T]],
         caller: NamedCaller | None = None,
     ) -> Deferred[T]:
-        """Call `ask` with a connection to the leader, and fire or fail with its result."""
+        """Call `ask` with a connection to the leader, and fire or fail with its result.
+
+        `ask` also gets the remaining milliseconds. If the leader cannot be reached in time, `ask`
+        is not called and the Deferred fails.
+        """
         asked: Deferred[T] = Deferred()
 
         def asking(connection: ClientConnection, timeout_ms: int) -> None:

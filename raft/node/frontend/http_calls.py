@@ -63,7 +63,11 @@ class HttpCalls:
         session: SessionCall | None,
         name: Principal | None,
     ) -> Deferred[bytes]:
-        """Apply a command in the caller's session, or else in that of the node."""
+        """Apply an encoded command exactly once, and fire with its encoded result.
+
+        It is written in `session`, or in the node's own session if that is None. `name` is the
+        authenticated caller, if there is one.
+        """
         seconds, caller = self.once.serving.seconds_of(timeout), self._writer(name, "Write")
         self.once.codec.check(payload)
         if caller is not None:
@@ -75,7 +79,7 @@ class HttpCalls:
         return self._retried(timeout, lambda left: write(left).addCallback(_only))
 
     def read(self, payload: bytes, timeout: float | None, consistency: str) -> Deferred[bytes]:
-        """Answer a query."""
+        """Fire with the encoded answer to an encoded query, retrying through an election."""
         once = self.once
         once.codec.check(payload)
 
@@ -98,7 +102,7 @@ class HttpCalls:
         )
 
     def close(self, id: bytes, timeout: float | None, name: Principal | None) -> Deferred[bool]:
-        """Close a session of the caller."""
+        """Close a session of the caller, and fire with whether it existed."""
         if (caller := self._writer(name, "CloseSessions")) is not None:
             caller.require_own("CloseSessions", [id])
         closed = self._retried(

@@ -97,7 +97,9 @@ class JoinedWrites:
     _size_bytes: int = 0
 
     def write(self, payload: bytes, timeout_seconds: float) -> JoinedCommands:
-        """Queue `payload` and return its batch. The caller must add itself to `waiting`.
+        """Queue `payload`, and return the batch that it was added to.
+
+        The caller must append the receiver of the result to that batch's `waiting` list at once.
 
         Raises:
             Overloaded, NodeStopped: the command was not queued.

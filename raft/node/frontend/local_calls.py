@@ -69,6 +69,8 @@ def fire(
     """Fire `deferred` with `outcome`, or fail it with `unreadable` if that cannot be decoded.
 
     If `index` is given, the value is wrapped in an `Indexed`.
+
+    An outcome with an error code fails `deferred` with that error.
     """
     value = error_of(outcome) if outcome[0] else decoded(context, outcome[1], unreadable)
     if isinstance(value, RaftError):
@@ -80,7 +82,11 @@ def fire(
 
 
 class LocalWrites:
-    """Batches a turn's local writes that have the same timeout, session and result type."""
+    """Queues the writes of this process, and gives each a Deferred for its result.
+
+    Consecutive writes of one turn share a batch if they have the same timeout and session, and
+    agree on whether the log index is reported.
+    """
 
     def __init__(self, context: NodeContext, pending: PendingRequests, codec: Codec) -> None:
         """Prepare to queue writes in `pending`."""

@@ -64,12 +64,19 @@ class NamedCaller:
             return False
 
     def marked(self, nonce: bytes) -> bytes:
-        """Return `nonce` marked with this caller's name. Marking is idempotent."""
+        """Return `nonce` with its second half replaced by a hash that binds it to this caller.
+
+        The hash covers the first half and the caller's name, so a second call changes nothing.
+        """
         drawn = nonce[:_HALF]
         return drawn + hashlib.sha256(drawn + str(self.name).encode()).digest()[:_HALF]
 
     def require_own(self, command: str, sessions: Iterable[bytes]) -> None:
-        """Raise Unauthorized unless this caller opened all `sessions`."""
+        """Raise Unauthorized unless this caller opened all `sessions`.
+
+        Any session is accepted while `allow_plaintext` is set. `command` names the request when the
+        refusal is recorded.
+        """
         for session in sessions:
             nonce = session[-NONCE_BYTES:]
             # During a migration to TLS, sessions may have been opened without a name.

@@ -66,7 +66,11 @@ class Retries:
             self._timer = self.context.reactor.callLater(delay, self._resume)
 
     def retried(self, send: Callable[[float], Deferred[T]], seconds: float) -> Deferred[T]:
-        """Call `send` with the remaining seconds, and retry while it fails with `NotApplied`."""
+        """Call `send` with the remaining seconds, and retry while it fails with `NotApplied`.
+
+        Once `seconds` have nearly passed, the Deferred fails with `Timeout`. A node that has
+        stopped does not retry.
+        """
         clock, is_cancelled = self.context.clock, False
         deadline = clock() + seconds
 

@@ -61,7 +61,7 @@ class WaitingQueries:
 
     @classmethod
     def of(cls, turn: Turn) -> WaitingQueries | None:
-        """Return the `WaitingQueries` for a node, or None if its state machine has none."""
+        """Return a node's `WaitingQueries`, or None unless it has an `IWaitingStateMachine`."""
         machine = turn.context.replica.machine
         if not IWaitingStateMachine.providedBy(machine):
             return None
@@ -73,7 +73,11 @@ class WaitingQueries:
         return len(self._sizes)
 
     def take(self, batch: ReadBatch) -> None:
-        """Answer `batch` once the state machine has an answer, or else at its deadline."""
+        """Answer `batch` once the state machine has an answer, or else at its deadline.
+
+        The deadline is at most `LONGEST_WAIT_SECONDS` away. The batch is refused if too many
+        queries are waiting, or if the node runs with `hold`.
+        """
         context, bounds = self.context, self.context.settings.bounds
         if context.settings.hold:
             batch.finish(MachineHeld())
@@ -128,7 +132,7 @@ class WaitingQueries:
             self._serve()
 
     def stop(self) -> None:
-        """Refuse all queries."""
+        """Fail all waiting queries with `NodeStopped`, and cancel the timers."""
         for call in (self._serving, self._check_call):
             if call is not None:
                 call.cancel()

@@ -57,7 +57,11 @@ class WithheldResults:
         answer(result if fits else self._fitting(session, result, free_bytes))
 
     def retried(self, session: SessionCall, count: int) -> list[Outcome] | None:
-        """Return the outcomes of a retried request if any of its results was withheld, or None."""
+        """Return the outcomes of a retried request if any of its results was withheld, or None.
+
+        The returned results are no longer kept. The request's other commands, and results that
+        again do not fit, get `ASK_AGAIN`.
+        """
         now = self.clock()
         for key in list(takewhile(lambda key: self.kept[key][0] < now, self.kept)):
             self._take(key)

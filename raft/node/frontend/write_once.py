@@ -122,7 +122,10 @@ class WriteOnce:
         return [it if isinstance(it, RaftError) else decoded(context, it) for it in outcomes]
 
     def flush(self) -> None:
-        """Send what the queue can send now, or fail its writes if no retry can succeed."""
+        """Send the queued writes, unless a backoff is in progress.
+
+        Unsent writes fail instead if this node has stopped, or if the leader has no client address.
+        """
         if self._next_flush is not None and self._next_flush.active():
             self._next_flush.cancel()
         self._next_flush = self._queue.open = None
@@ -192,7 +195,11 @@ class WriteOnce:
     # Attempts.
 
     def attempt(self, send: Callable[..., Deferred[T]], *arguments: object) -> Deferred[T]:
-        """Make one attempt. A forwarded one is aborted as soon as the leader changes."""
+        """Call `send(*arguments)` once, to make a request at this node or through the leader.
+
+        A forwarded request fails with `OutcomeUnknown` as soon as another leader is known. If the
+        leader has no client address, `send` is not called and the Deferred fails with `NotLeader`.
+        """
         leader = self.context.server.leader_id
         if not self.forwarder.follows:
             return send(*arguments)

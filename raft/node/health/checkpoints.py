@@ -109,7 +109,10 @@ class CheckpointWriter:
     """Each write advances this time by one period, which limits the rate of writes."""
 
     def write(self, now: float) -> None:
-        """Start writing a checkpoint of the current state."""
+        """Start writing the current state's digest and log index to the checkpoint file.
+
+        If the replica has no checkpoint to offer, this only postpones `due`.
+        """
         if (checkpoint := self.context.replica.checkpoint()) is None:
             self.due = now + PERIOD_SECONDS
             return

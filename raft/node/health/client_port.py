@@ -66,7 +66,10 @@ class ClientPortCheck:
 
     @property
     def failure(self) -> str:
-        """Why clients that this follower redirects cannot reach the leader; "" if they can."""
+        """Why clients that this follower redirects cannot reach the leader, or "".
+
+        It is "" unless a dial has failed and clients were redirected recently.
+        """
         return self._failure_since(self._redirected_at if self.is_conclusive else self._retried_at)
 
     @property

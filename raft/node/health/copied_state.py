@@ -26,7 +26,10 @@ class CopiedState:
     _is_writing: bool = False
 
     def update(self) -> None:
-        """Create or remove the file `copied` to match `is_copied`; the next call retries."""
+        """Create or remove the file `copied` to match `is_copied`, in a thread.
+
+        If that fails, the next call tries again.
+        """
         if not self._is_writing and (wanted := self.is_copied()) != self._is_stored:
             self._is_writing = True
             self.in_thread(self.directory.set_copied, wanted).addBoth(self._written, wanted)

@@ -197,7 +197,10 @@ class DivergenceWatch:
         return all(id in reports for id in self.context.server.configuration.ids)
 
     def ask(self, index: int) -> None:
-        """Ask all members to compare their digests of entry `index`."""
+        """Send this node's digest at entry `index` to all members, and ask for theirs.
+
+        It does nothing if this node does not have that digest.
+        """
         self._send_digest(index, asks=True)
 
     def _send_digest(self, index: int, asks: bool = False) -> None:
@@ -214,7 +217,11 @@ class DivergenceWatch:
     # Digests from other nodes.
 
     def heard(self, sender: str, message: StateDigest) -> None:
-        """Process a digest from another node."""
+        """Process a digest from another node.
+
+        This may send this node's digest in return, record that another node has diverged, or find
+        that this node has, which stops it.
+        """
         context = self.context
         if not context.turns.is_open or sender not in context.server.configuration.ids:
             return
@@ -292,7 +299,9 @@ class DivergenceWatch:
             self.agreed_index = max(self.agreed_index, index)
 
     def _confirm_copies(self, index: int, servers: list[str]) -> None:
-        """Clear the "copied" marks of `servers`, which agree on the digest at `index`, if possible.
+        """Stop treating the states of `servers` as copies, if their agreement confirms them.
+
+        `servers` have the same digest at `index`.
 
         A state that came from another node's snapshot is confirmed if `servers` include all voters
         that have not diverged, or form a majority even without the nodes whose state is copied.
@@ -354,7 +363,11 @@ class DivergenceWatch:
         self.dispute = evolve(dispute, sides=sides) if len(sides) > 1 else None
 
     def accuse(self, server: str, index: int, is_exact: bool) -> None:
-        """Record that another node has diverged, at entry `index` or before it."""
+        """Record and log that the member `server` has diverged.
+
+        With `is_exact`, entry `index` is the first that differs; otherwise an earlier one may be.
+        After `FAREWELL_SECONDS`, the member's handshakes are refused.
+        """
         incarnation = self._member(server)
         if incarnation is None:
             return
@@ -468,7 +481,7 @@ class DivergenceWatch:
         self.set_aside(found)
 
     def stop(self) -> None:
-        """Cancel the search, if there is one."""
+        """Cancel the search for the first entry that differs, if one is running."""
         narrowing, self.narrowing = self.narrowing, None
         if narrowing is not None and narrowing.deadline.active():
             narrowing.deadline.cancel()

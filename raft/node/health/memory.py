@@ -105,7 +105,10 @@ class Memory:
             )
 
     def check(self) -> None:
-        """Log a warning when the state nears its quota, or the process its memory limit."""
+        """Update `is_low`, and warn if the state nears its quota or the process its memory limit.
+
+        A warning is not repeated while its condition lasts.
+        """
         problem = quota_problem(self.status())
         before, self._logged = self._logged, problem["kind"] if problem else ""
         if problem and self._logged != before:

@@ -54,7 +54,11 @@ class Outages:
             self.pending.write(Batch([encode_sessions([])], now + timeout, nobody, Kind.KEEP_ALIVE))
 
     def own_fault(self) -> str:
-        """Return why this node could not serve clients as their leader, or "" if it could."""
+        """Return why this node could not serve clients as their leader, or "" if it could.
+
+        The possible reasons are a full disk, the setting `hold`, an expired certificate, and a
+        client port that cannot be reached.
+        """
         if self.context.storage.full:
             return "its disk is full"
         if self.context.settings.hold:

@@ -150,7 +150,11 @@ class Reports:
         return member is not None and self._senders.get(id) == member.incarnation
 
     def send(self, report: NodeReport) -> None:
-        """Send this node's report to all members."""
+        """Send this node's report to the connected members, and keep it in `newest`.
+
+        This also forgets the reports of former members, and samples the commit index, from which
+        the members' lag in seconds is computed.
+        """
         server, content = self.context.server, msgspec.msgpack.encode(report)
         ids = server.configuration.ids
         self._told = [id for id in sorted(ids) if self.network.send_report(id, content)]
@@ -168,7 +172,10 @@ class Reports:
             self._led_tick = self.ticks
 
     def is_near(self, id: str) -> bool:
-        """Return whether member `id` is connected and responsive."""
+        """Return whether member `id` is connected and responsive.
+
+        This node itself always counts as such.
+        """
         server = self.context.server
         if not self.network.is_connected(id):
             return id == server.id
@@ -224,7 +231,11 @@ class Reports:
         return report if report.role == "leader" and self.is_near(server.leader_id or "") else None
 
     def member(self, id: str, led: NodeReport | None, diverged: int | None) -> dict[str, object]:
-        """Return the status of member `id`. `led` is the leader's current health report, if any."""
+        """Return the health-related keys of the status of member `id`.
+
+        `led` is the leader's current health report, if any. `diverged` is the first entry at which
+        the member is known to differ, or None.
+        """
         entries, seconds = led.behind.get(id, (None, None)) if led else (None, None)
         report = self.newest.get(id, NodeReport())
         uptime = report.condition.uptime_seconds

@@ -79,7 +79,10 @@ class RowChecks:
         return self.context.replica.copied_index > self._confirmed_index
 
     def marked(self) -> None:
-        """Start computing a checksum, because the entry that was just applied is a marker."""
+        """Start computing a checksum of the rows, because the entry just applied requests one.
+
+        A computation that is still running is aborted.
+        """
         context, index = self.context, self.context.replica.last_applied
         self._marked_at = context.clock()
         self.stop()
@@ -117,7 +120,11 @@ class RowChecks:
         return RowsReport(own.index, own.checksum, own.is_copied, is_computing, self.machine.engine)
 
     def check(self, now: float) -> None:
-        """Compare the checksums, and on the leader request new ones. Call it once per second."""
+        """Compare the checksums, and on the leader request new ones. Call it once per second.
+
+        A member whose checksum differs from the majority's is recorded as diverged. If that member
+        is this node, it stops serving.
+        """
         found = {
             id: report.rows
             for id, report in self.reports.newest.items()

@@ -143,7 +143,11 @@ class SelfCheck:
         return "it is catching up with the cluster" if is_old or is_busy else ""
 
     def run(self, now: float) -> None:
-        """Take the measurements of the last second, and send a report if anything has changed."""
+        """Take the measurements of the last second, and send a report if anything has changed.
+
+        A node that is not idle and healthy reports every time, and any other once in `IDLE_CHECKS`
+        runs. This also checks the client port and the row checksums, and sets `due`.
+        """
         context, reports, alarm = self._context, self.reports, self._turn.alarm
         server, seconds = context.server, now - self._checked_at
         stalled = max(alarm.most_late, self._slowness.recent_stall)
@@ -178,7 +182,10 @@ class SelfCheck:
     def _report(
         self, now: float, seconds: float, stalled: float, lag: float, unsaved: float
     ) -> bool:
-        """Send a report, and return whether it remains valid for as long as the node is idle."""
+        """Measure, send a health report, and return whether the next ones may be omitted.
+
+        They may while the node stays idle, if it is healthy and no reachable member lags.
+        """
         server = self._context.server
         uncommitted_bytes = server.log.size_bytes(
             server.commit_index + 1, server.log.last_index + 1

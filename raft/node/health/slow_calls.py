@@ -117,7 +117,11 @@ class SlowCalls:
     # In the reactor's thread.
 
     def call_ended(self, call: Call) -> None:
-        """Give the connections back to the reactor, and record the call if it was slow."""
+        """Give the connections back to the reactor, and record the call if it was slow.
+
+        A slow call is also reported to the core, and counted as a stall. It is logged only if it
+        was a call into this node's own state machine.
+        """
         context = self.context
         self.network.stalled.end()
         self._report_after, self._is_overdue = BUSY_REPORT_SECONDS, False

@@ -37,7 +37,7 @@ REASONS: Final = {
 
 @define(eq=False)
 class SlowLeader:
-    """Decides whether this node is too slow to lead.
+    """Measures whether this node is too slow to lead, and if so transfers the leadership.
 
     Attributes:
         counts: how often the node gave up leadership, by reason.
@@ -74,7 +74,10 @@ class SlowLeader:
         return ""
 
     def check(self) -> None:
-        """Transfer leadership if this node leads, is slow, and knows a healthy voter."""
+        """Transfer leadership if this node leads, is slow, and knows a healthy voter.
+
+        It does nothing during the backoff that follows an earlier attempt.
+        """
         now = self.context.clock()
         if self.context.server.role is not Role.LEADER or now < self._not_before:
             return

@@ -106,7 +106,10 @@ class SlownessWatch:
         return self.context.settings.options.election_timeout_seconds
 
     def stalled(self, seconds: float) -> None:
-        """Record that the process has been stalled for the last `seconds`."""
+        """Record that the process has been stalled for the last `seconds`.
+
+        A stall of more than half an election timeout is counted, and logged at a limited rate.
+        """
         now = self.context.clock()
         # A long turn also makes the timer late. Count that as one stall.
         seconds = min(seconds, now - self._stalled_at)
@@ -131,7 +134,10 @@ class SlownessWatch:
         self._connected.clear()
 
     def check(self, turn_seconds: float = 0.0) -> None:
-        """Check the disk and the members, after a turn that took `turn_seconds`."""
+        """Count and log slow saves, and on a leader also silent members and slow round trips.
+
+        `turn_seconds` is the duration of the turn that is ending. A long one counts as a stall.
+        """
         now, timeout = self.context.clock(), self.context.settings.options.election_timeout_seconds
         self.due, slow = now + timeout / BEATS, SLOW * timeout
         if turn_seconds > slow:
@@ -163,7 +169,10 @@ class SlownessWatch:
         return True
 
     def save_seconds(self, now: float) -> float:
-        """Return for how long the oldest save in flight has been seen to be pending."""
+        """Return the seconds since a call of this method first saw the oldest save in flight.
+
+        The result is 0 if no save is in flight.
+        """
         oldest = self.unsaved[0][0] if self.unsaved else 0
         if oldest != self._awaited[0]:
             self._awaited = (oldest, now)

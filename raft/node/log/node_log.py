@@ -65,7 +65,10 @@ class NodeLog:
         self.encoding.skips.truncated(start)
 
     def save(self, save: out.Save, commands: Commands) -> None:
-        """Encode the entries that the core has appended, and prepare their save."""
+        """Encode and cache the entries that the core has appended, and prepare their save.
+
+        Nothing is written until `saves.submit` is called.
+        """
         chunks, start, end = [], 0, 0
         for entry in save.append:
             if isinstance(entry, _RANGES):

@@ -136,7 +136,7 @@ class RecordEncoding:
         self._led_since = None
 
     def records_of(self, entry: out.Append, payloads: list[bytes], kind: int = 1) -> bytes:
-        """Return the records of `entry`.
+        """Return the encoded records of `entry`, concatenated, and register any skip entries.
 
         If `entry` is a `Proposed`, then `payloads` are its commands, which are all of `kind`.
         """
@@ -171,8 +171,8 @@ class RecordEncoding:
     def now_us(self) -> int:
         """Return the cluster's time, in microseconds.
 
-        It does not advance on a follower, because all nodes that bootstrap a cluster must write an
-        identical first entry.
+        On a leader, this also advances `log_time_us`. The time does not advance on a follower,
+        because all nodes that bootstrap a cluster must write an identical first entry.
         """
         if self._led_since is not None:
             base_us, since = self._led_since

@@ -37,7 +37,10 @@ class Saves:
     """The next save to submit: `IStorage.save` with every argument bound except `waits`."""
 
     def saved(self, ticket: int) -> int:
-        """Complete the writes up to storage `ticket`, and return their last core ticket, or 0."""
+        """Complete the writes up to storage `ticket`, and return their last core ticket, or 0.
+
+        Their callbacks are called. It does nothing once the node has stopped.
+        """
         if not self.context.turns.is_open:
             return 0
         core_ticket = 0
@@ -51,7 +54,11 @@ class Saves:
     def mark(
         self, index: int, term: int, keep_log: bool, keep_from: int, then: Callable[[], None]
     ) -> None:
-        """Write a snapshot marker to the log, and call `then` once it is durable."""
+        """Write a snapshot marker to the log, and call `then` once it is durable.
+
+        The marker says that a snapshot covers the log up to entry `index` of `term`. With
+        `keep_log`, the entries from `keep_from` on stay in the log; otherwise none do.
+        """
         ticket = self._next(then)
         self.context.storage.mark_snapshot(ticket, index, term, keep_log, keep_from)
 

@@ -87,7 +87,11 @@ class BootstrapWatch:
         return sorted(self._awaited) if self.is_open else []
 
     def begin(self) -> None:
-        """Determine at startup whether this node may take part in bootstrapping the cluster."""
+        """Determine at startup whether this node may take part in bootstrapping the cluster.
+
+        A first member with a new log starts to wait for the other voters, and logs a warning if
+        that takes long. The result is reported to the core.
+        """
         context, server = self.context, self.context.server
         if not self.is_open:
             return
@@ -101,7 +105,7 @@ class BootstrapWatch:
         self._post_standing()
 
     def stop(self) -> None:
-        """Cancel the pending warning."""
+        """Cancel the timer of the warning about first members that have not answered."""
         if self._warning is not None and self._warning.active():
             self._warning.cancel()
 
@@ -157,7 +161,11 @@ class BootstrapWatch:
             self._post_standing()
 
     def outlived(self, peer: str) -> None:
-        """Handle `peer`'s report that the cluster has run without this node's data directory."""
+        """Handle `peer`'s report that the cluster has run without this node's data directory.
+
+        A node that has no entry from a leader yet then neither campaigns nor votes, and logs the
+        remedy once. Any other node ignores the report.
+        """
         if not self.is_open or not self.context.identity.cluster_id:
             return
         if not self._is_logged:

@@ -42,7 +42,10 @@ class Connections:
     """The time at which the unreachable members are checked again."""
 
     def heard(self, handshake: Handshake, is_member: bool) -> None:
-        """Remember the address that a node announces in its handshake."""
+        """Remember the address that a node announces in its handshake.
+
+        For a non-member, the address is also added to `foreign_nodes`, so that it can get replies.
+        """
         if handshake.address:
             self.said[handshake.server_id] = handshake.address
             if not is_member:

@@ -60,7 +60,12 @@ class ClonedDirectories:
         self._shown[handshake.server_id] = handshake.incarnation, max(term, handshake.term)
 
     def rejection_reason(self, handshake: Handshake, remedy: str) -> str | None:
-        """Return the reason to refuse a peer, ending in `remedy`, or None [RULES M9]."""
+        """Return the reason to refuse a peer, ending in `remedy`, or None [RULES M9].
+
+        A peer is refused if its term is lower than one that it has shown before, or if another
+        process with its data directory answers at its address. In the second case, that address may
+        be dialled again.
+        """
         id = handshake.server_id
         incarnation, term = self._shown.get(id, ("", 0))
         if incarnation == handshake.incarnation and 0 < handshake.term < term:
@@ -146,7 +151,10 @@ class KnownStarts:
         )
 
     def see(self, handshake: Handshake) -> bool:
-        """Durably record a peer's start before it is answered. Return False if that fails."""
+        """Durably record a peer's start before it is answered. Return False if that fails.
+
+        Only the starts of members are written to disk; see `note`.
+        """
         if not handshake.start_history.count:
             return True
         self.seen[handshake.server_id] = handshake.incarnation, handshake.start_history

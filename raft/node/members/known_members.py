@@ -75,6 +75,8 @@ class KnownMembers:
 
         A peer with a diverged state is refused too, for as long as this process runs, because the
         mark in its own directory may have been lost.
+
+        The incarnation, start history, cluster id and address of an accepted peer are remembered.
         """
         context, id = self.context, handshake.server_id
         member = context.server.configuration.member(id)
@@ -173,7 +175,11 @@ class KnownMembers:
             self.network.dismiss(self._is_outsider, "this node is no longer a member")
 
     def update(self) -> None:
-        """Connect to the members of the latest configuration and pin them, at the end of a turn."""
+        """Bring the connections in line with the latest configuration, at the end of a turn.
+
+        A leader also pins members, which records the ids of their data directories in the log. A
+        node without a cluster id adopts its leader's, and a removed node logs its removal.
+        """
         context, server = self.context, self.context.server
         configuration = server.configuration
         beside = self._still_needed(server)
@@ -286,6 +292,8 @@ class KnownMembers:
 
     def found(self, members: tuple[Member, ...]) -> None:
         """Bootstrap a cluster of `members` from this empty node.
+
+        This generates and stores a cluster id, and queues the bootstrap for the next turn.
 
         Raises:
             BadConfiguration: the node already has a log or a cluster, or is not among `members`.

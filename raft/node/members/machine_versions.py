@@ -130,6 +130,8 @@ class MachineVersions:
 
         A voter is always accepted, because it can store entries that it cannot apply, and stops by
         itself.
+
+        If a leader refuses a node that is joining, it also abandons that membership change.
         """
         configuration = self.context.server.configuration
         if handshake.versions[1] >= self.required or configuration.is_voter(handshake.server_id):
@@ -227,7 +229,11 @@ class MachineVersions:
             raise BadBackup(f"it has another schema, {_NOT_FINAL}")
 
     def update(self) -> None:
-        """On the leader, check new members and append a due switch, at the end of a turn."""
+        """On the leader, check new members and append a due switch, at the end of a turn.
+
+        A membership change is abandoned if a joining node does not support the required version. A
+        switch whose migration has failed is followed by an entry that skips it.
+        """
         server = self.context.server
         if not isinstance(server.state, Leader) or self.context.settings.hold:
             return

@@ -39,17 +39,25 @@ class Upgrades:
         return {id: found for id in others if (found := self.network.handshake_of(id)) is not None}
 
     def own_withheld(self) -> set[str]:
-        """Return the kinds of entries that this node asks leaders not to append."""
+        """Return the names of what this node asks leaders not to append.
+
+        They are the names in `replica.skips.withheld`, which result from skipped entries, and
+        `MANUAL` if this node's upgrades are manual.
+        """
         skipped = self.context.replica.skips.withheld
         return skipped | {MANUAL} if self.context.settings.upgrades == "manual" else skipped
 
     def withheld(self) -> set[str]:
-        """Return the kinds of entries that any member asks leaders not to append."""
+        """Return the union of `own_withheld` over this node and the connected members."""
         return self.own_withheld().union(*(each.withheld for each in self.handshakes().values()))
 
     @property
     def is_manual(self) -> bool:
-        """Whether upgrades are manual, so that entries must suit the previous release."""
+        """Whether upgrades are manual, so that entries must suit the previous release.
+
+        One connected member with that setting is enough. It is False in a cluster that the running
+        processes have bootstrapped, because no release preceded them.
+        """
         return MANUAL in self.withheld() and not self._is_new_cluster
 
     @property

@@ -254,7 +254,10 @@ class Restorations:
         current.timer = self.context.reactor.callLater(IDLE_SECONDS, self.give_up)
 
     def give_up(self) -> None:
-        """Append an entry that aborts the restore in progress."""
+        """Append an entry that aborts the restore in progress.
+
+        If a request of that restore is still being processed, the idle timer is restarted instead.
+        """
         current = self._of_this_term()
         if current is None:
             return
@@ -288,7 +291,11 @@ class Restorations:
 
 
 def holds_state(context: NodeContext, node_log: NodeLog) -> bool:
-    """Return whether a command may have changed the state since the cluster's bootstrap."""
+    """Return whether a command may have changed the state since the cluster's bootstrap.
+
+    A log that is compacted or long is assumed to hold such a command. Raises `NotAppended` if an
+    entry cannot be read.
+    """
     log, end = context.server.log, context.replica.last_applied + 1
     if log.first_index > 1 or end > SCAN_ENTRIES:
         return True

@@ -31,7 +31,7 @@ from raft.transport.overload import LONG_SECONDS, Admission
 PAUSE_SECONDS: Final = 0.1
 """This is less than `LONG_SECONDS`, so that a single stall does not produce a rate measurement."""
 MARK_SECONDS: Final = 0.02
-"""The minimum interval between two marks, which bounds their number."""
+"""The minimum interval between two samples of the backlog, which bounds their number."""
 
 Mark = tuple[int, int, float]
 """A sample of the backlog: (last log index, unapplied bytes up to that index, time)."""
@@ -60,7 +60,10 @@ class Backlog:
     _progressed_at: float = -math.inf
 
     def refusal(self, timeout_seconds: float, count: int = 1) -> Overloaded | None:
-        """Return the error that refuses `count` commands with this timeout, or None."""
+        """Return `Overloaded` if the backlog is too long for a write with this timeout, or None.
+
+        A refusal adds `count`, the number of commands, to `writes.refused_count`.
+        """
         if not self.admission.is_known:
             return None
         ahead_bytes = self.waiting_bytes + self.writes.queued_bytes

@@ -127,7 +127,10 @@ class Batch:
         return answer
 
     def finish(self, result: list[Outcome] | RaftError) -> None:
-        """Answer immediately, unless already answered. Use it only within the caller's own call."""
+        """Pass `result` to the batch's callback now, unless the batch is already answered.
+
+        During a turn, use `Answers.put` instead, because the callback may call into the node.
+        """
         if not self.answered:
             self.close()(result)
 

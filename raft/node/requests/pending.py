@@ -78,7 +78,11 @@ class PendingRequests:
     # Requests from callers.
 
     def write(self, batch: Batch) -> None:
-        """Queue a batch of commands for the next step, or refuse it."""
+        """Queue a batch of commands for the next step, or refuse it.
+
+        A refusal may call the batch's callback before this returns. A batch of a session may
+        instead wait for lower sequence numbers, or share the answer of an earlier copy.
+        """
         server = self.context.server
         if not self.context.turns.is_open:
             batch.finish(NodeStopped())
@@ -157,7 +161,11 @@ class PendingRequests:
     # Events for the core.
 
     def events(self, now: float) -> list[ev.Event]:
-        """Expire overdue requests, and return this turn's events for the core."""
+        """Expire overdue requests, and return this turn's events for the core.
+
+        The events propose the queued writes and ask to confirm the queued reads, which empties both
+        queues. Writes that cannot be appended now are refused.
+        """
         writes, reads = self.writes, self.reads
         events: list[ev.Event] = []
         if writes.deadlines.soonest <= now:
@@ -283,6 +291,8 @@ class PendingRequests:
         """Handle the loss of leadership: give appended batches a short deadline for their outcome.
 
         The next leader nearly always commits them, so their callers get results after a short wait.
+
+        Batches that are waiting for lower sequence numbers of their session are refused.
         """
         server = self.context.server
         grace = 4 * server.options.election_timeout_seconds

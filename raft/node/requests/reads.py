@@ -66,7 +66,10 @@ class ReadBatch:
         return answer
 
     def finish(self, result: list[Outcome] | RaftError) -> None:
-        """Answer immediately, unless already answered. Use it only within the caller's own call."""
+        """Pass `result` to the batch's callback now, unless the batch is already answered.
+
+        During a turn, use `Answers.put` instead, because the callback may call into the node.
+        """
         if not self.answered:
             self.close()(result)
 
@@ -139,9 +142,12 @@ class Reads:
         clock: Callable[[], float] = lambda: -math.inf,
         age_seconds: Callable[[], float] = lambda: math.inf,
     ) -> list[ReadBatch]:
-        """Return the batches that may be answered from the state at `last_applied` [RULES R5].
+        """Remove and return the batches that the state at `last_applied` may answer [RULES R5].
 
-        The caller must answer them immediately, because leases are checked against `clock` here.
+        Reads whose leader lease has expired are queued again, for confirmation by a quorum.
+
+        The caller must answer the returned batches immediately, because leases are checked against
+        `clock` here.
         """
         found = self._ready_locally(last_applied, age_seconds) if self.local else []
         due = [each for each in self.confirmed if each[0] <= last_applied]
@@ -172,7 +178,10 @@ class Reads:
         self.confirmed.append((batch.index, batch.valid_until, parts))
 
     def split(self, batch: ReadBatch) -> list[ReadBatch]:
-        """Return `batch`, or a batch for each of its queries if these have different callers."""
+        """Return `[batch]`, or a batch for each of its queries if these have different callers.
+
+        The new batches replace `batch` in the deadlines and in `waiting_bytes`.
+        """
         parts = batch.apart()
         if parts != [batch]:
             for part in parts:

@@ -118,7 +118,11 @@ class SessionOrder:
     joined_count: int = 0
 
     def write(self, sequence_range: SequenceRange, batch: Batch) -> None:
-        """Queue a batch, join it to its original, hold it for lower numbers, or refuse it."""
+        """Queue a batch of a session if its sequence numbers are next in order.
+
+        A duplicate of commands in flight shares their answer instead. A batch that came early waits
+        for the lower numbers. A batch is refused if too many are unanswered or waiting.
+        """
         pending_session = self.pending_sessions.get(sequence_range.session)
         if pending_session is None:
             pending_session = self.pending_sessions[sequence_range.session] = PendingSession(

@@ -62,7 +62,10 @@ class Writes:
         return self.queued_bytes >= TURN_BYTES
 
     def take_queued(self) -> list[Batch]:
-        """Empty the queue, and return its batches except those that are already answered."""
+        """Empty the queue, and return its batches except those that are already answered.
+
+        The batches are marked as `taken`. One without commands is answered with no outcomes.
+        """
         self.queued_bytes = 0
         if not self.queued:
             return []
@@ -106,7 +109,11 @@ class Writes:
         return self.appended[0].start, self.appended[-1].end
 
     def applied(self, first: int, outcomes: list[Outcome], now: float = 0.0) -> None:
-        """Distribute the outcomes of the entries from index `first` on to their batches."""
+        """Distribute the outcomes of the entries from index `first` on to their batches.
+
+        A batch is answered once it has all of its outcomes. In a batch of independent callers,
+        those whose commands are applied are answered at once.
+        """
         end, at = first + len(outcomes), first
         while self.appended and self.appended[0].start < end:
             batch = self.appended[0]
@@ -144,6 +151,8 @@ class Writes:
 
         Their outcome is not definite yet, because a node that still has them may be elected. A
         batch therefore waits until an entry is applied at its index [RULES L9].
+
+        An indivisible batch that is only partly overwritten fails at once with `OutcomeUnknown`.
         """
         while self.appended and self.appended[-1].end > start:
             batch = self.appended.pop()

@@ -91,6 +91,9 @@ class Receiving:
         """Write a chunk, and return the message that the core should process now.
 
         The core learns of the last chunk only later, when the snapshot is durable.
+
+        A chunk from an older term, or of a snapshot whose entries are already committed here, is
+        not written. If writing fails, the partial snapshot is dropped and a warning is logged.
         """
         server = self.context.server
         if message.term < server.current_term:

@@ -154,7 +154,11 @@ class SendingSnapshots:
         return [transfer.index for transfer in self._transfers.values()]
 
     def begin(self, start: out.StartSnapshot) -> None:
-        """Send the newest snapshot to a peer whose next entry is compacted away."""
+        """Send the newest snapshot to a peer whose next entry is compacted away.
+
+        It does nothing if a transfer to that peer is running. The core gets `SnapshotSent` when the
+        transfer ends.
+        """
         if start.peer in self._transfers:
             return
         server = self.context.server

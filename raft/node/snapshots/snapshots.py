@@ -128,7 +128,9 @@ class Snapshots:
             )
 
     def take(self) -> Deferred[int]:
-        """Take a snapshot of the applied state, and fire with its index once it is in the log.
+        """Take a snapshot of the applied state, and fire with its last index once it is durable.
+
+        If nothing was applied since the last snapshot, it fires with the index of that one.
 
         If a snapshot is already being taken, the caller gets its outcome. Cancelling only stops the
         wait, and the snapshot is still taken.
@@ -144,7 +146,8 @@ class Snapshots:
         """Replace the newest snapshot, which is damaged.
 
         The replacement needs a higher index, so that a follower cannot combine it with chunks of
-        the old one.
+        the old one. If nothing was applied since, this only appends an entry without effect, and a
+        later call takes the snapshot.
         """
         context = self.context
         if context.replica.last_applied > context.server.snapshot_index:
@@ -253,7 +256,10 @@ class Snapshots:
     # Transfers between nodes, and stopping.
 
     def installed(self, index: int) -> None:
-        """Begin a new snapshot period, because the leader's snapshot has replaced the state."""
+        """Begin a new snapshot period, because the leader's snapshot has replaced the state.
+
+        The state is also marked as a copy, so that it does not count in a dispute about digests.
+        """
         self.context.replica.copied_index = index
         self.policy.taken(self.receiving.stored_bytes, by_policy=False)
 

@@ -58,7 +58,9 @@ class Applying:
     """(next index, end index, records, byte offset) of partly applied committed records."""
 
     def may_postpone(self) -> bool:
-        """Return whether this node, which has just saved new entries, may skip applying.
+        """Return whether this node, which has just saved new entries, may apply in a later turn.
+
+        Only a follower may, if few entries are unapplied and no query is waiting.
 
         A follower learns of a commit only with the next write or heartbeat, so it is up to a
         heartbeat behind in any case. Applying several entries at once costs far less than applying
@@ -72,7 +74,11 @@ class Applying:
         )
 
     def turn(self) -> None:
-        """Apply entries for a few milliseconds, and queue the answers that become available."""
+        """Apply entries for a few milliseconds, and queue the answers that become available.
+
+        It also continues a restore, answers the reads that are ready, evicts cached records, and
+        starts a snapshot if one is due. If work remains, it schedules another turn.
+        """
         context, log, pending = self.context, self.log, self.pending
         replica, reads, writes = context.replica, pending.reads, pending.writes
         installing, skips, end = (

@@ -38,7 +38,11 @@ class DueTimers:
     _wake_up: Any = None
 
     def append_due(self) -> None:
-        """Append a batch of due timers. Call it only on a leader that has applied its own term."""
+        """Append a batch of due timers. Call it only on a leader that has applied its own term.
+
+        It does nothing while a batch is in flight. If a timer will be due soon, it schedules a turn
+        for that time.
+        """
         context = self.turn.context
         if self._is_in_flight:
             return

@@ -29,7 +29,11 @@ class Sending:
     """Messages that must not be sent before a save is durable."""
 
     def carry_out(self, sends: Iterable[out.Send]) -> None:
-        """Send the held messages whose save is now durable, then send or hold each of `sends`."""
+        """Send the held messages whose save is now durable, then send or hold each of `sends`.
+
+        An AppendEntries with entries is dropped if this node no longer leads in its term, or no
+        longer has the entries.
+        """
         held, server, network = self.held, self.context.server, self.context.network
         leaving = []
         while held and held[0].after <= server.saved_ticket:

@@ -72,7 +72,11 @@ class Ticks:
         return cls(turn.context, turn, timed, date, lambda: skips.withheld, timers)
 
     def append_due(self) -> None:
-        """Append a tick if one is due. Call this after each apply and each heartbeat."""
+        """On the leader, append a tick and the entries of timers if they are due.
+
+        Call this after each apply and each heartbeat. Ticks are delayed after an election or a
+        stall; see `GRACE_SECONDS`.
+        """
         context = self.context
         server, leader = context.server, context.server.state
         if not isinstance(leader, Leader) or context.replica.is_restoring:

@@ -1,4 +1,4 @@
-"""The turns of a node: the events of one reactor iteration become one step of the core.
+"""The turns of a node, each of which passes the events of one reactor iteration to the core.
 
     receive, write, read, saved ... -> queued events -> step(events, now) -> Outputs
                                                      -> restore, save, send, answer, apply
@@ -120,7 +120,10 @@ class Turn:
         self.turned()
 
     def fail(self, error: BaseException) -> None:
-        """Stop the node because of `error`, and report the error to `failed`."""
+        """Stop the node because of `error`, and report the error to `failed`.
+
+        It does nothing if the node has stopped already.
+        """
         if self.context.turns.is_open:
             self.stop()
             self.failed(error)
@@ -287,7 +290,11 @@ class Turn:
     # Carrying out the outputs, in the order of the fields of `Outputs`.
 
     def _carry_out(self, outputs: out.Outputs, waits: bool) -> int:
-        """Carry out `outputs`. Return the ticket of their save if it is already durable, else 0."""
+        """Carry out `outputs`. Return the ticket of their save if it is already durable, else 0.
+
+        The ticket is the core's number for that save. With `waits`, the storage may complete the
+        save within this call.
+        """
         save, saved = outputs.save, 0
         if outputs.restore is not None:
             self._restore(outputs.restore, save)

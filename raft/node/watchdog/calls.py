@@ -194,7 +194,11 @@ class MachineCalls:
     watchdog: Watchdog = Factory(lambda: Watchdog(has_thread=False))
 
     def run(self, method: str, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
-        """Call `function`, which invokes the state machine's `method` and must not take a turn."""
+        """Call `function` while the watchdog sends keepalives for it, and return its result.
+
+        `method` names the state machine's method in logs and in the status. `function` must not run
+        a turn of the node.
+        """
         watchdog = self.watchdog
         if watchdog.mark is not None:
             # This is a nested call: the state machine has called its node, for example to take a
