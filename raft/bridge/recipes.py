@@ -28,7 +28,7 @@ class RemoteCoordination(PerProcess[Coordination]):
     """A `Coordination` for each process, with a lease and locks of its own."""
 
     def __init__(self, client: RemoteClient, lease_seconds: float) -> None:
-        """Validate the arguments; raise `BadConfiguration` if they are invalid."""
+        """Raise `BadConfiguration` if `lease_seconds` is invalid or the client has no sessions."""
         if not client.has_sessions:
             raise BadConfiguration(
                 "client: coordination needs a client with sessions=True, the default"
@@ -76,7 +76,7 @@ class RemoteCoordination(PerProcess[Coordination]):
         return RemoteLock(self, make, LockUsers(claim))
 
     def bound(self, value: T) -> Bound[T]:
-        """Return a reference to `value`, an object in this process's background thread."""
+        """Wrap `value`, which lives in this process's background thread, in a `Bound` reference."""
         return Bound(self.thread(), value)
 
 
@@ -89,7 +89,11 @@ class RemoteLock:
     users: LockUsers
 
     def acquire(self, owner: Owner, timeout: float | None) -> Call[Hold]:
-        """Return the call that waits for the lock; raise `AlreadyHeld` if it would deadlock."""
+        """Return the call that waits for the lock; raise `AlreadyHeld` if it would deadlock.
+
+        The call itself fails with `AlreadyHeld` if `owner` asks for a second read lock while a
+        writer is queued.
+        """
         conflict, name = self.users.conflict(owner), self.users.claim.name
         if conflict is Conflict.CERTAIN:
             raise AlreadyHeld(name)
@@ -104,7 +108,11 @@ class RemoteLock:
         return self.coordination.call(at_once, Hold.release)
 
     def try_acquire(self, owner: Owner) -> Call[Hold | None]:
-        """Return the call that takes the lock if it is free."""
+        """Return the call that takes the lock if it is free.
+
+        The call's result is the hold, or None if the lock is taken. Raises `AlreadyHeld` if `owner`
+        still holds this exclusive lock object from an earlier `acquire`.
+        """
         self.users.conflict(owner)
         return self.coordination.call(
             lambda c: self.make(c).try_acquire(), lambda hold: hold and hold.release()
@@ -112,7 +120,10 @@ class RemoteLock:
 
 
 def inner(lease: LeaseOf) -> Lease | None:
-    """Return the referenced lease; raise `BadConfiguration` if it belongs to a parent process."""
+    """Return the Twisted `Lease` that `lease` refers to, or None if `lease` is None.
+
+    Raises `BadConfiguration` in a forked child, if the lease belongs to the parent process.
+    """
     if lease is None:
         return None
     lease.thread()
@@ -162,7 +173,10 @@ def next_leader(succession: Bound[Succession]) -> Call[Elected | None]:
 
 
 def as_future(remote: Bound[T], event: Callable[[T], Deferred[None]]) -> asyncio.Future[None]:
-    """Return a future of the running loop for a Deferred of the background thread."""
+    """Return an asyncio future for the Deferred that `event` gets from the object `remote`.
+
+    `event` runs in the background thread. Cancelling the future cancels the Deferred.
+    """
     future = asyncio.get_running_loop().create_future()
     call = remote.call(event)
     ended = call.start_async()

@@ -51,7 +51,10 @@ class Remote(Generic[T]):
         raise NotImplementedError
 
     def get(self, thread: ReactorThread | None = None) -> T:
-        """Return the object. Call this in its thread, which may be passed to save a look-up."""
+        """Return the object. Call this only in the background thread.
+
+        Pass that thread as `thread` to save a look-up.
+        """
         raise NotImplementedError
 
     def call(
@@ -108,7 +111,11 @@ class Bound(Remote[T]):
         return made
 
     def release(self, method: Callable[[T], Awaitable[R] | None]) -> Call[R]:
-        """Return a call that releases something, and so continues if its caller stops waiting."""
+        """Return a `Call` of `method` on the object, for releasing a lock, lease or queue item.
+
+        Once started, the call continues even if its caller stops waiting, and process exit waits
+        for it briefly.
+        """
         return Call(self.thread(), lambda: method(self.value), is_release=True)
 
     def release_later(self, method: Callable[[T], Any]) -> None:
@@ -127,7 +134,11 @@ class PerProcess(Remote[T]):
     """
 
     def __init__(self, make: Callable[[Any], T], close: Callable[[T], object]) -> None:
-        """`make` builds the object from a reactor; `close` closes one that is built too late."""
+        """Store the two functions, without creating the object yet.
+
+        `make` builds the object from a reactor. `close` is called only for an object that is built
+        after this reference was closed.
+        """
         self.is_closed = False
         self._make, self._close = make, close
         self._made: dict[ReactorThread, T] = {}
@@ -151,7 +162,10 @@ class PerProcess(Remote[T]):
         return made
 
     def close(self, method: Callable[[T], Any]) -> Call[None] | None:
-        """Return the call that closes the object; None if this process has not used it."""
+        """Mark this reference as closed, and return a `Call` that closes the object with `method`.
+
+        Returns None if this process has not used the object.
+        """
         self.is_closed = True
         if self.user_pid != os.getpid():
             return None
@@ -191,5 +205,8 @@ class RemoteClient(PerProcess[RaftClient]):
         super().__init__(make, lambda client: client.close(keep_session=True))
 
     def plain(self, value: Any) -> Any:
-        """Return `value` in a form that needs none of the application's hooks."""
+        """Convert `value` to built-in types with the application's codec, in the caller's thread.
+
+        The background thread can then encode the result without running application code.
+        """
         return value if self._is_plain else PLAIN.decode_trusted(self.codec.encode(value))

@@ -123,7 +123,11 @@ class ReactorThread:
                     call.cancel()
 
     def flush(self) -> None:
-        """Wait briefly until all releases have reached the cluster."""
+        """Block until the releases in flight have finished, but for at most `EXIT_SECONDS`.
+
+        A release is a call that gives up a lock, a lease or a queue item. This runs at process
+        exit.
+        """
         deadline = time.monotonic() + EXIT_SECONDS
         marks: list[None] = []
         self.submit(lambda: marks.append(None))
@@ -230,7 +234,11 @@ class Call(Generic[T]):
         self.lock: threading.Lock | None = None
 
     def wait(self) -> T:
-        """Start the call, and block until it has finished. An interrupted call is abandoned."""
+        """Start the call, block until it has finished, and return its result or raise its error.
+
+        An interrupted call is abandoned. Where blocking is impossible, as in the background thread
+        or at interpreter exit, a release is only scheduled, and any other call raises.
+        """
         thread = self._thread
         if thread.is_running_here or thread.lock_type is not threading.Lock or sys.is_finalizing():
             self._without_waiting()
@@ -287,7 +295,7 @@ class Call(Generic[T]):
         self._thread.submit(self.start if self._is_release else self.cancel)
 
     def start(self) -> None:
-        """Call the function in the background thread, unless it has been called already."""
+        """Call the function, unless that has been done. This runs in the background thread."""
         if self._is_done or self._deferred is not None:
             return
         self._thread.releases += self._is_release

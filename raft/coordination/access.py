@@ -97,7 +97,11 @@ class Access:
         return self.express.is_closed
 
     def write(self, *command: object, timeout: float | None = None) -> Deferred[Any]:
-        """Write a command, which is applied exactly once."""
+        """Write the command made of these words, and fire with its result. It is applied once.
+
+        A `not-ready` refusal is retried up to `READY_TRIES` times. Other refusals are converted by
+        `typed`.
+        """
         return self._ask(self._write, list(command), timeout, passthru, READY_TRIES)
 
     def write_in_line(self, command: list[object], timeout: float) -> Deferred[Any]:
@@ -132,7 +136,11 @@ class Access:
     async def retry(
         self, request: Callable[[], Deferred[T]], is_wanted: Callable[[], bool] = lambda: True
     ) -> T:
-        """Retry an idempotent request until it succeeds, is refused, or is no longer wanted."""
+        """Call the idempotent `request` until it succeeds, and return its result.
+
+        Transient errors are logged and retried after `PAUSE_SECONDS`. The error is raised if it is
+        a final refusal, if `is_wanted()` is false, or if this object is closed.
+        """
         while True:
             try:
                 return await request()
@@ -145,7 +153,11 @@ class Access:
             await self.sleep(PAUSE_SECONDS)
 
     async def clean_up(self, release: Callable[[], Deferred[Any]], kind: ErrorType) -> None:
-        """Call `release` for a block that ends with an exception, and wait for it only briefly."""
+        """Call `release` for a `with` block that ends with an exception of the type `kind`.
+
+        This waits for at most `GRACE_SECONDS`, and ignores a `RaftError`; the release continues in
+        the background. After `GeneratorExit` the release is only scheduled.
+        """
         if kind is GeneratorExit:
             # A coroutine that is being closed must not await. If the garbage collector closes it,
             # this may also run in any thread, or in the middle of the client's own code.
@@ -162,7 +174,11 @@ class Access:
         return deferLater(self.clock, max(0.0, seconds))
 
     def run(self, work: Work[T], timeout: float | None = None) -> Deferred[T]:
-        """Run a coroutine that `close` cancels, and that fails with `Timeout` after `timeout`."""
+        """Run the coroutine `work`, and return a Deferred for its result.
+
+        `close` cancels it. If `timeout` is given, it is cancelled after that many seconds, and the
+        Deferred fails with `Timeout`.
+        """
         try:
             if timeout is not None:
                 checked_timeout(timeout)
@@ -181,7 +197,11 @@ class Access:
         return result
 
     def track(self, task: Deferred[T]) -> Deferred[T]:
-        """Register a Deferred to be cancelled by `close`."""
+        """Register `task` to be cancelled by `close`, and return it.
+
+        If this object is already closed, the task is cancelled at once. A task that is cancelled by
+        closing fails with `NotAppended`.
+        """
         self._tasks[task] = None
         task.addBoth(self._ended, task)
         if self.is_closed:
@@ -195,7 +215,7 @@ class Access:
         return result
 
     def close(self) -> Deferred[None]:
-        """Cancel all tasks, and close the second client."""
+        """Cancel all tracked tasks, and close the client `express`, but not the application's."""
         closed = self.express.close()
         for task in list(self._tasks):
             if task in self._tasks:

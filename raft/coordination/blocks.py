@@ -78,7 +78,11 @@ class Conflict(Enum):
 
 @frozen
 class Claim:
-    """A share of a lock. `scope` identifies the `Coordination` through which it is requested."""
+    """The part of a lock that one request asks for, used to detect a caller's self-deadlock.
+
+    The request takes `share` of the lock's `size` units. `scope` identifies the `Coordination`
+    through which it is made.
+    """
 
     scope: object
     name: str
@@ -87,7 +91,10 @@ class Claim:
     kind: str = "lock"
 
     def conflict(self, owner: Owner) -> Conflict:
-        """Return whether `owner` would wait for itself if it requested this share."""
+        """Return the `Conflict` that says whether `owner` would wait for itself for this claim.
+
+        Only the locks that `owner` holds in open `with` blocks are considered.
+        """
         shares = sum(
             block.claim.share
             for block in owner.blocks
@@ -136,7 +143,11 @@ class Block:
 
 
 def entering(manager: object) -> Block:
-    """Return the block that `manager` is about to enter; call it first in `__enter__`."""
+    """Return the `Block` for the `with` statement that is entering `manager`.
+
+    Call this first in `__enter__`. If the caller is not a `with` statement, the result is a new
+    block that no exit is paired with.
+    """
     found, _looked_up.exit = getattr(_looked_up, "exit", None), None
     exit = None if found is None else found()
     if exit is not None and exit.args[1] is manager:
@@ -204,14 +215,17 @@ def _exit(
 
 @define(eq=False)
 class LockUsers:
-    """The blocks that are open on one lock object, and its last hold outside a block."""
+    """Tracks who holds one lock object, to detect self-deadlocks and to match exits to holds.
+
+    It records the open `with` blocks, and the last exclusive hold that `acquire` returned.
+    """
 
     claim: Claim
     _open: dict[Block, None] = Factory(dict)
     _acquired: tuple[Owner, Held] | None = None
 
     def conflict(self, owner: Owner) -> Conflict:
-        """Return whether `owner` would wait for itself if it requested this lock.
+        """Return the `Conflict` that says whether `owner` would wait for itself for this lock.
 
         Raises:
             AlreadyHeld: `owner` has called `acquire` on this exclusive lock, and has not released
@@ -223,7 +237,10 @@ class LockUsers:
         return self.claim.conflict(owner)
 
     def acquired(self, hold: Held | None, owner: Owner) -> None:
-        """Record the result of `acquire`. The caller may pass that hold on to another owner."""
+        """Record that `acquire` returned `hold` to `owner`, so that a second request is refused.
+
+        Only exclusive holds are recorded. Nothing happens if `hold` is None.
+        """
         if hold is not None and self.claim.share == self.claim.size:
             self._acquired = owner, hold
 
@@ -233,7 +250,11 @@ class LockUsers:
         self._open[block] = None
 
     def left(self, block: Block) -> Any:
-        """End a block; return its hold, or None if no block is open."""
+        """End a `with` block, and return the hold to release, or None if no block is open.
+
+        If `block` has no hold, as with `ExitStack`, another open block is ended in its place,
+        preferably the caller's newest.
+        """
         if block.hold is None:
             owner = current_owner()
             # The exit is unpaired, so guess: take the caller's newest block. Failing that, a block

@@ -139,7 +139,11 @@ class Coordination:
     def set(
         self, key: str, value: object, *, lease: Lease | None = None, ttl: float | None = None
     ) -> Deferred[int]:
-        """Store a value that ends with `lease` or after `ttl` seconds; fire with the revision."""
+        """Store a value under `key`, and fire with the revision of the write.
+
+        With `lease`, which is opened if necessary, the key is deleted when that lease ends. With
+        `ttl`, it is deleted after that many seconds.
+        """
         if lease is None and ttl is None:
             # Omitting the options dict spares the codec a check of the command's nesting depth.
             return self._access.write("set", key, value)
@@ -160,7 +164,9 @@ class Coordination:
     def scan(
         self, prefix: str = "", limit: int = 1000, after: str | None = None
     ) -> Deferred[list[list[Any]]]:
-        """Fire with a page of `[key, value, revision]`. Pass its last key as `after` for the next.
+        """Fire with up to `limit` rows `[key, value, revision]` whose keys begin with `prefix`.
+
+        The rows are sorted by key. Pass the last key as `after` to get the next page.
 
         An empty page marks the end.
         """
@@ -187,7 +193,9 @@ class Coordination:
         return self._access.write("commit", conditions, then, otherwise).addCallback(committed)
 
     def watch(self, key: str, *, after: int | None = None, reload: bool = False) -> Watch:
-        """Return the changes of a key, or of a directory: a name that is empty or ends in `/`.
+        """Return a `Watch`, which yields the changes of a key or of all keys in a directory.
+
+        A directory is a name that is empty or ends in `/`.
 
         Args:
             key: the key or directory to watch.

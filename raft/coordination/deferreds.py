@@ -33,7 +33,11 @@ class Signal:
         self._due.pop(waiting, None)
 
     def fire(self, result: Failure | None = None) -> None:
-        """Wake all waiters in a loop, so that one which calls `fire` again does not recurse."""
+        """Fire the Deferreds of all current waiters with `result`, in the order of their arrival.
+
+        A `Failure` makes them fail. If a callback calls `fire` again, the outer call delivers that
+        result too, so there is no recursion.
+        """
         self._due.update(dict.fromkeys(self._waiting, result))
         self._waiting.clear()
         if self._is_firing:
@@ -66,7 +70,10 @@ class Slots:
         return self._free == self._count and not self._waiting
 
     def take(self) -> Deferred[None] | None:
-        """Take a slot. Return None if one is free, or else a Deferred that fires when one is."""
+        """Take a slot, and return None if that succeeded at once.
+
+        Otherwise return a Deferred that fires once the caller has been given a slot.
+        """
         if self._free and not self._waiting:
             self._free -= 1
             return None
@@ -100,7 +107,11 @@ class Linger:
         self._call: Any = None
 
     def wait(self) -> Deferred[None]:
-        """Return a Deferred that fires at the next `flush`, or when the delay has passed."""
+        """Return a Deferred that fires at the next `flush`.
+
+        The first waiter also starts a timer that calls `flush` after `seconds`, so later waiters
+        may wait for less.
+        """
         if self._call is None:
             self._call = self._clock.callLater(self._seconds, self.flush)
         return self._signal.wait()
@@ -150,7 +161,10 @@ class RateLimiter:
 
 
 def shielded(inner: Deferred[T]) -> Deferred[T]:
-    """Return a Deferred for the result of `inner` that can be cancelled without affecting it."""
+    """Return a Deferred for the result of `inner`; cancelling it does not cancel `inner`.
+
+    The result moves to the new Deferred, and `inner` continues with None.
+    """
     # A Deferred without a canceller drops the one result that comes after it was cancelled.
     outer: Deferred[T] = Deferred()
     inner.addBoth(outer.callback)

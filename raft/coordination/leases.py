@@ -70,7 +70,11 @@ class Lease:
         self._doubts = 0
 
     def open(self) -> Deferred[None]:
-        """Open the lease, and fire when it is open. If the write fails, the lease is lost."""
+        """Open the lease, and fire when it is open. If the write fails, the lease is lost.
+
+        Once open, it is renewed in the background. Opening it again does nothing, and a lost lease
+        fails with `LeaseLost`.
+        """
         if self.is_lost:
             return fail(self._loss())
         if self.id:
@@ -100,7 +104,10 @@ class Lease:
 
     @property
     def seconds_left(self) -> float:
-        """How long the last renewal remains valid. It is 0 or less if the lease is in doubt."""
+        """The seconds for which the owner can still rely on the lease without another renewal.
+
+        It is 0 or less if the lease is in doubt or not yet open. It ignores `is_lost`.
+        """
         return float(self._sent_at + self.seconds / DRIFT - self._access.clock.seconds())
 
     @property
@@ -134,7 +141,9 @@ class Lease:
         return counting.addErrback(lambda failure: failure.trap(LeaseLost) and None)
 
     def end(self) -> Deferred[bool]:
-        """Release everything that the lease owns, and fire with whether the cluster confirmed it.
+        """End the lease, which releases its locks, keys and items, and stop renewing it.
+
+        Fires with True if the cluster confirmed that it has ended the lease.
 
         This never fails, because a lease that is no longer renewed expires anyway.
         """
@@ -199,7 +208,11 @@ class Lease:
             await access.sleep(PAUSE_SECONDS / 2)
 
     async def _renew_slowly(self, seconds: float) -> None:
-        """Renew the lease with `seconds` as the timeout, as a busy leader or slow disk needs."""
+        """Try once to renew the lease, through the application's client, within `seconds`.
+
+        This runs beside the renewals with short timeouts, which a busy leader or a slow disk may
+        never answer in time.
+        """
         self._is_renewing_slowly = True
         try:
             await self._renew(self._access.client, seconds)

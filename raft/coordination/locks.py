@@ -62,7 +62,10 @@ class Hold:
 
     @property
     def proof(self) -> list[Value]:
-        """A condition for `Coordination.commit` that is true exactly while the lock is held."""
+        """A condition for `Coordination.commit` that is true exactly while the lock is held.
+
+        Pass it in `conditions` to make a transaction depend on this hold.
+        """
         return ["held", self.name, self.token, self._place.id]
 
     @property

@@ -60,20 +60,31 @@ class Item:
         return self._end("done")
 
     def back(self, delay: float = 0) -> Deferred[bool]:
-        """Count a failed attempt, and offer the item again after `delay` seconds."""
+        """Count a failed attempt, and offer the item again after `delay` seconds.
+
+        An item with no attempts left becomes `failed` instead. Fires with False if this delivery
+        has already ended.
+        """
         return self._end("back", delay)
 
     def leave(self) -> Deferred[None]:
-        """Return the item to the queue unprocessed, without using up an attempt."""
+        """Return the item to the queue unprocessed. Unlike `back`, this uses up no attempt."""
         self.is_settled = True
         return self._place.leave()
 
     def extend(self, seconds: float) -> Deferred[bool]:
-        """Extend this delivery so that it ends `seconds` from now."""
+        """Extend this delivery so that it ends `seconds` from now.
+
+        Fires with False if the delivery has already ended.
+        """
         return self._write("extend", seconds)
 
     def _end(self, verb: str, *words: object) -> Deferred[bool]:
-        """End this delivery. An outage must not leave the item with a worker that has moved on."""
+        """End this delivery with the command `verb`; fire with whether it was still in progress.
+
+        A failed write is retried in the background, so that an outage does not leave the item with
+        a worker that has moved on.
+        """
         return self._place.release_with(lambda: self._write(verb, *words)).addCallback(
             self._settled
         )
@@ -115,11 +126,17 @@ class WorkQueue:
     name: str
 
     def put(self, value: object, *, delay: float = 0, attempts: int = ATTEMPTS) -> Deferred[int]:
-        """Add an item that is offered after `delay` seconds; fire with its id."""
+        """Add an item that is offered after `delay` seconds; fire with its id.
+
+        After `attempts` failed deliveries it is no longer offered, and is listed by `failed`.
+        """
         return self._access.write("put", self.name, value, {"delay": delay, "attempts": attempts})
 
     def get(self, *, seconds: float = 300, timeout: float | None = None) -> Deferred[Item]:
-        """Wait for an item, and keep it for `seconds` or until the lease ends.
+        """Wait for an item, and fire with its delivery as an `Item`.
+
+        The worker has `seconds` to finish it. After that, or when the lease ends, the item is taken
+        back. `timeout` limits the wait for an item.
 
         Cancelling the call does not use up any item's attempt. It raises the errors of
         `Lock.acquire`.
@@ -144,19 +161,25 @@ class WorkQueue:
         return self.get()
 
     def counts(self) -> Deferred[dict[str, int]]:
-        """Count items that are `ready`, `delayed`, `given` and `failed`, and workers `waiting`."""
+        """Fire with a dict that counts this queue's items by stage, and its waiting requests.
+
+        The keys are `ready`, `delayed`, `given` (delivered to a worker), `failed` and `waiting`.
+        """
         return self._access.read("queue", self.name)
 
     def failed(self, limit: int = 1000, after: int = 0) -> Deferred[list[list[Any]]]:
-        """Fire with `[id, value]` for the items with no attempts left and an id above `after`."""
+        """Fire with a list of up to `limit` pairs `[id, value]` of items with no attempts left.
+
+        Only ids above `after` are listed, in ascending order.
+        """
         return self._access.read("failed", self.name, limit, after)
 
     def retry(self, id: int) -> Deferred[bool]:
-        """Offer a failed item again; fire with whether it had failed."""
+        """Offer a failed item again with all its attempts; fire with False if there is none."""
         return self._access.write("retry", self.name, id)
 
     def drop(self, id: int) -> Deferred[bool]:
-        """Remove a failed item; fire with whether it had failed."""
+        """Remove the failed item `id`; fire with False if there is no such failed item."""
         return self._access.write("drop", self.name, id)
 
 

@@ -112,7 +112,7 @@ class SingletonService(Service):
         return stopped
 
     async def _unless_stopped(self, waiting: Deferred[Any]) -> Any:
-        """Await `waiting`, which `stopService` cancels. A stop interrupts only such waits."""
+        """Return the result of `waiting`, which is cancelled if the service is stopped."""
         self._waiting = waiting
         if not self.running:
             waiting.cancel()
@@ -136,7 +136,11 @@ class SingletonService(Service):
         stopped.fire()
 
     async def _term(self, lease: Lease) -> bool:
-        """Wait for the lock and run the child. Return whether to retry soon, without backoff."""
+        """Wait for the lock, and run the child until the service stops or the lease is uncertain.
+
+        Returns True if the next attempt may follow soon, and False if it needs a backoff because
+        the child failed or the request was refused.
+        """
         try:
             lock = self._coordination.lock(self._name, lease=lease)
             hold = await self._unless_stopped(lock.acquire())
@@ -213,7 +217,10 @@ class StopDeadline:
             self._check()
 
     def cancel(self) -> None:
-        """Record that the child has stopped. After a stall, this may already be too late."""
+        """Stop watching the lease, because the child has stopped.
+
+        `late` is still called if the lease had already run out, as it may after a stall.
+        """
         self._left_at_end = self._lease.seconds_left
         self._cancelled.set()
         if self._call is not None and self._call.active():

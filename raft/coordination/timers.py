@@ -54,7 +54,10 @@ def _seconds(at: object) -> float:
 
 
 def _checked_zone(cron: object, zone: object, at: datetime | None) -> str:
-    """Return the name of the zone; raise `BadCommand` unless `cron` has dates in it."""
+    """Return the IANA name of a cron timer's zone, which defaults to that of `at`, or to UTC.
+
+    Raises `BadCommand` if the zone or the expression `cron` is invalid, or if no date matches.
+    """
     if zone is None:
         zone = at.tzinfo if at is not None and isinstance(at.tzinfo, ZoneInfo) else "UTC"
     name = zone.key if isinstance(zone, ZoneInfo) else zone
@@ -84,7 +87,11 @@ async def _write_cron(access: Access, command: Sequence[object]) -> int:
 
 
 async def _await_version_2(access: Access) -> None:
-    """Wait for the switch to version 2, which a new cluster makes by itself soon after starting."""
+    """Wait until the cluster has switched to version 2 of the coordination machine.
+
+    A new cluster does so soon after it starts. Raises `BadConfiguration` if the leader lacks that
+    version, or after `SWITCH_TRIES` checks.
+    """
     for _ in range(SWITCH_TRIES):
         status: dict[str, Any] = await access.client.leader_status()
         if status["machine_version"] >= 2:

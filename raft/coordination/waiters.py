@@ -24,7 +24,11 @@ MOST_WAITING: Final = 1000
 
 @define(eq=False)
 class WaitingRequest:
-    """One waiting request. Its random id lets the state machine recognise a retried command."""
+    """One request for a lock or a queue item, from the client's side.
+
+    Its random id lets the state machine recognise a retried command. `verbs` is `AT_LOCK` or
+    `AT_QUEUE`.
+    """
 
     access: Access
     lease: Lease
@@ -34,7 +38,10 @@ class WaitingRequest:
     is_sent: bool = False
 
     async def take(self, *words: object, is_limited: bool = True) -> Any:
-        """Enqueue the request, and return the grant, or None if the request is no longer queued.
+        """Queue the request in the cluster, and wait for the lock's token or the item's delivery.
+
+        Returns None if the request is not or no longer queued. `words` are the command's further
+        arguments. The lease is opened if necessary, and the request is withdrawn on any error.
 
         With `is_limited`, the request is held in this process while `MOST_WAITING` others are
         waiting in the cluster for the same name.
@@ -94,7 +101,9 @@ class WaitingRequest:
         return answer
 
     def leave(self) -> Deferred[Any]:
-        """Withdraw the request, and fire with the outcome of the first attempt.
+        """Withdraw the request, which releases its lock or returns its item if it was granted.
+
+        Fires with the outcome of the first attempt to write that command.
 
         If that attempt fails, it is retried for as long as the lease lives, because the request
         would otherwise block others.
@@ -112,7 +121,10 @@ class WaitingRequest:
         return shielded(leaving)
 
     def release_with(self, write: Callable[[], Deferred[Any]]) -> Deferred[Any]:
-        """Call `write`, and if that fails, retry it in the background while the lease lives."""
+        """Call `write`, which releases a lock or an item, and fire with that attempt's outcome.
+
+        If it fails, it is also retried in the background for as long as the lease lives.
+        """
         access, lease = self.access, self.lease
 
         def keep_retrying(failure: Any) -> Any:

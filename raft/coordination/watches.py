@@ -138,7 +138,10 @@ class Watch:
             self._after = None
 
     async def _load(self) -> None:
-        """Read all watched keys, and merge in the changes made while the pages were being read."""
+        """Read all watched keys, and queue them for the reader as one `KeyChange` with `reset`.
+
+        Changes that were made while the pages were being read are merged in.
+        """
         after = await self._revision()
         values = await self._values()
         end = await self._revision()

@@ -54,7 +54,9 @@ Stored = bytes | LongList
 
 
 def appended(stored: Stored, item: bytes) -> tuple[Stored, int] | None:
-    """Return a list with `item` at its end, and its length; None if `stored` is no list.
+    """Append the encoded `item` to the encoded list `stored`; return the new list and its count.
+
+    Returns None if `stored` is not a list.
 
     `stored` itself keeps its value. Any list returned by an earlier append to the same `stored` is
     overwritten, and must no longer be in use.

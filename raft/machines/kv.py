@@ -118,7 +118,7 @@ class KeyValueStore:
         return self._pages.size_bytes
 
     def switch(self, version: int) -> None:
-        """Switch to version 2, which has a quota."""
+        """Record the store's size at the switch to version 2, which enforces a quota on it."""
         self.inherited_bytes = self.used_bytes
 
     def apply(self, command: Value, context: Context) -> Value:
@@ -145,7 +145,11 @@ class KeyValueStore:
         )
 
     def apply_leading(self, payloads: Sequence[bytes | memoryview]) -> int:
-        """Apply the leading `set` commands with a str key; see `IBatchStateMachine`."""
+        """Apply the leading `set` commands with a str key, and return how many were applied.
+
+        It stops at any other command and at the quota, and applies none if `payloads` exceed
+        `RUN_BYTES`. See `IBatchStateMachine`.
+        """
         if sum(map(len, payloads)) > RUN_BYTES:
             return 0
         pairs: list[tuple[bytes, bytes]] = []
@@ -194,7 +198,11 @@ class KeyValueStore:
         )
 
     def decoding(self, payload: memoryview) -> Steps[Value]:
-        """Return a wide command whose values are still encoded; see `IEncodedStateMachine`."""
+        """Decode a command with many values in steps, leaving its large values encoded.
+
+        For a `cas`, the comparison with the stored value is made here too. See
+        `IEncodedStateMachine`.
+        """
         command: Any = outline((yield from normalizing(payload)))
         if type(command) is not list or not command:
             return None

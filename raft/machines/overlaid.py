@@ -119,7 +119,9 @@ class Overlaid:
         return self._keys.take_in(count) and self._overlay_keys.take_in(count)
 
     def view(self, chunks: Callable[[dict[Key, object]], Iterator[bytes]]) -> OverlaidView:
-        """Open a view that yields `chunks(dict)` for the current content, despite later changes.
+        """Return an iterator over `chunks(content)`, where `content` is this dict as it is now.
+
+        Later changes go to the overlay, so the iterator does not see them.
 
         Raises:
             RuntimeError: another view is open. Exhaust or close it first.
@@ -156,7 +158,10 @@ class Overlaid:
         return self._is_dropped and self.drain(count)
 
     def release(self, reader: int) -> None:
-        """Allow the base dict to change again, because view number `reader` is closed."""
+        """Record that view number `reader` has ended, so that the overlay may be merged back.
+
+        Nothing happens unless that is the open view.
+        """
         if reader == self._reader:
             self._reader = 0
 

@@ -50,7 +50,11 @@ class Pages:
         return self._pages[bisect_right(self._firsts, key)].get(key)
 
     def put(self, key: bytes, value: Stored, most_bytes: int = 0) -> bool:
-        """Store a value. Return False instead if the size would exceed a non-zero `most_bytes`."""
+        """Store `value` under `key`, and return True.
+
+        Returns False, and stores nothing, if the write would increase `size_bytes` beyond
+        `most_bytes`. A `most_bytes` of 0 means no limit.
+        """
         at = bisect_right(self._firsts, key)
         page = self._copied(at) if self._is_shared[at] else self._pages[at]
         old = page.get(key)

@@ -62,7 +62,7 @@ def unpacked(
     decode: Callable[[memoryview], list[Any]] = _decode,
     pauses: bool = False,
 ) -> Iterator[list[Value]]:
-    """Yield the values of each slice. Raise ValueError if a slice is truncated or damaged.
+    """Yield a list of values for each slice in `chunks`; raise ValueError for a damaged one.
 
     With `pauses`, an empty list is yielded after each chunk within a long slice, so that the caller
     can yield to the reactor.
@@ -87,7 +87,10 @@ def unpacked(
 
 
 def one_by_one(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield each slice as one chunk, so that a reader takes nothing beyond the slices it needs."""
+    """Regroup a snapshot's bytes so that each yielded chunk is exactly one length-prefixed slice.
+
+    A reader can then stop after its own slices, and leave the rest to another reader.
+    """
     held = bytearray()
     for chunk in chunks:
         held += chunk

@@ -193,7 +193,7 @@ class SortedKeys:
         return not (self._noted or self._gone) and self._strs.is_sorted and self._bytes.is_sorted
 
     def discard(self, key: Key) -> None:
-        """Forget `key`, which is being deleted from the dict."""
+        """Remove `key` from the index. Call this just before deleting it from the dict."""
         if not self._known:
             return
         if self._is_settled:
@@ -223,7 +223,7 @@ class SortedKeys:
             self.discard(key)
 
     def take_in(self, count: int) -> bool:
-        """Sort about `count` more keys into the blocks, and return whether all are sorted."""
+        """Sort about `count` more new keys into the index, and return whether it is complete."""
         self._collect()
         noted, gone = self._noted, self._gone
         place = Blocks.append if len(noted) > UNSORTED_KEYS else Blocks.add

@@ -32,7 +32,7 @@ _LEFT_OUT: Final = object()
 
 
 class Call:
-    """One command or query.
+    """One command or query of a proxy, with other encodings to try if a node refuses an argument.
 
     Attributes:
         request: the plain value to send.

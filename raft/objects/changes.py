@@ -37,7 +37,9 @@ class Change:
 
 
 class ChangeLog:
-    """Remembers changed keys. Only `revision` and `history` are replicated.
+    """Remembers which keys recent commands changed, for observers and waiting proxies.
+
+    Only `revision` and `history` are replicated.
 
     Attributes:
         revision: the index of the last command that has changed something.
@@ -53,7 +55,7 @@ class ChangeLog:
         self._observers: list[_Observer] = []
 
     def add(self, revision: int, keys: list[Key]) -> None:
-        """Record a command."""
+        """Record that the command at log index `revision` changed `keys`, and wake observers."""
         for key in keys:
             self._keys.append((revision, key))
         self.revision, self.has_news = revision, True
@@ -61,7 +63,7 @@ class ChangeLog:
             observer.wake()
 
     def reset(self, revision: int, history: int) -> None:
-        """Record that anything may have changed."""
+        """Forget the recorded keys, and notify observers that anything may have changed."""
         self._keys.clear()
         self._known_from, self.history = revision, history
         for observer in self._observers:
@@ -69,7 +71,10 @@ class ChangeLog:
         self.add(revision, [])
 
     def since(self, revision: int, history: int) -> Change:
-        """Return a `Change` with the keys changed after `revision`; None as keys if unknown."""
+        """Return a `Change` with the keys that changed after `revision`.
+
+        Its `keys` are None if they are no longer all known, or if `history` is not the current id.
+        """
         kept = self._keys
         known_from = kept[0][0] if len(kept) == KEPT_KEYS else self._known_from
         if history != self.history or revision < known_from:

@@ -31,7 +31,11 @@ NO_FIELD: Final = (
 
 
 def check_instance(plan: Plan, instance: Any) -> None:
-    """Raise `BadConfiguration` for state outside the fields, and for interfaces without effect."""
+    """Raise `BadConfiguration` if the object would lose state, or has an unused interface.
+
+    It would lose data attributes that are not fields. A node ignores any state machine interface
+    that the class declares.
+    """
     for interface in providedBy(instance):
         if interface.extends(IStateMachine):
             raise BadConfiguration(
@@ -65,7 +69,10 @@ def looks_like_state(plan: Plan, kind: type, name: str) -> bool:
 
 
 def check_retired(plan: Plan, kind: type, stored: Schema) -> None:
-    """Raise `BadConfiguration` if a new command uses a field that the same switch would erase."""
+    """Raise `BadConfiguration` if a new command uses a field that this release retires.
+
+    The switch from the schema `stored` would erase the field before the command could run.
+    """
     erased = [
         each.name
         for each in plan.fields

@@ -205,7 +205,11 @@ class CoordinatedMachine(ObjectMachine):
         return self._atomically(context, self._run_command, method, given)
 
     def _finish(self) -> bytes:
-        """Apply the command's jobs; if coordination refuses them, the whole command is undone."""
+        """Apply the coordination operations that the command has collected, such as its jobs.
+
+        Returns their encoding, for the digest. If coordination refuses them, this raises, and the
+        whole command is undone.
+        """
         if not self._operations or self.context is None:
             return b""
         operations, self._operations = self._operations, []
@@ -234,7 +238,10 @@ class CoordinatedMachine(ObjectMachine):
         self._run_command(*named_call(command, self._commands, "command"))
 
     def _timer_failed(self, name: str, error: Exception, context: Context) -> Value:
-        """End a timer whose command raised a `Refusal`, or else schedule a retry."""
+        """End a timer whose command raised a `Refusal`, or else schedule a retry.
+
+        Returns the error's reason or class name, which becomes the entry's result.
+        """
         self._operations = []
         reason = str(error.reason) if type(error) is CommandError else class_name(error)
         if self.is_refusal(error):

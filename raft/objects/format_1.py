@@ -29,7 +29,7 @@ from raft.objects.values import Converter, Use, encode_as_given
 
 
 class InstanceConverter(Converter):
-    """A converter that encodes whatever the instance has."""
+    """The `Converter` of schema format 1, which encodes by a value's class, not its annotation."""
 
     def __init__(self, annotation: Any, path: str, use: Use, own: Shape, active: Shape) -> None:
         super().__init__(annotation, path, use, shape_of(own), shape_of(active))
@@ -46,7 +46,7 @@ class InstanceConverter(Converter):
         return plain, content, self.decode(content)
 
     def canonical(self, content: bytes) -> bytes:
-        """See `Converter`; a tuple may have the order of a set, so its order does not count."""
+        """See `Converter`. Lists are sorted too, because a tuple may have been built from a set."""
         content = self.sorted_again(content)
         return encode_as_given(_sorted(msgpack.decode(content))) if self._has_lists else content
 

@@ -66,7 +66,10 @@ def _of_tuple(shape: Shape, path: str) -> Comparable:
 
 
 def _with_fixed_offset(key: Any, path: str) -> Any:
-    """Drop the zone: by PEP 495, a time in its repeated hour equals no time of another zone."""
+    """Replace the time zone of `key` by its fixed UTC offset; raise `BadValue` if it has no zone.
+
+    By PEP 495, a time in a zone's repeated hour would equal no time of another zone.
+    """
     if (offset := key.utcoffset()) is None:
         raise BadValue(f"{path}: a key without a time zone has no place in the order")
     return key if type(key.tzinfo) is timezone else key.replace(tzinfo=timezone(offset))

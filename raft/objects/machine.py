@@ -73,7 +73,10 @@ class _Callable:
         return cls(operation, active.arguments, strict, result)
 
     def typed(self, given: Any) -> dict[str, Any]:
-        """Return the typed arguments; raise `CommandError` with the name of a wrong one."""
+        """Convert the plain arguments `given` to their annotated types, and return them by name.
+
+        Raises `CommandError`, which names the argument that does not fit.
+        """
         try:
             if self.strict is not None:
                 from_plain(given, self.strict)
@@ -223,7 +226,11 @@ class ObjectMachine:
             self.record_effects(context.index, effects, True)
 
     def _tolerate_stored_values(self) -> bytes:
-        """Record the fields where txraft 0.1 left invalid values, which must not block a start."""
+        """Find and log the fields in which txraft 0.1 left invalid values, and tolerate them.
+
+        They then do not keep a node from starting. Returns the fields' names as bytes, for the
+        digest.
+        """
         found = self._state.unreadable_fields()
         for problem in found.values():
             _log.warn("{name}: {problem}; correct it", name=self.plan.name, problem=problem)
@@ -231,7 +238,11 @@ class ObjectMachine:
         return " ".join(found).encode()
 
     def _migrate(self, due: dict[int, Any], during: Schema, context: Context | None) -> bytes:
-        """Run migrations as a whole or not at all; return their effects."""
+        """Run the migrations `due` atomically, under the schema `during`.
+
+        Returns bytes that represent their changes, for the digest. Raises `MigrationFailed` if one
+        raises.
+        """
         before, running = self.active, [due[min(due)]]
 
         def run() -> None:
@@ -354,14 +365,17 @@ class ObjectMachine:
             raise error from None
 
     def is_refusal(self, error: Exception) -> bool:
-        """Return whether the error of the last call represents a `Refusal`."""
+        """Return whether `error` is the `CommandError` made from the latest `Refusal` raised."""
         return error is self._last_refusal
 
     def _run_without_super(self, method: _Callable, given: Any) -> Value:
         return format_1.without_super(self.plan.repaired_cells, lambda: self._run(method, given))
 
     def _run_guarding_attributes(self, method: _Callable, given: Any) -> Value:
-        """Run a command, refuse state outside the fields, and let no cached property outlive it."""
+        """Run a command; raise `BadValue` if it assigns a public attribute that is not a field.
+
+        Such assignments are undone. Cached properties are cleared before and after the command.
+        """
         self._drop_cached_properties()
         attributes: dict[str, Any] = getattr(self._instance, "__dict__", {})
         plan, kind = self.plan, type(self._instance)
@@ -389,12 +403,15 @@ class ObjectMachine:
                 object.__delattr__(self._instance, name)
 
     def _explain(self, error: BaseException) -> None:
-        """Log why a value was refused: the caller learns only the class of the exception."""
+        """Log the text of a `BadValue` once, as the caller learns only the exception's class."""
         if type(error) is BadValue and self.is_new_message(str(error)):
             _log.warn("A call has failed and changed nothing: {error}", error=str(error))
 
     def is_new_message(self, subject: str) -> bool:
-        """Return whether to log a failure. Each is logged once, as it may recur a million times."""
+        """Return whether a failure with this `subject` should be logged, and remember the subject.
+
+        Each is logged once, as it may recur a million times. After `MOST_LOGGED` subjects, none is.
+        """
         if subject in self._logged or len(self._logged) >= MOST_LOGGED:
             return False
         self._logged.add(subject)
@@ -495,9 +512,10 @@ class _Head(NamedTuple):
     tolerated: tuple[str, ...] = ()
 
     def new_problem(self, content: Content) -> str:
-        """Return why this code rejects a value in `content`, or "" if it rejects none.
+        """Return why a validator or hook of the running class rejects a value in `content`, or "".
 
-        Fields that were already invalid for the code which wrote the snapshot are ignored.
+        The fields in `tolerated` are ignored: they were already invalid when the snapshot was
+        written.
         """
         found = (text for name, text in content.problems.items() if name not in self.tolerated)
         return next(found, "")
@@ -511,7 +529,11 @@ def _head(slices: Iterator[list[Any]]) -> _Head:
 
 
 def named_call(request: Any, known: dict[str, _Callable], what: str) -> tuple[_Callable, Any]:
-    """Return the method and the arguments of a command or query; raise `CommandError` if none."""
+    """Return the method in `known` that `request` names, and the request's plain arguments.
+
+    Raises `CommandError` if the request is malformed or the name is unknown. `what` is "command" or
+    "query".
+    """
     if type(request) is not list or len(request) not in (1, 2) or type(request[0]) is not str:
         raise CommandError("bad-command", 'expected ["name", {"argument": value}]')
     if (method := known.get(request[0])) is None:

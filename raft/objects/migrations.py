@@ -61,12 +61,12 @@ def migrations_of(kind: Any) -> dict[int, Any]:
 
 
 def due(migrations: Mapping[int, Any], before: Schema, after: Schema) -> dict[int, Any]:
-    """Return the migrations of a switch by version, in order."""
+    """Return the migrations to run at the switch from `before` to `after`, by version, in order."""
     return {each: migrations[each] for each in after.migrations if each > before.version}
 
 
 def check_versions(name: str, own: Schema, stored: Schema) -> None:
-    """Raise `BadConfiguration` for a new migration that would never run."""
+    """Raise `BadConfiguration` for a new migration to a version that the cluster has reached."""
     for version in own.migrations:
         if version <= stored.version and version not in stored.migrations:
             raise BadConfiguration(
@@ -82,7 +82,10 @@ def between(before: Schema, after: Schema) -> Schema:
 
 
 def failure_text(function: Any, error: Exception) -> str:
-    """Name a migration, its exception and its line. The exception's text may hold secrets."""
+    """Return a message that names a failed migration, its exception's class and the line.
+
+    The exception's text may hold secrets, so it is included only for a `BadValue`.
+    """
     frames = traceback.extract_tb(error.__traceback__)
     own = [
         each for each in frames if each.filename == inspect.unwrap(function).__code__.co_filename

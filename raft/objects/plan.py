@@ -1,4 +1,4 @@
-"""The plan of a replicated class: what its annotations say, checked once for nodes and proxies."""
+"""The analysis of a replicated class's annotations into a `Plan`, for nodes and proxies."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ class StateField:
 
 @frozen
 class Plan:
-    """One replicated class.
+    """The description of one replicated class, from which nodes run it and proxies call it.
 
     Attributes:
         operations: the commands and queries, by their names in the code.
@@ -107,7 +107,7 @@ class Plan:
         return next(known, None) or RefusalType.of(kind, kind.__name__)
 
     def typed(self, error: CommandError) -> Exception:
-        """Return the `Refusal` that an error stands for, or else the error itself."""
+        """Return the `Refusal` that a node encoded in `error`, or else `error` itself."""
         known = self.refusals.get(error.reason)
         try:
             if known is None:

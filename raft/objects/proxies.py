@@ -242,7 +242,11 @@ class _Proxy(Remote):
         return Change(revision, tuple(typed), history)
 
     def _is_passing(self, error: RaftError, after: Change | None) -> bool:
-        """Return whether `next_change` should retry after `error`."""
+        """Return whether `next_change` should retry after `error`.
+
+        It retries after an outage or a timeout, unless `after` is None or the client or node has
+        stopped.
+        """
         is_over = isinstance(error, NodeStopped) or getattr(self._via, "is_closed", False)
         return after is not None and isinstance(error, NotApplied | Timeout) and not is_over
 

@@ -36,7 +36,10 @@ _PLAIN: Final = (type(None), bool, int, float, str)
 
 @frozen
 class RefusalType:
-    """A subclass of `Refusal`, with its fields; one without any has its `args` as strings."""
+    """Encodes and decodes the exceptions of one `Refusal` subclass.
+
+    A subclass without fields is treated as having one, `args`, of strings.
+    """
 
     kind: type[Refusal]
     stored_name: str
@@ -96,7 +99,7 @@ class RefusalType:
         return found
 
     def made(self, detail: str) -> Refusal:
-        """Return the refusal whose values are the JSON `detail`."""
+        """Rebuild the `Refusal` exception from `detail`, the JSON that a node encoded it as."""
         decoded = msgspec.json.decode(detail, type=self.fields.struct, strict=False)
         values = msgspec.structs.asdict(decoded)
         if _has_fields(self.kind):

@@ -40,7 +40,7 @@ class Schema(Struct, frozen=True, omit_defaults=True):
     migrations: tuple[int, ...] = ()
 
     def encode(self) -> bytes:
-        """Return the same bytes for equal schemas."""
+        """Return the schema as JSON with sorted keys, so that equal schemas give equal bytes."""
         return msgspec.json.encode(self, order="sorted")
 
     @classmethod
@@ -92,7 +92,7 @@ class Schema(Struct, frozen=True, omit_defaults=True):
         )
 
     def check_replays(self, stored: Schema, class_name: str) -> None:
-        """Raise `BadConfiguration` unless code with this schema can behave as `stored` says."""
+        """Raise `BadConfiguration` unless this schema can replay data written under `stored`."""
         if found := list(self._differences_from(stored)):
             raise BadConfiguration(
                 f"{class_name} cannot replay the stored data: {'; '.join(found)}. Run the former "

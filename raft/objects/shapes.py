@@ -54,7 +54,7 @@ PLAIN_ERRORS: Final = (TypeError, ValueError, OverflowError, RecursionError, msg
 
 
 class Shape(Struct, frozen=True, omit_defaults=True):
-    """One type.
+    """The description of one type annotation, as data that a schema can store and compare.
 
     Attributes:
         kind: the name of a scalar, or enum, list, tuple, dict, table, union or record.
@@ -114,7 +114,11 @@ def hints_of(of: Any, path: str) -> dict[str, Any]:
 def record_of(
     name: str, named: Mapping[str, tuple[Any, Any]], path: str, is_strict: bool
 ) -> Record:
-    """Describe values by their annotations and defaults."""
+    """Return a `Record` for `named`, which maps each name to its annotation and its default.
+
+    If `is_strict` is true, its struct refuses unknown fields. Raises `BadConfiguration` for an
+    unsupported type or default.
+    """
     fields = {
         each: field_of(shape_of(hint, f"{path}.{each}"), default, f"{path}.{each}")
         for each, (hint, default) in named.items()
@@ -128,7 +132,7 @@ def record_of(
 
 
 def shape_of(annotation: object, path: str, is_stored: bool = False) -> Shape:
-    """Return the shape of an annotation; what `is_stored` must be immutable.
+    """Return the shape of an annotation. If `is_stored` is true, the type must be immutable.
 
     Raises:
         BadConfiguration: it is not supported; the text begins with `path`, and has the remedy.
@@ -242,7 +246,10 @@ def constant(factory: Any, path: str) -> Any:
 
 
 def field_of(shape: Shape, default: object, path: str) -> Field:
-    """Return a field; `default` is `msgspec.NODEFAULT` if it has none."""
+    """Return the `Field` with this shape and default; `msgspec.NODEFAULT` means no default.
+
+    Raises `BadConfiguration` if the default does not fit the shape.
+    """
     if default is msgspec.NODEFAULT:
         return Field(shape)
     try:
@@ -254,7 +261,10 @@ def field_of(shape: Shape, default: object, path: str) -> Field:
 
 
 def spelled_out(plain: Any, prefix: str = "") -> Any:
-    """Return a plain value with strings for the floats that JSON would turn into null."""
+    """Return `plain` with each infinite or NaN float replaced by a string, such as "inf".
+
+    JSON would turn these floats into null. The strings begin with `prefix`.
+    """
     if isinstance(plain, dict):
         return {key: spelled_out(each, prefix) for key, each in plain.items()}
     if isinstance(plain, list | tuple):

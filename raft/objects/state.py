@@ -49,7 +49,10 @@ _decode_rows: Final = msgspec.msgpack.Decoder(tuple[bytes, ...]).decode
 
 
 def converters_of(field: StateField, active: Schema, owner: str) -> list[Converter]:
-    """Return the converter of a field, or those of a table's keys and rows."""
+    """Return a list of converters for `field` under the schema `active`.
+
+    It has one for an ordinary field, and two for a table: that of its keys, then that of its rows.
+    """
     own = field.field.shape
     shape = active.state.get(field.stored_name, field.field).shape
     kind = Converter if active.format > 1 else InstanceConverter
@@ -121,7 +124,10 @@ class TableStorage(Storage):
         return found
 
     def encoded(self, key: Any, value: Any) -> tuple[Any, bytes]:
-        """Return a key and a row as they are stored."""
+        """Validate a key and a value, and return the stored key and the encoded row.
+
+        The value's conversion is also cached in `State.last_row`.
+        """
         if not (self._has_text_keys and type(key) is str and key.isascii()):
             given = self.bound(key)
             key = self._keys.checked(given)[2]
@@ -151,7 +157,7 @@ def _is_naive(key: Any) -> bool:
 
 
 class State:
-    """The fields of one object.
+    """Manages the fields of one replicated object: it validates, undoes and snapshots changes.
 
     Attributes:
         undo: while a command runs, the table, key, former row and new row of each change.
@@ -198,7 +204,10 @@ class State:
             raise BadConfiguration(f"a default cannot be stored: {error}") from error
 
     def use_schema(self, active: Schema, resets: bool = False) -> None:
-        """Switch to the schema `active`. Only fields in both schemas keep their content."""
+        """Switch to the schema `active`, and reset each field that is not in both schemas.
+
+        If `resets` is true, all fields are reset to their defaults.
+        """
         kept = set() if resets else self._active.state.keys() & active.state.keys()
         self._active, self._converters, self._contents = active, {}, {}
         for each in self._scalars:
@@ -216,7 +225,10 @@ class State:
         self._values = self._read(self._instance)
 
     def put_back_fields(self, values: tuple[Any, ...] | None = None) -> list[str]:
-        """Undo assignments to fields since the last command; return the names of those fields."""
+        """Undo assignments to fields since the last command; return the names of those fields.
+
+        If `values` from a savepoint are given, the fields return to those instead.
+        """
         changed = [
             (name, before)
             for name, before in zip(self._names, values or self._values, strict=False)
@@ -251,7 +263,11 @@ class State:
         self.put_back_fields(values)
 
     def migrate(self, during: Schema, run: Callable[[], None]) -> bytes:
-        """Call `run` under the schema `during`; return its effects, or undo all and raise."""
+        """Call `run`, which runs migrations, under the schema `during`; undo it all if it raises.
+
+        Returns bytes for the digest: the changed fields, and a checksum of each table that was
+        written.
+        """
         before, values = self._active, self._values
         leaves = {name: each.rows.frozen() for name, each in self._tables.items()}
         try:
@@ -362,7 +378,9 @@ class State:
     def reading(
         self, active: Schema, slices: Iterator[list[Any]], keeps: bool = True
     ) -> Steps[Content]:
-        """Read the slices after the head, one per step. Raise ValueError if they are truncated.
+        """Read a snapshot's slices after the head, one per step, and return them as a `Content`.
+
+        Raises ValueError if they are truncated.
 
         The current state is not changed, because an application may read it meanwhile. If `keeps`
         is false, the values are only validated, and the result has only their problems.
@@ -390,7 +408,10 @@ class State:
         raise ValueError("the snapshot is cut off")
 
     def unreadable_fields(self) -> dict[str, str]:
-        """Return, by stored name, the problem of each field with a value that this code rejects."""
+        """Return why the running class's validators or hooks reject stored values, by stored name.
+
+        Only fields that have such a value are included.
+        """
 
         def rows(storage: TableStorage) -> Iterator[bytes]:
             for _, row in storage.rows.forwards(MISSING):
@@ -472,7 +493,7 @@ def _free(rows: SortedRows) -> None:
 
 
 def _merged(undo: list[tuple[TableStorage, Any, Any, Any]]) -> list[tuple[Any, Any, Any, Any]]:
-    """Return one change for each row, from its first content to its last."""
+    """Reduce the undo log to one `(table, key, first former row, last new row)` for each key."""
     changes: dict[tuple[TableStorage, Any], tuple[Any, Any, Any, Any]] = {}
     for storage, key, before, row in undo:
         first = changes.get((storage, key))

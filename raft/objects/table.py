@@ -25,7 +25,7 @@ MISSING: Final[Any] = object()
 
 
 class Leaf:
-    """Consecutive rows."""
+    """A run of consecutive rows of a `SortedRows`, as parallel sequences of keys and rows."""
 
     __slots__ = ("keys", "rows")
 
@@ -61,7 +61,10 @@ class SortedRows:
         return leaf.rows[at] if at < len(keys) and keys[at] == key else MISSING
 
     def exchange(self, key: Any, row: Any) -> tuple[Any, Any]:
-        """Store a row, or remove it for `MISSING`; return the key and the row that were there."""
+        """Store `row` under `key`, or remove the row if `row` is `MISSING`.
+
+        Returns the stored key and the previous row, which is `MISSING` if there was none.
+        """
         number = bisect_right(self._bounds, key)
         leaf = self._leaves[number]
         if type(leaf.keys) is tuple:
@@ -101,7 +104,10 @@ class SortedRows:
         del leaf.keys[half:], leaf.rows[half:]
 
     def forwards(self, start: Any) -> Iterator[tuple[Any, Any]]:
-        """Yield the rows from `start` on, or all for `MISSING`. The rows may change meanwhile."""
+        """Yield `(key, row)` from the key `start` on, or from the first if `start` is `MISSING`.
+
+        The table may be changed during the iteration.
+        """
         number, at = (0, 0) if start is MISSING else self._place(start, bisect_left)
         while number < len(self._leaves):
             leaf, changes = self._leaves[number], self.changes
@@ -113,7 +119,7 @@ class SortedRows:
             number, at = (number, at + 1) if changes == self.changes else self._place(key)
 
     def backwards(self, end: Any) -> Iterator[tuple[Any, Any]]:
-        """Yield the rows below `end`, or all for `MISSING`, the greatest first."""
+        """Yield `(key, row)` for the keys below `end`, or all for `MISSING`, greatest first."""
         number, at = (len(self._leaves), 0) if end is MISSING else self._place(end, bisect_left)
         while number or at:
             if not at:
@@ -133,7 +139,10 @@ class SortedRows:
         return number, search(self._leaves[number].keys, key)
 
     def frozen(self) -> tuple[list[Any], list[Any]]:
-        """Return the keys and the rows of each leaf as they are now, the last leaf first."""
+        """Return two lists: the tuple of keys and the tuple of rows of each leaf, last leaf first.
+
+        Later changes do not affect them, so they serve as a snapshot.
+        """
         while self._open:
             self._open.pop().freeze()
         leaves = self._leaves[::-1]

@@ -55,23 +55,26 @@ class Timers:
 
     @property
     def first_due(self) -> float | None:
-        """The time of the next timer, or None."""
+        """The cluster time at which the next timer that is not paused is due, or None."""
         return next(iter(self._agenda))[0] + self._offset if self._agenda else None
 
     def due_names(self, time: float, most: int) -> list[str]:
-        """Return the first timers that are due at `time`."""
+        """Return the names of up to `most` timers that are due at `time`, the earliest first."""
         due = takewhile(lambda key: key[0] + self._offset <= time, self._agenda)
         return [name for _, name in islice(due, most)]
 
     def due_command(self, name: object, time: float) -> Any:
-        """Return the command of a timer if it is due, or else None."""
+        """Return a timer's decoded command, or None if the timer is absent, paused or not due."""
         found = self._timers.get(name) if isinstance(name, str) else None
         if found is None or found[0] + self._offset > time or (found[0], name) not in self._agenda:
             return None
         return msgspec.msgpack.decode(found[1])
 
     def start(self, name: str, due: float, command: bytes) -> None:
-        """Add a timer, or replace it."""
+        """Add or replace a timer that runs the encoded `command` at the cluster time `due`.
+
+        Raises `CommandError` if a new timer would exceed `MOST_TIMERS`.
+        """
         if not self.cancel(name) and len(self._timers) >= MOST_TIMERS:
             raise CommandError("full", "timers of the class")
         due -= self._offset

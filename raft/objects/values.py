@@ -68,7 +68,7 @@ class BadValue(TypeError, ValueError):
 
 
 class Use(enum.Enum):
-    """What a value is for, which decides how far it may differ from its annotation."""
+    """The purpose of a value, which decides how far the value may differ from its annotation."""
 
     STORED = "It must come back equal, or with the same plain form."
     ARGUMENT = "It may also be in its plain form, such as a string for a UUID."
@@ -110,7 +110,11 @@ class _Builder:
         return (kind,), self._scalar(kind, path)
 
     def _unexpected(self, value: object, expected: str, path: str) -> object:
-        """Refuse a value of another type, or leave it to the decoder to accept or refuse."""
+        """Handle a value that is not of the annotated type: raise `BadValue`, or return it.
+
+        It is refused if it is to be stored, or if it is a set outside a query's result. Otherwise
+        the decoder decides later.
+        """
         is_set = isinstance(value, set | frozenset)
         if self._use is Use.STORED or (is_set and self._use is not Use.ANSWER):
             remedy = "; a set has another order on each node, so sort it" if is_set else ""
@@ -289,7 +293,7 @@ def plain_of(value: object, path: str, depth: int) -> Any:
 
 
 def content_of(flat: object) -> bytes:
-    """Return bytes that are equal only for the same value: 0.0 and -0.0 differ, and NaNs do not."""
+    """Encode a value for exact comparison, in which 0.0 and -0.0 differ, and NaN equals NaN."""
     return encode_as_given(to_plain(flat))
 
 
@@ -385,12 +389,15 @@ class Converter:
         self._encode = encode_sorted if use is Use.STORED else encode_as_given
 
     def encode(self, decoded: object) -> bytes:
-        """Return the canonical bytes of a value that `decode` has made."""
+        """Return the canonical bytes of a value that `decode` has returned."""
         plain = to_plain(self._flatten_decoded(decoded))
         return self._encode(plain if self._older is None else projected(plain, self._active))
 
     def checked(self, value: object) -> tuple[Any, bytes, Any]:
-        """Return a value's plain form, its bytes, and what they decode to; or raise."""
+        """Validate a value; return its plain form, its bytes, and the value that they decode to.
+
+        Raises `BadValue` if it does not fit the annotation under the schema in force.
+        """
         try:
             if type(value) is self._final:
                 plain = _to_builtins(value, builtin_types=BYTES)
@@ -422,7 +429,10 @@ class Converter:
             raise self._misfit(error) from error
 
     def _misfit(self, error: Exception) -> BadValue:
-        """Return one class for all errors, as wider types refuse the same value in another step."""
+        """Return the `BadValue` to raise for any conversion error, without the value in its text.
+
+        Nodes with wider types refuse the same value in another step, and must raise the same class.
+        """
         validator = ", or a validator refuses it" if self.runs_code else ""
         # The rest of the error's text may have the value.
         place = re.search(r" - at `\$([\w.\[\]]*)`$", str(error))
@@ -430,7 +440,7 @@ class Converter:
         return BadValue(f"{self._path}: the value is no valid {self._active}{validator}{at}")
 
     def canonical(self, content: bytes) -> bytes:
-        """Return the canonical form of bytes that `checked` has made."""
+        """Return the form of `content` that enters the digest. Only schema format 1 changes it."""
         return content
 
     def sorted_again(self, content: bytes) -> bytes:
@@ -440,7 +450,7 @@ class Converter:
         return encode_sorted(projected(msgspec.msgpack.decode(content), self._active))
 
     def check_stored(self, content: bytes) -> None:
-        """Raise if this code's validators refuse a stored value, or its hooks change it."""
+        """Raise if the class's validators reject the stored `content`, or its hooks change it."""
         decoded = self.decode(content)
         if self._has_post_init and self.encode(decoded) != content:
             # Earlier code may have stored fewer fields, or a number for a Decimal.

@@ -106,7 +106,10 @@ def check_determinism(
 def _histories(
     factory: Callable[[], Any], version: int | None, count: int
 ) -> list[list[tuple[int, int]]]:
-    """Return the version switches of each run to check, as (commands before, version) pairs."""
+    """Return a list of version switches for each run to check.
+
+    A switch is a pair of the number of commands before it and the new version.
+    """
     versions = Versions.of(adapted(factory()))
     if version is not None:
         if not versions.oldest <= version <= versions.newest:
@@ -130,7 +133,7 @@ def _checked(
     words: Words,
     states: States,
 ) -> MachineFault | None:
-    """Run one sequence of commands and switches on several instances, and compare them."""
+    """Run commands and version switches on several instances; return the first fault or None."""
     stride = max(1, len(payloads) // STATES)
     marks = [*range(stride, len(payloads), stride), len(payloads)]
     straight = Run("an instance in this process", payloads, marks, switches=switches)
@@ -151,7 +154,11 @@ def _checked(
 def _compared(
     one: Run, first: Ran, other: Run, second: Ran, words: Words, states: States
 ) -> MachineFault | None:
-    """Return the first difference between two runs, or a change made by a failed command."""
+    """Return a `MachineFault` for the first problem in two runs, or None.
+
+    That is a differing result or state, a change made by a failed command, or a run that ended
+    early.
+    """
     advice = second.hint or NOT_DETERMINISTIC
     for at, (seen, also) in enumerate(zip(first.seen, second.seen, strict=False), 1):
         command = words.command(one.payloads[at - 1])

@@ -129,7 +129,10 @@ class Recorder:
         value: Value = None,
         expected: Value = None,
     ) -> Open:
-        """Record the start of an operation. Call this immediately before sending it."""
+        """Record the start of an operation, and return the `Open` with which to record its end.
+
+        Call this immediately before sending the operation.
+        """
         operation = Open(
             self,
             {

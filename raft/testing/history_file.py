@@ -126,7 +126,7 @@ class _Reader:
         self._named: list[tuple[int, str, int]] = []
 
     def add(self, lines: Sequence[bytes]) -> None:
-        """Read a chunk of whole lines."""
+        """Parse whole lines and collect their operations; raise `BadHistory` for a bad line."""
         found = self._fast(lines)
         if found is None:
             for line in lines:

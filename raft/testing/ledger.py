@@ -82,7 +82,10 @@ class Ledger:
 
 
 async def read_everything(client: RaftClient, timeout: float | None = None) -> dict[str, Value]:
-    """Return all pairs with string keys. Each page is consistent, but the whole may not be."""
+    """Return a dict of all keys of type str in a key-value cluster, with their values.
+
+    It is read in pages. Each page is consistent, but the whole may not be.
+    """
     found: dict[str, Value] = {}
     last: str | None = None
     while True:

@@ -100,7 +100,7 @@ def check(
     budget_seconds: float = math.inf,
     clock: Callable[[], float] = time.monotonic,
 ) -> Report:
-    """Check whether a history is linearizable.
+    """Check whether a history is linearizable, and return a `Report` with the verdict.
 
     Args:
         history: the operations, in any order.

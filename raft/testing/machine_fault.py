@@ -102,7 +102,10 @@ def first_difference(one: object, other: object) -> tuple[str, str]:
 
 
 def text_keys(machine: object, restored: object) -> str:
-    """Return a hint if a restore turned the keys of a dict into strings, or "" otherwise."""
+    """Return a hint if a dict attribute of `machine` has keys that became strings in `restored`.
+
+    Returns "" otherwise. JSON in a snapshot is the usual cause.
+    """
     for name, kept in getattr(machine, "__dict__", {}).items():
         found = getattr(restored, name, None)
         if not isinstance(kept, dict) or not isinstance(found, dict):

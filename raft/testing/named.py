@@ -76,7 +76,9 @@ def is_importing() -> bool:
 
 
 def load(names: Sequence[Name | None]) -> list[Any]:
-    """Import the named objects, passing None through. A module off the path is loaded by file.
+    """Import and return the objects that `names` refer to, with None for each name that is None.
+
+    A module that is not on the import path is loaded from its file.
 
     Raises:
         ImportError: a module or an object was not found.

@@ -20,7 +20,7 @@ while the node is down, and on loopback could even connect to itself.
 
 
 def free_base_port(nodes: int, above: Sequence[int], rng: random.Random | None = None) -> int:
-    """Return a base port such that for each node 1, 2, ... all its ports are free on loopback.
+    """Return a base port from which `nodes` nodes can derive loopback ports that are all free.
 
     Node n listens on the port base + offset + n for each offset in `above`.
 

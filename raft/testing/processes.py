@@ -112,7 +112,10 @@ class NodeProcess:
 
     @property
     def exit_code(self) -> int | None:
-        """The exit code, minus the signal number if it was killed, or None if it has not ended."""
+        """The exit code, or None if the process was never started or has not ended.
+
+        If a signal killed the process, it is the negative of the signal's number.
+        """
         return None if self.process is None else self.process.poll()
 
     @property
@@ -454,7 +457,10 @@ def with_settings(text: str, settings: Mapping[str, object]) -> str:
 def start_process(
     command: list[str], log_path: Path, limits: Callable[[], object] | None = None
 ) -> subprocess.Popen[bytes]:
-    """Start `command` in its log's directory, appending to the log. It dies with this process."""
+    """Start `command` in the directory of `log_path`, with its output appended to that file.
+
+    On Linux it is killed when this process ends. `limits` runs in the child before the command.
+    """
     parent = os.getpid()
 
     def prepare() -> None:

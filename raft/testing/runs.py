@@ -69,7 +69,11 @@ class Asked(msgspec.Struct, array_like=True):
 
 
 def run(asked: Run, factory: Callable[[], Any], codec: Codec, states: States) -> Ran:
-    """Apply the commands one by one, as a node does."""
+    """Apply a run's commands to a new state machine, and return their outcomes and the states.
+
+    The machine switches versions and is restored from snapshots as `asked` says. An exception ends
+    the run, and is reported in `Ran.failure`.
+    """
     # This ledger belongs to one run, and only serves to collect its outcomes.
     ledger = Ledger(Words(codec))
     skew = crc32(asked.name.encode()) / 1e5

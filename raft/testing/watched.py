@@ -95,7 +95,7 @@ class Ledger:
     """A likely cause that was noticed along the way, to be added to the report of any fault."""
 
     def witness(self, index: int, answer: Answer) -> None:
-        """Record an entry's outcome, and record a fault if another node's outcome differed."""
+        """Record the first outcome of entry `index`, or a fault if `answer` differs from it."""
         first = self.answers.setdefault(index, answer)
         if first is answer or first.outcome == answer.outcome:
             return
@@ -138,7 +138,7 @@ class Watched:
             setattr(self.adapted, name, value)
 
     def apply(self, command: Value, context: Context) -> Value:
-        """Apply a command to the state machine, and record the outcome."""
+        """Apply a command under the skewed wall clock, and report its outcome to the ledger."""
         # Encode the command first, because the state machine may modify it.
         payload, index = self.codec.encode_result(command), context.index
         if self.was_restored:

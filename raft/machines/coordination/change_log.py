@@ -29,7 +29,9 @@ _decode: Final = msgspec.msgpack.Decoder(list[tuple[str, msgspec.Raw]]).decode
 
 
 class SetBatch(msgspec.Struct, frozen=True, gc=False):
-    """The history rows of consecutive `set` commands, from row number `first`. Never persisted.
+    """The history rows of consecutive `set` commands, stored as one object. Never persisted.
+
+    `first` is the number of its first row.
 
     `content` is an encoded flat list of the revision, key and value of each. One object per row
     would fill the CPU cache, and cost a write more than all its other work in the state machine.
@@ -64,7 +66,7 @@ class BlockIndex(msgspec.Struct, frozen=True, gc=False):
     numbers: tuple[int, ...]
 
     def matches(self, name: str) -> list[int]:
-        """Return the rows that changed a key, or the keys of a directory."""
+        """Return the sorted numbers of the rows that changed the key or directory `name`."""
         # "0" directly follows "/" in code point order, so it ends a directory's range.
         end = name[:-1] + "0" if name.endswith("/") else name + "\0"
         span = slice(bisect_left(self.keys, name), bisect_left(self.keys, end))
@@ -107,7 +109,10 @@ class ChangeLog:
         self.size_bytes += row.size_bytes
 
     def trim(self, head: Head) -> None:
-        """Forget the oldest rows beyond the limits."""
+        """Forget the oldest rows while the history exceeds its limit on rows or on bytes.
+
+        This advances `head.first_change` and `head.cut`.
+        """
         rows, first = self.rows, head.first_change - self.offset
         end = max(first, len(rows) - head.limits["history"])
         size = self.size_bytes - sum(self.sizes[first:end])
@@ -125,7 +130,10 @@ class ChangeLog:
             self.offset += end
 
     def search(self, name: str, number: int) -> tuple[Sequence[int], int]:
-        """Scan from row `number`. Return the rows that may affect `name`, and where to continue.
+        """Take one step of a search for changes of the key or directory `name`, from row `number`.
+
+        The step covers one indexed block, or else one row. Returns the numbers of its rows that may
+        affect `name`, and the row number at which to continue.
 
         Watches that catch up together share the indexes, so each row is decoded once for all.
         """

@@ -60,7 +60,10 @@ def name(word: object, least: int = 1) -> str:
 
 
 def place_key(of: object, place: object) -> str:
-    """Return the table key of a place, which is a waiting request for the lock or queue `of`."""
+    """Validate a request's id `place` and the name `of` of its lock or queue; return its key.
+
+    The key identifies the request in the table of lock requests or of queue requests.
+    """
     if type(place) is bytes and len(place) == PLACE_BYTES:
         return place.hex() + name(of)
     raise CommandError("bad-command", f"a place must be {PLACE_BYTES} bytes")
@@ -90,7 +93,7 @@ def options(word: Any, *known: str) -> dict[str, Any]:
 
 
 def value(state: Tables, word: object) -> bytes:
-    """Encode an application's value for storage, and enforce the limit on its size."""
+    """Return an application's value encoded for storage; refuse one above `value_bytes`."""
     encoded = encode(word)
     state.bound("value_bytes", len(encoded))
     return encoded

@@ -95,7 +95,10 @@ class CronDates:
         return None
 
     def _matches(self, local: int, direction: int) -> Iterator[int]:
-        """Return the local times that match, from `local` on."""
+        """Return the local times that match the expression, from `local` on in `direction` (1, -1).
+
+        Raises ValueError if the expression is invalid.
+        """
         # Every client imports this module, and few have cron timers.
         from cronsim import CronSim, CronSimError
 

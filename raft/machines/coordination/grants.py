@@ -25,7 +25,10 @@ def _kinds(state: Tables) -> tuple[tuple[set[str], Blocks[str], Step, Step], ...
 
 
 def settle(state: Tables) -> None:
-    """Grant the locks and deliver the queue items that the current command has made available."""
+    """Grant the locks and deliver the queue items that the current command has made available.
+
+    Work beyond the entry's budget of changed rows is recorded as pending, for a later tick.
+    """
     for stirred, pending, _, serve in _kinds(state):
         for name in sorted(stirred):
             if not serve(state, name):
@@ -34,7 +37,10 @@ def settle(state: Tables) -> None:
 
 
 def catch_up(state: Tables) -> None:
-    """Grant the locks and deliver the queue items that earlier entries had to postpone."""
+    """Grant the locks and deliver the queue items that earlier entries had to postpone.
+
+    It stops when this entry has used up its own budget of changed rows.
+    """
     for _, pending, _, serve in _kinds(state):
         while pending and serve(state, pending.first):
             pending.discard(pending.first)

@@ -27,7 +27,10 @@ MOST_DIRECTORIES: Final = 20_000
 
 
 def record(state: Tables) -> None:
-    """Append one history row with the keys that the current command has written."""
+    """Append one history row with the keys that the current command has written.
+
+    This also clears `state.written`, and marks the watches of those keys to be woken.
+    """
     written = dict(state.written)
     state.written.clear()
     topics = state.topics
@@ -42,7 +45,11 @@ def record(state: Tables) -> None:
 
 
 def record_sets(state: Tables) -> None:
-    """Append the pending history rows of fast-path sets. Call this before using the history."""
+    """Move the `set` commands that are buffered in `state.recent_sets` into the history.
+
+    The fast path of `apply` only buffers them, so call this before using the history. It also marks
+    the watches of their keys to be woken.
+    """
     if not (recent := state.recent_sets):
         return
     revisions, keys, values = recent[0::3], recent[1::3], recent[2::3]
@@ -59,7 +66,10 @@ def record_sets(state: Tables) -> None:
 
 
 def _append(state: Tables, rows: list[Stored], revisions: list[int], sizes: list[int]) -> None:
-    """Add rows, and keep the history within its limits."""
+    """Add rows to the history, and forget the oldest ones beyond its limits.
+
+    Whenever half of the history has been replaced, all watches are woken.
+    """
     head, log, topics, size = state.head, state.history, state.topics, sum(sizes)
     log.rows += rows
     log.revisions.fromlist(revisions)
@@ -74,7 +84,11 @@ def _append(state: Tables, rows: list[Stored], revisions: list[int], sizes: list
 
 
 def changes(state: Tables, key: str, after: int, limit: int) -> list[Any]:
-    """Return `[next, [[revision, [[key, value] or [key], ...]], ...]]`. Waits for a change.
+    """Return the changes of `key` after the revision `after`, for at most `limit` revisions.
+
+    The answer is `[next, [[revision, [[key, value] or [key], ...]], ...]]`, where `[key]` is a
+    deletion. The query is refused with `history-gone` if those revisions are forgotten. A client
+    that sends it as a waiting query is answered once there is a change.
 
     `key` is a directory if it is empty or ends in `/`. Ask again with `next` as `after`.
     """
@@ -118,7 +132,10 @@ def _search(state: Tables, name: str, start: int, limit: int) -> list[Any]:
 
 
 def awaited(state: Tables, key: str, after: int, limit: int) -> list[str]:
-    """Return the topics that a watch must wait for, or [] if it can be answered now."""
+    """Return the topics that a watch must wait for, or [] if it can be answered now.
+
+    If the watch must wait, this also records that `key` has not changed since `after`.
+    """
     following, found = changes(state, key, after, min(limit, 1))
     if found or following < state.head.revision or after < state.topics.aged:
         return []

@@ -14,7 +14,10 @@ INT_BYTES: Final = 9
 
 
 def store(state: Tables, key: str, value: object, options: object = None) -> int:
-    """Store a value and return the revision. The option `lease` or `ttl` makes the key expire."""
+    """Store a value under `key`, and return the revision.
+
+    The option `lease` or `ttl` makes the key expire. Without them, any earlier expiry is removed.
+    """
     checks.name(key)
     given, lease, due = checks.options(options, "lease", "ttl"), 0, 0.0
     if "lease" in given:
@@ -42,7 +45,11 @@ def delete(state: Tables, key: str) -> bool:
 
 
 def add(state: Tables, key: str, amount: int) -> int:
-    """Add `amount` to the integer under a key, which is 0 if absent, and return the sum."""
+    """Add `amount` to the integer under a key, which is 0 if absent, and return the sum.
+
+    The key keeps its lease and ttl. A value that is not an integer, or a sum beyond 64 bits, is
+    refused.
+    """
     checks.whole("amount", amount, -checks.LARGEST - 1)
     old = state.keys.get(checks.name(key)) or KeyRow(checks.encode(0), 0, 0, 0, 0.0)
     number = checks.decode(old.value) if len(old.value) <= INT_BYTES else None
@@ -55,7 +62,11 @@ def add(state: Tables, key: str, amount: int) -> int:
 
 
 def get(state: Tables, key: str) -> list[Any] | None:
-    """Return `[value, revision, created, lease]`, or None."""
+    """Return a key's `[value, revision, created, lease]`, or None if it is absent.
+
+    `revision` and `created` are the revisions of its last change and its creation. `lease` is an id
+    or None.
+    """
     row = state.keys.get(checks.name(key))
     if row is None:
         return None
@@ -63,7 +74,10 @@ def get(state: Tables, key: str) -> list[Any] | None:
 
 
 def scan(state: Tables, prefix: str, limit: int, after: str | None = None) -> list[list[Any]]:
-    """Return a page of `[key, value, revision]`."""
+    """Return up to `limit` rows `[key, value, revision]` whose keys begin with `prefix`.
+
+    The rows are sorted by key, and start after the key `after`.
+    """
     last = None if after is None else checks.name(after, 0)
     rows = state.keys.rows.starting(checks.name(prefix, 0), last)
     return values.page(limit, ([key, row.value, row.revision] for key, row in rows), 1)

@@ -48,7 +48,10 @@ def end(state: Tables, lease: int) -> bool:
 
 
 def revoke(state: Tables, lease: int, now: bool = False) -> bool:
-    """Refuse all further renewals of a lease, or end it `now`. Return whether it existed."""
+    """Refuse all further renewals of a lease, so that it expires; return whether it existed.
+
+    If `now` is true, the lease is ended at once instead.
+    """
     row = state.leases.get(checks.whole("lease", lease))
     if row is None or now is True:
         return end(state, lease)
@@ -72,7 +75,10 @@ def remove(state: Tables, lease: int, counts: bool) -> None:
 
 
 def listed(state: Tables, limit: int, after: int = 0) -> list[list[Any]]:
-    """Return a page of `[lease, owner, ttl, left, owned, revoked]`."""
+    """Return up to `limit` rows `[lease, owner, ttl, left, owned, revoked]`, after id `after`.
+
+    `left` is the seconds until the lease expires, and `owned` the number of its keys and requests.
+    """
 
     def describe(id: int) -> list[Any]:
         row = state.leases[id]

@@ -20,7 +20,9 @@ from raft.machines.coordination.topics import ANY_REVISION
 def acquire(
     state: Tables, lease: int, name: str, place: bytes, share: int, size: int, options: Any = None
 ) -> int | None:
-    """Request `share` of a lock of `size`. Return the token, or 0 while the request waits.
+    """Request `share` of the `size` units of a lock; return the fencing token, or 0 if queued.
+
+    `place` is the id that the client chose for this request.
 
     The options are `value`, which everyone can read; `together`, for a barrier; and `wait`, which
     if false returns None instead of waiting. Repeating the command with the same `place` changes
@@ -68,7 +70,10 @@ def _first_fits(state: Tables, line: LockLine) -> bool:
 
 
 def may_grant(state: Tables, name: str) -> bool:
-    """Return whether the first waiter can be granted the lock."""
+    """Return whether the lock `name` can be granted to its first waiter now.
+
+    A barrier also needs all its parties to be waiting, and none to remain from the last round.
+    """
     line = state.locks.get(name)
     if line is None or (line.together and (line.holders or len(line.waiting) < line.size)):
         return False
@@ -92,7 +97,10 @@ def grant(state: Tables, name: str) -> bool:
 
 
 def release(state: Tables, lease: int, name: str, place: bytes) -> bool:
-    """Release or withdraw a request, and return whether it held the lock."""
+    """Release or withdraw the request with the id `place`; return whether it held the lock.
+
+    A request that belongs to another lease is left alone.
+    """
     key = checks.place_key(name, place)
     row = state.places.get(key)
     if row is None or row.lease != lease:
@@ -102,7 +110,10 @@ def release(state: Tables, lease: int, name: str, place: bytes) -> bool:
 
 
 def tell(state: Tables, lease: int, name: str, place: bytes, value: object) -> bool:
-    """Replace the value of a request that holds the lock, and return whether it holds it."""
+    """Replace the value that the request with the id `place` publishes as a lock's holder.
+
+    Returns False, and changes nothing, unless that request holds the lock under `lease`.
+    """
     key = checks.place_key(name, place)
     row = state.places.get(key)
     if row is None or row.lease != lease or not row.token:
@@ -112,7 +123,10 @@ def tell(state: Tables, lease: int, name: str, place: bytes, value: object) -> b
 
 
 def held(state: Tables, name: str, token: int, place: bytes | None = None) -> bool:
-    """Return whether any request, or the given `place`, holds `name` with this token."""
+    """Return whether the lock `name` is held with the fencing token `token`.
+
+    If `place` is given, the holder must be the request with that id.
+    """
     checks.whole("token", token, 1)
     if place is not None:
         # Shares that are granted in the same entry have the same token.
@@ -122,7 +136,11 @@ def held(state: Tables, name: str, token: int, place: bytes | None = None) -> bo
 
 
 def token_of(state: Tables, name: str, place: bytes) -> int | None:
-    """Return a request's token, 0 if it is waiting, or None if unknown. Waits while it is 0."""
+    """Return the fencing token of the lock request with the id `place`.
+
+    The answer is 0 while the request is queued, and None if it is unknown. A waiting query is
+    answered once it is not 0.
+    """
     row = state.places.get(checks.place_key(name, place))
     return None if row is None else row.token
 
@@ -146,7 +164,9 @@ def _mark(state: Tables, name: str) -> int:
 
 
 def holders(state: Tables, name: str, mark: int | None = None, seen: int = 0) -> list[Any]:
-    """Return `[mark, [[token, value], ...], waiting, revision]`.
+    """Return a lock's holders, as `[mark, [[token, value], ...], waiting, revision]`.
+
+    `waiting` is the number of queued requests, and `revision` the state's current revision.
 
     `mark` is the revision of the last grant or `tell`, or 0 if nobody holds the lock. The query
     waits until the mark differs from the given one, and the revision is at least `seen`.
@@ -173,7 +193,11 @@ def awaited_holders(state: Tables, name: str, mark: int | None = None, seen: int
 
 
 def listed(state: Tables, limit: int, after: str = "") -> list[list[Any]]:
-    """Return a page of `[name, size, tokens, leases, waiting]`."""
+    """Return up to `limit` rows `[name, size, tokens, leases, waiting]`, after the name `after`.
+
+    `tokens` and `leases` are lists with an item for each holder. `waiting` counts the queued
+    requests.
+    """
 
     def describe(name: str) -> list[Any]:
         line, rows = state.locks[name], _holding(state, name)

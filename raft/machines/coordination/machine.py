@@ -1,4 +1,7 @@
-"""`CoordinationMachine` and its tables of verbs. Each entry runs its command, and then grants."""
+"""`CoordinationMachine`, and the tables that map each command and query to its function.
+
+After each command, the machine grants the locks and delivers the items that have become available.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,10 @@ RECENT_WORDS: Final = 3 * 128
 
 
 def set_limits(state: Tables, limits: object) -> dict[str, int]:
-    """Change the limits given in a dict, and return all limits."""
+    """Change the limits given in a dict, and return all limits.
+
+    A lower limit on the history takes effect at once, and all watches are woken.
+    """
     given = checks.options(limits, *LIMITS)
     state.head.limits |= {name: checks.whole(name, most, 1) for name, most in given.items()}
     state.history.trim(state.head)
@@ -152,7 +158,7 @@ class CoordinationMachine:
 
     @property
     def _current(self) -> Tables:
-        """The state, with a history that is up to date."""
+        """The state. Reading this first moves the buffered `set` commands into its history."""
         history.record_sets(self._state)
         return self._state
 
@@ -236,7 +242,11 @@ class CoordinationMachine:
         return answer
 
     def prepare(self, query: Value, may_work: bool) -> bool:
-        """Sort the keys before a scan; see `IPreparingStateMachine`."""
+        """Return whether `query` can be answered at once; see `IPreparingStateMachine`.
+
+        Only a `scan` needs preparation. If `may_work` is true, each call sorts some more keys for
+        it.
+        """
         rows = self._state.keys.rows
         return _verb(query) != "scan" or bool(rows.prepare(POUR_KEYS if may_work else 0))
 
@@ -266,7 +276,11 @@ class CoordinationMachine:
         return ticking.timers_want_tick(state, date)
 
     def tick(self, date: float) -> Value:
-        """Return the leader's tick command. It runs no timer if this node's clock is suspect."""
+        """Return the `tick` command for the leader to append, given its wall-clock `date`.
+
+        The command carries the dates of pending cron timers. If this node's clock is suspiciously
+        far ahead, `date` is left out, so that no timer runs by it.
+        """
         state, date = self._state, _possible(date)
         if not self._wall_clock.trusts(state.head, date):
             return ["tick", state.head.date if state.version == 1 else None]
@@ -274,7 +288,10 @@ class CoordinationMachine:
         return ["tick", date, plans] if plans else ["tick", date]
 
     def revived(self, context: Context) -> None:
-        """End all leases and watches after a restore, since their owners saw lost history."""
+        """Start ending all leases and watches after a restore, since their owners saw lost history.
+
+        Commands and queries are refused with `not-ready` until ticks have completed that.
+        """
         ticking.suspend_after_restore(self._state)
 
     def snapshot(self) -> Iterator[bytes]:

@@ -20,7 +20,11 @@ DECODED_BYTES: Final = 16 << 10
 
 
 def put(state: Tables, queue: str, value: object, options: object = None) -> int:
-    """Add an item; return its id. Options: `delay` in seconds, `attempts` (5)."""
+    """Add an item to `queue`, and return its id.
+
+    The option `delay` is the seconds until it is first offered. `attempts`, 5 by default, is the
+    number of deliveries after which it counts as failed.
+    """
     given = checks.options(options, "delay", "attempts")
     attempts = checks.whole("attempts", given.get("attempts", ATTEMPTS), 1)
     row = ItemRow(
@@ -43,6 +47,8 @@ def _offer(state: Tables, id: int, row: ItemRow, delay: float) -> None:
 def offer_again(state: Tables, id: int, delay: float = 0.0, counts: bool = True) -> None:
     """End an item's delivery or delay, and offer the item again after `delay` seconds.
 
+    An item with no attempts left becomes `failed` instead.
+
     If `counts` is false, the delivery does not use up one of the item's attempts.
     """
     row = state.items[id]
@@ -52,7 +58,11 @@ def offer_again(state: Tables, id: int, delay: float = 0.0, counts: bool = True)
 
 
 def take_back(state: Tables, id: int) -> None:
-    """Make an item available again, after its delay or after an abandoned delivery."""
+    """Make an item available again, after its delay or after an abandoned delivery.
+
+    The delivery uses up an attempt if the worker may have seen it, and always in version 1. An item
+    with no attempts left becomes `failed`.
+    """
     row = state.items[id]
     if not row.taker or state.version == 1:
         offer_again(state, id)
@@ -78,7 +88,9 @@ def _may_have_begun(state: Tables, row: ItemRow) -> bool:
 def take(
     state: Tables, lease: int, queue: str, place: bytes, seconds: float, confirms: bool = False
 ) -> Any:
-    """Request an item for `seconds`; return its delivery, or 0 while the request waits.
+    """Request an item to work on for `seconds`; return its delivery, or 0 if the request waits.
+
+    `place` is the id that the client chose for this request.
 
     A delivery is `[item, value, token, attempt, due]`, as in the query `given`. If a request with
     `confirms` has to wait, its item is only reserved, and uses up no attempt until this command is
@@ -109,7 +121,11 @@ def may_deliver(state: Tables, queue: str) -> bool:
 
 
 def deliver(state: Tables, queue: str) -> bool:
-    """Give ready items to the takers that wait; return False if some are left to a later entry."""
+    """Give the ready items of `queue` to its waiting requests, oldest first.
+
+    Returns False if the entry's budget of changed rows ran out, and deliveries remain for a later
+    entry.
+    """
     while may_deliver(state, queue):
         if state.is_spent:
             return False
@@ -123,7 +139,10 @@ def deliver(state: Tables, queue: str) -> bool:
 
 
 def leave(state: Tables, lease: int, queue: str, place: bytes) -> None:
-    """Withdraw a request. An item that it has received is returned without using up an attempt."""
+    """Withdraw the request with the id `place`, if it belongs to `lease`.
+
+    An item that it has received is offered again, without using up an attempt.
+    """
     key = checks.place_key(queue, place)
     taker = state.takers.get(key)
     if taker is not None and taker.lease == lease:
@@ -131,7 +150,10 @@ def leave(state: Tables, lease: int, queue: str, place: bytes) -> None:
 
 
 def dismiss(state: Tables, key: str, counts: bool) -> None:
-    """Remove a taker, and offer its item again."""
+    """Remove the request for an item that is stored under `key`, and take back its item, if any.
+
+    If `counts` is true, that delivery may use up one of the item's attempts.
+    """
     item = state.takers[key].item
     if not item:
         state.takers.put(key, None)
@@ -163,6 +185,8 @@ def done(state: Tables, queue: str, item: int, token: int) -> bool:
 def back(state: Tables, queue: str, item: int, token: int, delay: float = 0) -> bool:
     """Count a failed attempt, and offer the item again after `delay` seconds.
 
+    An item with no attempts left becomes `failed` instead.
+
     Returns False, and changes nothing, if the delivery `token` has already ended.
     """
     if not is_given(state, queue, item, token):
@@ -181,7 +205,7 @@ def extend(state: Tables, queue: str, item: int, token: int, seconds: float) -> 
 
 
 def retry(state: Tables, queue: str, item: int) -> bool:
-    """Give a failed item all its attempts again; return whether it had failed."""
+    """Offer a failed item again with all its attempts; return False if there is no such item."""
     if not _is_at(state, queue, item, "failed"):
         return False
     _offer(state, item, replace(state.items[item], attempt=0), 0.0)
@@ -189,7 +213,7 @@ def retry(state: Tables, queue: str, item: int) -> bool:
 
 
 def drop(state: Tables, queue: str, item: int) -> bool:
-    """Remove a failed item; return whether it had failed."""
+    """Remove a failed item; return False if `queue` has no failed item with this id."""
     if not _is_at(state, queue, item, "failed"):
         return False
     state.items.put(item, None)
@@ -197,7 +221,10 @@ def drop(state: Tables, queue: str, item: int) -> bool:
 
 
 def delivery(state: Tables, queue: str, place: bytes) -> Any:
-    """Return `[item, value, token, attempt, due]`, 0 while waiting, or None for an unknown `place`.
+    """Return the item that the request with the id `place` has received.
+
+    The answer is `[item, value, token, attempt, due]`, 0 while the request waits, or None if it is
+    unknown.
 
     The query waits while the answer is 0. `due` is the date of the timer that put the item, or
     None. An item that is only reserved has the value None and the attempt 0.
@@ -235,7 +262,10 @@ def failed(state: Tables, queue: str, limit: int, after: int = 0) -> list[list[A
 
 
 def listed(state: Tables, limit: int, after: str = "") -> list[list[Any]]:
-    """Return a page of `[name, ready, delayed, given, failed, waiting]`."""
+    """Return up to `limit` rows `[name, ready, delayed, given, failed, waiting]`, by queue name.
+
+    The first four numbers count items at each stage, and the last counts waiting requests.
+    """
     checks.name(after, 0)
     names = state.queue_names.after(after)
     return checks.page(limit, ([name, *counted(state, name).values()] for name in names))

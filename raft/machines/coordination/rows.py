@@ -38,7 +38,11 @@ class LeaseRow(TableRow, frozen=True):
 
 
 class PlaceRow(TableRow, frozen=True):
-    """A request for a lock, made at the revision `asked`. It waits while its token is 0."""
+    """A request for a lock, made at the revision `asked`. It waits while its token is 0.
+
+    It asks for `share` of the lock's `size` units, and `together` marks a barrier. `mark` is the
+    revision at which it was granted, or at which its `value` was last replaced.
+    """
 
     name: str
     lease: int

@@ -27,7 +27,7 @@ SLICE_ROWS: Final = 250
 
 
 class TablesView:
-    """The chunks of all tables as they were at one moment."""
+    """An iterator over the chunks of a snapshot of all tables and the history, at one moment."""
 
     def __init__(self, state: Tables) -> None:
         # Open the last table first. It is the last to be released, so if another snapshot is still
@@ -65,7 +65,7 @@ def _taken(end: int, rows: list[Stored]) -> Iterator[tuple[int, ChangeRow]]:
 
 
 def _chunks(count: int, rows: Iterable[tuple[Any, object]]) -> Iterator[bytes]:
-    """Yield one table."""
+    """Yield the snapshot slices of one table: its row count, then its keys and encoded rows."""
     yield from packed([count])
     words = (word for key, row in rows for word in (key, encode(row)))
     for _ in range(0, count, SLICE_ROWS):
@@ -73,7 +73,9 @@ def _chunks(count: int, rows: Iterable[tuple[Any, object]]) -> Iterator[bytes]:
 
 
 def filling(state: Tables, chunks: Iterator[bytes]) -> Iterator[None]:
-    """Fill empty tables, a slice in each step; the first step only reads the head.
+    """Restore the empty `state` from a snapshot's `chunks`, yielding after each slice.
+
+    The first step reads and checks only the snapshot's head.
 
     Raises:
         ValueError: the chunks are not a complete snapshot of this state machine.

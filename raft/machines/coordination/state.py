@@ -56,7 +56,10 @@ class IndexEntry(Struct, frozen=True, order=True, gc=False):
 
 
 class Due(IndexEntry, frozen=True):
-    """A "key", "lease" or "item" that expires at the cluster time `at`."""
+    """An entry of the expiry index: the row `key` expires at the cluster time `at`.
+
+    `kind` is "key", "lease" or "item". For an item, it is the delay or the delivery that ends.
+    """
 
     at: float
     kind: str
@@ -64,14 +67,18 @@ class Due(IndexEntry, frozen=True):
 
 
 class Owned(IndexEntry, frozen=True):
-    """A "key", "place" or "taker" that belongs to a lease."""
+    """An entry of the index of what a lease owns, which is removed when the lease ends.
+
+    `kind` is "key", "place" (a lock request) or "taker" (a request for a queue item), and `key` is
+    the row's key in that table.
+    """
 
     kind: str
     key: str
 
 
 class Queued(IndexEntry, frozen=True):
-    """An item of a queue."""
+    """An entry of the indexes of ready and of failed items, which sort by queue and then by id."""
 
     queue: str
     id: int
@@ -95,7 +102,7 @@ class LockLine(Struct, gc=False):
 
 
 class QueueCounts(Struct, gc=False):
-    """The items of one queue at each stage, and the takers that wait."""
+    """The number of one queue's items at each stage, and of the requests that wait for one."""
 
     ready: int = 0
     delayed: int = 0
@@ -202,7 +209,10 @@ class Tables:
 
     @property
     def is_spent(self) -> bool:
-        """Whether the current entry has used up its budget of `MOST_CHANGES` changed rows."""
+        """Whether the current entry has used up its budget of `MOST_CHANGES` changed rows.
+
+        Further grants and deliveries then wait for a tick. Version 1 has no budget.
+        """
         return len(self.undo) >= MOST_CHANGES and self.version > 1
 
     def draining(self) -> Iterator[None]:
@@ -220,7 +230,11 @@ class Tables:
                 yield
 
     def atomically(self, change: Callable[..., T], *arguments: object) -> T:
-        """Call `change`, and undo all its changes if it raises or exceeds a limit."""
+        """Return `change(self, *arguments)`; undo its changes if it raises or exceeds a limit.
+
+        The exception is raised again. An exceeded limit raises `CommandError` with the reason
+        `full`.
+        """
         undone, written, last_item = len(self.undo), len(self.written), self.head.last_item
         before = self.used.copy()
         try:

@@ -26,10 +26,14 @@ def update_index(values: Blocks[T], value: T, sign: int) -> None:
 
 
 class RowTable(Generic[K, R]):
-    """A table of rows by key."""
+    """A table of rows by key, which updates its indexes and the undo log at each `put`."""
 
     def __init__(self, kind: type[R], index: Callable[[K, R, int], None], undo: Undo) -> None:
-        """`index` is called with 1 for each row that is added, and with -1 for each one removed."""
+        """Create an empty table for rows of the class `kind`.
+
+        `index(key, row, sign)` is called with 1 for each row that is added, and with -1 for each
+        that is removed.
+        """
         self.kind = kind
         self.rows: Any = Overlaid()
         self.get: Callable[[K], R | None] = self.rows.get
@@ -43,7 +47,7 @@ class RowTable(Generic[K, R]):
         return row
 
     def put(self, key: K, row: R | None) -> None:
-        """Replace the row under `key`; None removes it."""
+        """Store `row` under `key`, or remove the row for None; update indexes and undo log."""
         self._undo.append((self, key, self.exchange(key, row)))
 
     def exchange(self, key: K, row: R | None) -> R | None:

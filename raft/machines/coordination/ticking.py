@@ -17,7 +17,11 @@ SILENCE_SECONDS: Final = 60.0
 
 
 def is_wanted(state: Tables, time: float) -> bool:
-    """Return whether a tick is needed for anything other than timers."""
+    """Return whether the leader should append a tick at the cluster time `time`, timers aside.
+
+    That is so after a restore, if grants were postponed, if something has expired, or if something
+    may expire and no command has recorded the time for too long.
+    """
     if not state.head.is_ready or state.pending_locks or state.pending_queues:
         return True
     if not state.agenda:
@@ -29,7 +33,11 @@ def is_wanted(state: Tables, time: float) -> bool:
 
 
 def timers_want_tick(state: Tables, date: float) -> bool:
-    """Return whether a timer is pending, or the reference date for clock checks is stale."""
+    """Return whether the timers need a tick at the wall-clock time `date`.
+
+    They do if one is pending, or if timers exist and the last tick's date is missing or over an
+    hour old.
+    """
     head = state.head
     if not state.calendar:
         return False
@@ -37,7 +45,10 @@ def timers_want_tick(state: Tables, date: float) -> bool:
 
 
 def tick(state: Tables, date: float | None, plans: object = None) -> int:
-    """Expire what is due, run timers, and return how many there were. The leader appends this.
+    """Expire what is due and run timers; return the number of expiries and timers together.
+
+    The leader appends this command. It also makes postponed grants, and completes the recovery
+    after a restore.
 
     If `date` is None, no timer runs. `plans` has the dates that the leader computed for cron
     timers.
@@ -57,7 +68,10 @@ def tick(state: Tables, date: float | None, plans: object = None) -> int:
 
 
 def expire(state: Tables) -> int:
-    """Expire the leases, keys, delays and deliveries that are due, and return their number."""
+    """Expire the leases, keys, delays and deliveries that are due, and return their number.
+
+    It stops at about `MOST_THINGS`. The keys and requests of an expired lease are counted too.
+    """
     count = 0
     while state.agenda and state.agenda.first.at < state.time and count < MOST_THINGS:
         _, kind, key = astuple(state.agenda.first)

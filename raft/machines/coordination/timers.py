@@ -113,7 +113,11 @@ def checked_dates(at: object, every: object) -> float:
 
 
 def rehearse(state: Tables, operation: object) -> None:
-    """Run the operation and undo it, so that a malformed one is refused when it is scheduled."""
+    """Run a timer's operation and undo it, so that a malformed one is refused in advance.
+
+    Only refusals whose reason begins with `bad-` are raised. Others depend on the state, which may
+    change.
+    """
 
     def attempt(state: Tables) -> None:
         TIMED.call(state, operation)
@@ -147,7 +151,11 @@ def are_due(state: Tables, date: float) -> bool:
 
 
 def pending(state: Tables, date: float) -> Iterator[str]:
-    """Yield the timers that are due, and those that were planned before the clock was set back."""
+    """Yield the names of up to `MOST_RUNS` timers that a tick at `date` must handle.
+
+    These are the timers that are due, and those whose next date was computed before the clock was
+    set back.
+    """
     due = takewhile(lambda entry: entry[0] <= date, state.calendar)
     set_back = state.plannings.since((date + JUMP_SECONDS, ""))
     return (name for _, name in islice(chain(due, set_back), MOST_RUNS))
@@ -165,7 +173,11 @@ def checked_plans(plans: object) -> dict[str, Plan]:
 
 
 def run_due(state: Tables, date: float, plans: dict[str, Plan]) -> int:
-    """Run the timers that are pending at `date`, and set their next dates; return their number."""
+    """Run the timers that are pending at `date`, and set their next dates; return their number.
+
+    A cron timer is handled only if `plans` has current dates for it. Timers beyond the limits of
+    one tick stay pending.
+    """
     if not state.calendar:
         return 0
     head = state.head
@@ -267,7 +279,9 @@ def _spans_with(row: TimerRow, date: float) -> tuple[tuple[float, float], ...]:
 
 
 def listed(state: Tables, limit: int, after: str = "") -> list[list[Any]]:
-    """Return a page of `[name, next, every, operation, last, error]`.
+    """Return up to `limit` rows `[name, next, every, operation, last, error]`, by timer name.
+
+    `next` and `last` are the dates of the next and the last run, or None.
 
     For a cron timer, `every` is a dict of its `cron` and its `zone`.
     """

@@ -50,7 +50,10 @@ class ChangedTopics:
                 self._changed = None
 
     def taken(self) -> Collection[str] | None:
-        """Return the topics that have changed since the last call; None for all."""
+        """Return and reset the set of topics that have changed since the last call.
+
+        None means that all topics count as changed.
+        """
         changed, self._changed = self._changed, {ANY_REVISION: None}
         return changed
 
@@ -60,7 +63,10 @@ class ChangedTopics:
         self.quiet.clear()
 
     def age(self, revision: int, limits: dict[str, int]) -> None:
-        """Wake all watches, so that their clients advance to `revision`."""
+        """Wake all watches, so that their clients advance to `revision` before history is lost.
+
+        This is due again when half of the history that `limits` allows has been replaced.
+        """
         self.aged = revision
         self.rows_left, self.bytes_left = limits["history"] // 2, limits["history_bytes"] // 2
         self.touch(HISTORY)
@@ -74,12 +80,19 @@ class ChangedTopics:
         return "key " + name
 
     def quiet_until(self, name: str, after: int, newest: int) -> int:
-        """Return the last revision up to which `name` is known to be as it was at `after`."""
+        """Return the last revision up to which `name` is known not to have changed since `after`.
+
+        `name` is a watched key or directory. The result is `after` if nothing is known, and
+        `newest`, the current revision, if it is still unchanged.
+        """
         since, until = self.quiet.get(name, (after, after))
         return after if after < since else max(after, newest if until is None else until)
 
     def wrote(self, key: str, revision: int) -> None:
-        """Record a write to `key`, which ends the unchanged ranges of it and of its directories."""
+        """Record a write to `key`, and wake the watches of that key and of its directories.
+
+        Their ranges of revisions without a change end just before `revision`.
+        """
         name = key
         while self.quiet:
             since, until = self.quiet.get(name, (0, 0))

@@ -36,7 +36,9 @@ def _row(state: Tables, key: str) -> KeyRow:
 
 
 def by_value(state: Tables, key: str, sign: str, other: object) -> bool:
-    """Compare a key's value, None if it is absent, by `==`, `!=`, `<` or `>`.
+    """Return whether a key's value is `==`, `!=`, `<` or `>` to `other`, as `sign` says.
+
+    An absent key has the value None. `<` and `>` are false for values that cannot be ordered.
 
     If two lists or dicts must be decoded for the comparison, the larger one counts towards the
     limit `transaction_bytes`, up to threefold if it consists of nested lists and dicts.
@@ -75,12 +77,18 @@ def _cost(encoded: bytes) -> int:
 
 
 def by_revision(state: Tables, key: str, sign: str, other: int) -> bool:
-    """Compare the revision of a key's last change, 0 if it is absent."""
+    """Return whether the revision of a key's last change compares to `other` as `sign` says.
+
+    `sign` is `==`, `!=`, `<` or `>`. An absent key has the revision 0.
+    """
     return _compare(_row(state, key).revision, sign, checks.whole("revision", other))
 
 
 def by_creation(state: Tables, key: str, sign: str, other: int) -> bool:
-    """Compare the revision of a key's creation, 0 if it is absent."""
+    """Return whether the revision of a key's creation compares to `other` as `sign` says.
+
+    `sign` is `==`, `!=`, `<` or `>`. An absent key has the revision 0.
+    """
     return _compare(_row(state, key).created, sign, checks.whole("revision", other))
 
 
@@ -112,6 +120,8 @@ def commit(state: Tables, conditions: Any, then: Any, otherwise: Any = None) -> 
 
     Both are lists of `set`, `delete`, `add`, `put` and `done`. If the delivery of a `done` has
     ended, the whole transaction is refused with `no-lease`.
+
+    `results` has the result of each operation that ran. No key may be written twice.
     """
     otherwise = [] if otherwise is None else otherwise
     for part in (conditions, then, otherwise):

@@ -29,7 +29,7 @@ def most_containers(encoded: bytes) -> int:
 
 
 class PageValues:
-    """Decodes the values of one answer."""
+    """Decodes the stored values of one answer, within a budget for the size of lists and dicts."""
 
     __slots__ = ("_left",)
 

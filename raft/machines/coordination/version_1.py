@@ -39,7 +39,7 @@ def schedule(state: Tables, name: str, at: float, every: int | None, operation: 
 
 
 def tick(state: Tables, date: float) -> int:
-    """Expire what is due, and run timers."""
+    """Expire what is due and run timers, by the rules of version 1; return their total number."""
     date = checks.seconds("date", date, 0, checks.LAST_DATE)
     if not state.head.is_ready:
         ticking.resume_after_restore(state, date)

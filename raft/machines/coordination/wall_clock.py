@@ -36,7 +36,11 @@ class WallClockCheck:
     _warned_at: float = -math.inf
 
     def observe(self, head: Head, time: float, date: float) -> None:
-        """Record that the wall clock shows `date` at the cluster time `time`."""
+        """Check the wall clock's `date`, read at the cluster time `time`, against the timers' date.
+
+        While the clock is over an hour ahead, the elapsed time counts towards trusting it. A
+        difference of over two hours is logged.
+        """
         ahead = _ahead_seconds(head, date)
         if ahead <= STEP_SECONDS:
             self._waited_seconds, self._ahead_at = 0.0, None
@@ -48,7 +52,11 @@ class WallClockCheck:
             self._warn(time, ahead)
 
     def trusts(self, head: Head, date: float) -> bool:
-        """Return whether timers may run by the wall-clock time `date`."""
+        """Return whether timers may run by the wall-clock time `date`.
+
+        A date up to an hour ahead of the timers' date is trusted, plus an hour for each second that
+        this leader has waited.
+        """
         return _ahead_seconds(head, date) <= STEP_SECONDS * (1 + self._waited_seconds)
 
     def _warn(self, time: float, ahead: float) -> None:

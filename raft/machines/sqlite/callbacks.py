@@ -22,7 +22,7 @@ class FunctionRefused(Exception):
 
 
 class Callbacks:
-    """Wraps the callbacks of one connection, and detects exceptions that sqlite3 has dropped."""
+    """Wraps the callbacks of one connection, to detect exceptions that sqlite3 drops in them."""
 
     def __init__(self) -> None:
         """Start with no record of an exception that sqlite3 has dropped."""
@@ -33,7 +33,10 @@ class Callbacks:
         self._lost: BaseException | None = None
 
     def wrap(self, function: Callable[..., Result]) -> Callable[..., Result]:
-        """Return a callback that calls `function`."""
+        """Return a callback for SQLite that calls `function`, and records unexpected exceptions.
+
+        `check` reports them later. `FunctionRefused` and `sqlite3.Error` are expected.
+        """
         return partial(self._counted, function)
 
     def _call(self, function: Callable[..., Any], *arguments: object) -> Any:

@@ -36,13 +36,13 @@ _encode: Final = msgspec.msgpack.encode
 
 @implementer(IChecksumView)
 class ChecksumView:
-    """A read transaction on a connection of its own."""
+    """Computes the checksum of a database at one moment, in a read transaction of its own."""
 
     def __init__(self, path: Path, wal_bytes: int) -> None:
-        """Begin the transaction.
+        """Begin a read transaction on the database at `path`.
 
-        The `-wal` file grows while it lasts. The checksum is abandoned once that file has grown
-        by both `wal_bytes` and the size of the database.
+        The `-wal` file grows while the transaction lasts. The checksum is abandoned once that
+        growth exceeds the larger of `wal_bytes` and the database's size.
         """
         self._wal = wal_of(path)
         self._most_wal_bytes = self._wal.stat().st_size + max(wal_bytes, path.stat().st_size)
@@ -59,7 +59,11 @@ class ChecksumView:
             raise
 
     def checksum(self) -> int:
-        """Return the checksum; raise `ChecksumAbandoned` or `sqlite3.Error`."""
+        """Read the schema and all rows, and return their 64-bit checksum.
+
+        Raises `ChecksumAbandoned` after `interrupt` or if the `-wal` file has grown too much, and
+        `sqlite3.Error` if reading fails.
+        """
         with self._in_use:
             self._check()
             scans = list(self._scans())
@@ -68,7 +72,10 @@ class ChecksumView:
             return sum(self._sum_of(label, sql) for label, sql in scans) % 2**64
 
     def _scans(self) -> Iterator[tuple[object, str]]:
-        """Yield statements that together read everything, each with a label for its rows."""
+        """Yield `(label, sql)` for queries that together read all that the checksum covers.
+
+        The label is hashed with each row, so that equal rows of different tables differ.
+        """
         yield "user_version", "PRAGMA user_version"
         yield "application_id", "PRAGMA application_id"
         yield "schema", _SCHEMA

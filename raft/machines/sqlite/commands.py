@@ -76,7 +76,7 @@ def refuse_explanation(sql: str) -> None:
 
 
 def refuse_reserved(sql: str) -> None:
-    """Raise `CommandError` for a reserved name in a place that the authorizer is not asked about.
+    """Raise `CommandError` if `sql` uses a `_raft_` name where SQLite's authorizer is not asked.
 
     These are a foreign key, the new name of a table, and the source of INSERT ... SELECT *.
     """
@@ -134,7 +134,11 @@ class Inspected:
     def authorize(
         self, action: int, first: str | None, second: str | None, schema: str | None
     ) -> int:
-        """Allow or deny one action of the statement (sqlite.org/c3ref/set_authorizer.html)."""
+        """Allow or deny one action of the statement (sqlite.org/c3ref/set_authorizer.html).
+
+        This also records the tables that the statement writes, and the reason for a denial. Returns
+        `SQLITE_OK`, `SQLITE_DENY`, or `SQLITE_IGNORE` to make a root page number read as NULL.
+        """
         if action == sqlite3.SQLITE_FUNCTION and (second or "").lower() in self.failing:
             return sqlite3.SQLITE_OK
         if self.version < 4:
@@ -188,7 +192,7 @@ class Inspected:
         return _DENIALS_4.get(action) or reserved(first, second)
 
     def check_ids(self, own: Execute) -> str:
-        """Return a refusal if a written table contains the maximum rowid, or else "".
+        """Return the text of a refusal if a written table contains the maximum rowid, or else "".
 
         SQLite would pick further rowids at random (sqlite.org/autoinc.html).
         """
@@ -207,7 +211,10 @@ class Inspected:
         return ""
 
     def stored_present(self, own: Execute, functions: set[str]) -> str:
-        """Return a refusal if one of the date `functions` may have stored the current time, or "".
+        """Return the text of a refusal if the statement may have stored 'now' in an index, or "".
+
+        `functions` are the date functions that it called for the current time. It is refused if an
+        index or a generated column of a table that it writes uses one of them.
 
         An index entry computed from the current time could not be found later, and SQLite would
         consider the file corrupt. Its own date functions refuse this, but our replacements cannot
@@ -225,7 +232,10 @@ class Inspected:
 
 
 def _denial(action: int, first: str | None, second: str | None) -> str | None:
-    """Return why versions 2 and 3 refuse an action, "" if they do not say why, or else None."""
+    """Return why versions 2 and 3 refuse an authorizer action, or None if they allow it.
+
+    The result is "" for an action that is refused without a reason.
+    """
     if not may_command(action, first, second):
         is_call = action == sqlite3.SQLITE_FUNCTION
         return function_refusal(second or "") if is_call else _DENIALS.get(action, "")
@@ -234,7 +244,10 @@ def _denial(action: int, first: str | None, second: str | None) -> str | None:
 
 
 def _pragma_denial(name: str, value: str | None) -> str | None:
-    """Return why a command may not run a PRAGMA; `migrations` has taken out the settings."""
+    """Return why a command may not run a PRAGMA, or None if it may.
+
+    The PRAGMAs that change a setting never get here, because `migration_of` replaces them.
+    """
     if name in STORED_PRAGMAS:
         if value is None or _is_of_32_bits(value):
             return None
@@ -255,7 +268,10 @@ def _is_of_32_bits(text: str) -> bool:
 
 @lru_cache(256)
 def _stored_calls(kind: str, sql: str) -> frozenset[str]:
-    """Return the functions whose results an index or a table keeps, by its definition."""
+    """Return the functions that an index, or the generated columns of a table, may call.
+
+    `sql` is the CREATE statement, and `kind` is "index" or "table".
+    """
     words = list(tokens(sql))
     if kind == "table":
         return frozenset(called(generating(words)))
@@ -276,5 +292,5 @@ def has_row(own: Execute, table: str, condition: str) -> bool:
 
 
 def code_of(error: BaseException) -> int:
-    """Return the code of the error of SQLite that caused `error`, or 0."""
+    """Return the SQLite error code of `error.__cause__`, or 0 if it has none."""
     return getattr(error.__cause__, "sqlite_errorcode", 0)

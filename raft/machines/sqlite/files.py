@@ -41,7 +41,7 @@ def newest_generation(directory: Path) -> int:
 
 
 def is_foreign(path: Path) -> bool:
-    """Return whether a file holds data that did not come from a log. The file is not modified.
+    """Return whether `path` exists and holds something that no node wrote. It is not modified.
 
     A node stores its notes in the same transaction as every change of the schema.
     """
@@ -158,14 +158,20 @@ _descriptors: Final[dict[tuple[int, int], Descriptor]] = {}
 
 
 def descriptor_of(path: Path) -> Descriptor:
-    """Return a descriptor of a database that SQLite has open."""
+    """Return the process's shared read-only descriptor of a database that SQLite has open.
+
+    It stays open until `close_unused_descriptors`, because closing it would drop SQLite's locks.
+    """
     status = path.stat()
     key = status.st_dev, status.st_ino
     return _descriptors.get(key) or _descriptors.setdefault(key, Descriptor(path))
 
 
 def close_unused_descriptors() -> None:
-    """Forget the descriptors of databases that are closed or removed."""
+    """Drop the shared descriptors of databases that are closed or removed.
+
+    Each is closed once nothing else refers to it.
+    """
     for key, descriptor in list(_descriptors.items()):
         if not descriptor.holds_locks:
             _descriptors.pop(key, None)
@@ -179,7 +185,7 @@ def forget_statements(connection: sqlite3.Connection) -> None:
 
 
 def whole_connection(path: Path) -> sqlite3.Connection:
-    """Open a database whose file holds all that is committed, with no `-wal` beside it.
+    """Open a database in rollback-journal mode, so that each commit goes into the file itself.
 
     `close` does not report whether the `-wal` file was merged into the database, and on a full disk
     it is not (sqlite.org/wal.html, "The WAL File"). Without a `-wal` file, a failed commit raises.

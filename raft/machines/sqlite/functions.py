@@ -39,7 +39,7 @@ _REMEDIES: Final = {
 
 @define
 class ContextValues:
-    """The values that one command got from its context: its date, and all others in order."""
+    """The date and other values that one command's SQL functions got, kept for a rerun."""
 
     date: str = ""
     values: list[Scalar] = Factory(list)
@@ -59,7 +59,7 @@ class LogAnswers:
         self._context: Context | None = None
 
     def begin(self, context: Context) -> None:
-        """Begin a command."""
+        """Take time and randomness from `context` from now on, and start a new `recorded`."""
         self._context, self._again = context, []
         self.recorded = self._running = ContextValues()
 

@@ -199,7 +199,10 @@ class SQLiteDatabase:
         return self._directory / f"database-{generation:010}.sqlite"
 
     def open(self) -> Iterable[tuple[bytes, bytes]]:
-        """Open the newest generation, or make the first; return the notes in it.
+        """Open the newest database file in the directory, or create the first; return its notes.
+
+        The notes are the `(key, value)` pairs that the replica stored with `commit`. Older and
+        unfinished database files are removed.
 
         Raises:
             StateMachineFailed: the newest generation was not made by a node.
@@ -277,7 +280,7 @@ class SQLiteDatabase:
         close_unused_descriptors()
 
     def switch(self, version: int) -> None:
-        """Change to `version`: the rows stay as they are."""
+        """Do nothing, because the stored data is valid in every version."""
 
     # Batches.
 
@@ -286,7 +289,10 @@ class SQLiteDatabase:
         self._own("BEGIN IMMEDIATE")
 
     def commit(self, last_applied: int, notes: Mapping[bytes, bytes | None]) -> None:
-        """Store `notes` and end the transaction; after a restore, move to the new file."""
+        """Store the replica's `notes`, where None deletes one, and commit the batch's transaction.
+
+        After a restore, the received database becomes the current one instead, with these notes.
+        """
         if self._restored is not None:
             self._move_to(self._restored, notes)
             return
@@ -484,7 +490,11 @@ class SQLiteDatabase:
         return result
 
     def _inspect(self, sql: str, is_exact: bool) -> Inspected:
-        """Return the prepared statement, or prepare a new one."""
+        """Return the `Inspected` record for `sql`, from the cache unless `is_exact` is true.
+
+        A new record has a unique text, so that SQLite prepares and authorizes the statement again.
+        Raises `CommandError` if the text alone shows that the statement is not allowed.
+        """
         found = None if is_exact else self._known.pop(sql, None)
         if found is None or found.version != self.active_version:
             (refuse_words if self.active_version < 3 else refuse_deferral)(sql)
@@ -510,7 +520,7 @@ class SQLiteDatabase:
         return {"changes": (database.total_changes - before) % 2**32, "rows": rows}
 
     def _take_back(self, has_savepoint: bool) -> None:
-        """Restore the state before the command.
+        """Undo the current command, and keep the effects of the batch's earlier commands.
 
         If a writing statement is interrupted, uses OR ROLLBACK or runs out of space, SQLite may
         roll back the whole transaction (sqlite.org/lang_transaction.html, 3.1). The batch's earlier
@@ -560,7 +570,7 @@ class SQLiteDatabase:
         return _open(self._queries).quick(query)
 
     def read_view(self) -> IReadView | None:
-        """Return a view of the currently committed rows, for long queries.
+        """Return a view of the currently committed rows for long queries, or None if it must wait.
 
         SQLite cannot reset its `-wal` file while a view needs it. If views kept overlapping, the
         file would grow forever, so above `WAL_BYTES` a new view waits for the others to end.
@@ -603,7 +613,7 @@ class SQLiteDatabase:
     # Snapshots.
 
     def snapshot(self) -> Iterator[bytes]:
-        """Return the database file as it is committed at this moment."""
+        """Return an iterator over the bytes of the database file, as it is committed now."""
         return snapshot_of(self.path, self._checkpoint)
 
     def restore(self, chunks: Iterator[bytes]) -> None:
@@ -628,7 +638,10 @@ class SQLiteDatabase:
 
     @contextmanager
     def _received(self, path: Path) -> Iterator[sqlite3.Connection]:
-        """Open the database of a snapshot, and remove its notes."""
+        """Open a snapshot's database, delete the replica's notes in it, and yield the connection.
+
+        An error of SQLite is raised as `StateMachineFailed`.
+        """
         try:
             with closing(_whole_connection(path)) as connection:
                 connection.execute("DELETE FROM _raft_notes")

@@ -60,7 +60,10 @@ class Migration:
     drops: dict[range, set[str]]
 
     def steps(self, own: Execute, is_exact: bool) -> Iterator[Statement]:
-        """Yield the statements for the machine to run, and do what belongs between them.
+        """Yield the statements to run, and enforce the migration's rules between them.
+
+        It sets `legacy_alter_table`, and keeps DROP TABLE from changing other tables. If foreign
+        keys are off, it checks them at the end.
 
         Raises:
             CommandError: the command is refused.
@@ -180,7 +183,9 @@ def _parents(own: Execute, table: str) -> Iterator[tuple[str, str]]:
 
 
 def _guard_others(own: Execute, dropped: set[str]) -> list[str]:
-    """Create triggers that abort any change to a table not in `dropped`; return their names.
+    """Create temporary triggers that abort changes to tables not in `dropped`; return their names.
+
+    None is created unless a foreign key to a dropped table has an ON DELETE action.
 
     DROP TABLE deletes the table's rows first. Actions and triggers can carry that to any table.
     """
@@ -227,7 +232,7 @@ class _BrokenKeys:
 
     @classmethod
     def find(cls, own: Execute) -> _BrokenKeys:
-        """Check all tables."""
+        """Check the foreign keys of all tables, and return the violations."""
         found = cls({}, [])
         tables = [name for (name,) in own(_TABLES)]
         known = set(map(folded, tables))
@@ -241,7 +246,10 @@ class _BrokenKeys:
         return found
 
     def refusal(self, before: _BrokenKeys) -> str:
-        """Return a refusal if there are more violations than `before`, as after a load, or ""."""
+        """Return the text of a refusal if there are more violations now than `before`, or else "".
+
+        Earlier violations are tolerated, since a loaded database may have some.
+        """
         if len(self.mismatched) > len(before.mismatched):
             table = next(each for each in self.mismatched if each not in before.mismatched)
             return f"a foreign key of {table} would refer to columns that are missing or not unique"

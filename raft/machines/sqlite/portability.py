@@ -20,7 +20,11 @@ _EXPRESSION: Final = -2
 
 
 def doubtful_definitions(backup: Execute, present: Execute) -> Iterator[str]:
-    """Yield the kind and name of each doubtful definition in `backup` that `present` lacks."""
+    """Yield "<kind> <name>" for each definition in `backup` that an older SQLite may not parse.
+
+    Definitions that the current database, `present`, also has are skipped. Both arguments run
+    statements.
+    """
     known = {sql for _, _, sql in present(_DEFINITIONS)}
     for kind, name, sql in list(backup(_DEFINITIONS)):
         if sql not in known and not _is_plain(backup, kind, name, sql):

@@ -126,7 +126,7 @@ class ReadView:
         reader.connection.set_progress_handler(self._is_too_long, self._steps_between)
 
     def query(self, query: Value, timeout_seconds: float) -> Value:
-        """Answer a query; raise `CommandError`, also once the timeout has passed."""
+        """Return the answer to a query; raise `CommandError` if it is refused or times out."""
         if not self._reader.connection.in_transaction:
             raise StateMachineFailed("SQLite has ended the read transaction after an error")
         self._steps, self._deadline = self._most_steps, time.monotonic() + timeout_seconds
@@ -192,7 +192,10 @@ class Queries:
         return self._pauses > 1
 
     def quick(self, query: Value) -> Value:
-        """Answer a small query; raise `LongQuery` for any other."""
+        """Answer a query in the caller's thread if it is cheap; raise `LongQuery` otherwise.
+
+        A query that SQLite refuses raises `LongQuery` too, so that a view can report the error.
+        """
         if _schema(query) is not None:
             raise LongQuery
         statement = _statement(query)
@@ -217,7 +220,7 @@ class Queries:
         return view
 
     def release(self, reader: _Reader) -> None:
-        """Take back the connection of a view."""
+        """End the transaction of a view's connection, and keep it for reuse, or else close it."""
         self.view_count -= 1
         if not self._is_closed:
             with suppress(sqlite3.Error):

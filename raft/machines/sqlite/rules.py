@@ -28,7 +28,7 @@ late to determine which command violated it.
 
 
 def refuse_words(sql: str) -> None:
-    """Raise `CommandError` for a statement with one of the `FORBIDDEN_WORDS`."""
+    """Raise `CommandError` if `sql` has the word ROLLBACK or DEFERRED, even in a literal."""
     if FORBIDDEN_WORDS.search(sql):
         raise CommandError("sql", "a statement must not hold the words ROLLBACK and DEFERRED")
 
@@ -124,7 +124,7 @@ def _pragma_refusal(name: str, value: str | None) -> str:
 
 
 def reserved(*names: str | None) -> str:
-    """Return the refusal for the first of `names` that no statement may use, or ""."""
+    """Return the text of a refusal if one of `names` begins with `_raft_`, or else ""."""
     # The table of the replica's notes has such a name.
     ours = (each for each in names if each and each.lower().startswith("_raft_"))
     return next((f"{each}: names that begin with _raft_ belong to the node" for each in ours), "")

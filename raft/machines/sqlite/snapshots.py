@@ -86,7 +86,10 @@ class _Frames:
             self._offsets[self._read(offset, 0)[0]] = offset
 
     def overlay(self, chunk: bytearray, first_page: int) -> None:
-        """Replace the pages of `chunk` that have a frame."""
+        """Overwrite the pages in `chunk` with their newer content from the `-wal` file, if any.
+
+        `first_page` is the number of the chunk's first page.
+        """
         size = self._page_bytes
         for page, at in enumerate(range(0, len(chunk), size), first_page):
             if page in self._offsets:

@@ -49,7 +49,7 @@ Row = tuple[Scalar, ...]
 
 @define
 class ResultBudget:
-    """The rows and bytes that may still be returned."""
+    """The number of rows and bytes that one command or query may still return."""
 
     rows: int = ROWS_LIMIT
     size_bytes: int = ROWS_BYTES
@@ -87,7 +87,7 @@ def checked_parameters(given: Any) -> Parameters:
 def run(
     connection: sqlite3.Connection, sql: str, parameters: Parameters, budget: ResultBudget
 ) -> tuple[list[Value], list[Value]]:
-    """Return the rows and names of columns of one statement.
+    """Run one statement, and return its rows and its column names. The rows use up `budget`.
 
     Raises:
         CommandError: the statement is refused, as it would be on every node.
@@ -155,7 +155,11 @@ def _refusal_by_python(error: BaseException, sql: str, parameters: Parameters) -
 
 
 def refusal(error: sqlite3.Error) -> CommandError | StateMachineFailed:
-    """Classify `error` as a refusal of the statement, or as a failure of this host."""
+    """Return the exception to raise for an error of SQLite.
+
+    It is `StateMachineFailed` if the cause is local to this host, such as its disk. Otherwise it is
+    a `CommandError`, which every node gets alike.
+    """
     code = getattr(error, "sqlite_errorcode", None)
     if code is None:
         return CommandError("bad-command", _MALFORMED)

@@ -1,4 +1,4 @@
-"""The description of a table, for statements that the machine or a tool writes about it."""
+"""Helpers that look up a table's columns and rowid, for building SQL statements about it."""
 
 from __future__ import annotations
 
@@ -54,7 +54,10 @@ def key_column(execute: Execute, table: str) -> str | None:
 
 
 def row_id_of(execute: Execute, table: str) -> str | None:
-    """Return an expression for the row id, unless there is none or columns hide all its names."""
+    """Return an SQL expression for the rowid of `table`.
+
+    Returns None if the table has no rowids, or if its columns hide all names of the rowid.
+    """
     if not has_row_ids(execute, table):
         return None
     if (key := key_column(execute, table)) is not None:

@@ -26,12 +26,12 @@ def _matches(sql: str) -> Iterator[re.Match[str]]:
 
 
 def folded(name: str) -> str:
-    """Return a name as SQLite compares it: only ASCII letters have a case."""
+    """Return `name` with its ASCII letters in lower case, which is how SQLite compares names."""
     return name.lower() if name.isascii() else name.translate(_ASCII_LOWER)
 
 
 def unquoted(token: str) -> str:
-    """Return the name or the text that a token stands for."""
+    """Return a token without its SQL quotes and escapes. An unquoted token is returned as it is."""
     if token[0] == "[":
         return token[1:-1]
     return token[1:-1].replace(2 * token[0], token[0]) if token[0] in "'\"`" else token
@@ -44,12 +44,15 @@ def verb_of(sql: str) -> str:
 
 
 def tokens(sql: str) -> Iterator[str]:
-    """Yield the words, signs and quoted texts of `sql`, `folded` and with their quotes."""
+    """Yield the tokens of `sql`, without white space and comments.
+
+    ASCII letters are put in lower case, even inside quotes. A quoted token keeps its quotes.
+    """
     return (folded(each[0]) for each in _matches(sql))
 
 
 def deferrals(sql: str) -> list[tuple[int, int]]:
-    """Return the span of the keyword DEFERRED in each INITIALLY DEFERRED."""
+    """Return the `(start, end)` offsets in `sql` of DEFERRED in each INITIALLY DEFERRED."""
     if not _INITIALLY.search(sql):
         return []
     return [
@@ -65,7 +68,10 @@ def called(words: list[str]) -> set[str]:
 
 
 def generating(words: list[str]) -> list[str]:
-    """Return the expressions of the generated columns in the `words` of a CREATE TABLE."""
+    """Return the tokens of all generated columns' expressions, as one flat list.
+
+    `words` are the tokens of a CREATE TABLE. Each expression includes its outer parentheses.
+    """
     found: list[str] = []
     depth = 0
     for before, word in pairwise(words):

@@ -60,7 +60,7 @@ def list_conflict(operations: Sequence[Operation]) -> Conflict | None:
 
 
 def _shrinking(known: Iterable[Operation]) -> Conflict:
-    """Find two operations of which the later one saw a shorter list than the earlier one."""
+    """Return two operations of which the later saw a shorter list than the earlier, or ()."""
     told = [each for each in known if each.op == "get" or type(each.output) is int]
     ends = sorted(told, key=lambda each: each.return_ns or 0)
     longest: Operation | None = None
@@ -169,7 +169,11 @@ def queue_conflict(operations: Sequence[Operation]) -> Conflict | None:
 def _taken(
     passages: Sequence[_Passage], empties: Sequence[Operation], unknown: Sequence[Operation]
 ) -> list[_Passage]:
-    """Assign the unknown dequeues, earliest first, to the values that block later operations."""
+    """Return the passages of the values that no known dequeue returned, with assumed dequeues.
+
+    The dequeues with an unknown outcome are assigned, earliest first, to those values that would
+    otherwise block later operations.
+    """
     met_ns = max(
         [each.enqueue.call_ns for each in passages if each.dequeue is not None]
         + [each.call_ns for each in empties],
@@ -192,7 +196,7 @@ def _entered_ns(put: Operation, taken: Operation | None) -> int:
 
 
 def _swapped(passages: Sequence[_Passage]) -> Conflict:
-    """Find two values of which the one that entered first certainly left last."""
+    """Return the operations of two values that certainly left the queue out of order, or ()."""
     entered = sorted(passages, key=lambda each: each.entered_ns)
     last: _Passage | None = None
     position = 0
@@ -207,7 +211,10 @@ def _swapped(passages: Sequence[_Passage]) -> Conflict:
 
 
 def _not_empty(passages: Sequence[_Passage], empties: Sequence[Operation]) -> Conflict:
-    """Find a dequeue that found the queue empty, although it held some value the whole time."""
+    """Return a dequeue that found the queue empty, and the operations that disprove it; or ().
+
+    Those operations show that the queue held some value during the whole dequeue.
+    """
     entered = sorted(passages, key=lambda each: each.entered_ns)
     moments = [each.entered_ns for each in entered]
     stays: list[_Passage] = []

@@ -79,12 +79,12 @@ def _until(chunk: Sequence[Operation], end_ns: int) -> list[Operation]:
 
 
 def _idle(chunk: Sequence[Operation], model: Model) -> list[Group]:
-    """Return the operations that change nothing, and so can be removed without affecting others."""
+    """Return a group of one for each operation that changes nothing, and so can be removed."""
     return [(each,) for each in chunk if model.is_idle(each)]
 
 
 def _unread(chunk: Sequence[Operation], model: Model) -> list[Group]:
-    """Return the writes whose values no operation of the chunk reads or expects.
+    """Return a group of one for each write whose value no operation in `chunk` reads or expects.
 
     Such a write can be removed if no operation requires the state to *differ* from some value,
     because the previous state can then last until the next write.
@@ -132,7 +132,10 @@ def _thinned(
     groups: list[Group],
     is_illegal: Callable[[Sequence[Operation]], bool],
 ) -> list[Operation]:
-    """Remove as many groups as possible while the chunk stays illegal, in ever smaller batches."""
+    """Return `chunk` without those `groups` of operations that it can lose and stay illegal.
+
+    The groups are tried in ever smaller batches.
+    """
     size = len(groups)
     while size and groups:
         kept: list[Group] = []
@@ -150,7 +153,10 @@ def _thinned(
 
 
 def chunk_text(key: Hashable, chunk: Sequence[Operation], model: Model) -> str:
-    """Format a counterexample with one operation per line, in the order of the calls."""
+    """Format a counterexample with one operation per line, in the order of the calls.
+
+    Only the last 40 operations are listed.
+    """
     shown = chunk[-_SHOWN:]
     start = min((each.call_ns for each in shown), default=0)
     rows = [

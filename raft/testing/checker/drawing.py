@@ -96,7 +96,7 @@ def _end_of(bar: _Bar) -> int:
 
 
 def _bars(shown: Sequence[Operation], times: list[int], rows: list[str]) -> list[_Bar]:
-    """Assign each operation to its client's row, adding a row where its operations overlap.
+    """Return a bar for each operation, in its client's row, or in an extra row if they overlap.
 
     They overlap when a client continues after an unknown outcome. The label of each row is appended
     to `rows`.

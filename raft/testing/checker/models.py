@@ -36,7 +36,7 @@ class Judged:
 
 @frozen
 class Plan:
-    """The input of a search: the moves for one key's operations, and the initial state."""
+    """The input of a search: one key's operations as `Move` tuples, and the initial state."""
 
     moves: list[Move]
     initial: State
@@ -107,7 +107,10 @@ class Model:
 
 
 def _step(step: Step, judged: Judged, boxed: State) -> State | None:
-    """Run a model's step. The state is wrapped in a tuple, since None means "impossible"."""
+    """Return the state after a model's `step`, or None if the operation is impossible there.
+
+    Both states are wrapped in a tuple, because None is also a valid state of a model.
+    """
     state: State = boxed[0]  # type: ignore[index]
     legal, after = step(state, judged)
     if judged.known:
@@ -126,7 +129,10 @@ def move_of(
     equals: Hashable = None,
     rank: float = 0.0,
 ) -> Move:
-    """Return a move with the operation's times. It has no end if the outcome is unknown."""
+    """Return the `Move` that represents `operation` in a search, with its call and return times.
+
+    Its return time is None if the outcome is unknown. The other arguments are fields of `Move`.
+    """
     end = operation.return_ns if operation.ok else None
     return Move(kind, operation.call_ns, end, number, need, to, step, equals, rank)
 

@@ -113,7 +113,7 @@ def _form_of_key(names: _Names, each: Operation) -> Form | None:
 
 
 def _plan_of_list(operations: Sequence[Operation]) -> Plan:
-    """Plan a key that is only appended to and read, using the list's length as the state.
+    """Return the search's input for a list that is only appended to and read; states are lengths.
 
     A list only grows, so every list that was read must be a prefix of the longest one. The longest
     one thus gives the content at each length up to its own. Beyond that length, no read

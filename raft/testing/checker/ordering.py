@@ -51,7 +51,7 @@ Position = tuple[int, State, int, int]
 
 
 class Search:
-    """A resumable depth-first search over the moves of one key.
+    """A resumable depth-first search for an order of one key's operations that explains them all.
 
     Attributes:
         steps_taken: the number of steps that the last `run` took.
@@ -118,7 +118,7 @@ class Search:
                     written[ABSENT if kind is Kind.CLEAR else move.to] = index
 
     def _arrange(self) -> None:
-        """Sort the calls and returns by time, and give each move a slot.
+        """Sort the calls and returns by time, and give each move a bit for the sets of open moves.
 
         At equal times calls come first, so that the operations overlap and more orders are legal.
         """
@@ -338,7 +338,7 @@ class Search:
         )
 
     def _after(self, bit: int, state: State) -> State | None:
-        """Return the state after the move in a slot; None if it is impossible here."""
+        """Return the state after the open move with this `bit`, or None if it is impossible."""
         return result_of(self._moves[self._in_slot[bit]], state)
 
     def _still_owed(self, bit: int, owed: int) -> int:
@@ -360,7 +360,10 @@ class Search:
     # -- Moves that may precede the returning move -----------------------------------------
 
     def _useful(self, bit: int, state: State, available: int, owed: int) -> list[int]:
-        """Return the other moves that are worth trying before this one (facts 3 and 4)."""
+        """Return the bits of the other open moves that are worth trying before the move `bit`.
+
+        See facts 3 and 4 in the module docstring.
+        """
         of_kind = self._of_kind
         others = available & ~bit
         general = of_kind[Kind.GENERAL]

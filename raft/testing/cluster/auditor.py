@@ -44,7 +44,10 @@ NAME: Final = "a replay"
 
 @define(eq=False)
 class Auditor:
-    """Applies the cluster's committed entries to its own state machine, and records any faults."""
+    """Applies the cluster's committed entries to an extra state machine, to detect its faults.
+
+    The faults are recorded in `ledger`. The module docstring lists the checks.
+    """
 
     make: Callable[[str], Watched]
     ledger: Ledger
@@ -74,7 +77,11 @@ class Auditor:
         return self.replica.machine.machine  # type: ignore[attr-defined]
 
     def catch_up(self, applied: int, read: Callable[[int, int, int], tuple[int, bytes]]) -> None:
-        """Apply the entries up to index `applied`, unless `read` finds them compacted."""
+        """Apply and check the entries up to index `applied`, which `read` gets from a node's log.
+
+        It stops early if that node has compacted them. Once the state machine has stopped, it does
+        nothing.
+        """
         while not self._is_over and self.replica.last_applied < applied:
             try:
                 _, records = read(self.replica.last_applied + 1, applied + 1, READ_BYTES)
@@ -143,7 +150,11 @@ class Auditor:
             self._snapshot_failed("snapshot()", error)
 
     def settle(self) -> None:
-        """Restore a new state machine from the pending snapshot, if any, and continue with it."""
+        """Replace the auditor's state machine by one restored from the pending snapshot, if any.
+
+        The entries since that snapshot are applied again, and a fault is recorded if the two states
+        then differ.
+        """
         if self._taken is None:
             return
         (meta, chunks), self._taken = self._taken, None
@@ -196,7 +207,7 @@ class Auditor:
 
 
 def split(records: bytes) -> Iterator[bytes]:
-    """Yield the records one by one."""
+    """Yield each log record, with its header, from the concatenated `records`."""
     offset = 0
     while offset < len(records):
         stop = offset + HEADER_BYTES + int(HEADER.unpack_from(records, offset)[1])

@@ -42,7 +42,10 @@ class SimulatedNetwork:
         heapq.heappush(self._calls, (call.getTime(), next(self._numbers), host, call))
 
     def run(self, seconds: float, until: Callable[[], object]) -> bool:
-        """Advance time by up to `seconds`, and return whether `until` became true."""
+        """Advance time by `seconds` and run the due calls, but stop once `until()` is true.
+
+        Returns whether it became true.
+        """
         with self.mutex:
             outer = self.calling_thread
             try:
@@ -132,7 +135,7 @@ class SimulatedHost:
         factory.startedConnecting(MemoryConnector(call, IPv4Address("TCP", host, port)))
 
     def resume(self) -> None:
-        """Resume after a pause, and run the calls that became due during it."""
+        """End a pause, and schedule the calls that became due during it."""
         self.is_paused = False
         for call in self.overdue:
             self._plan(call)

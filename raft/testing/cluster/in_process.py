@@ -67,7 +67,7 @@ class InProcessCluster:
         codec: Codec = PLAIN,
         **settings: Any,
     ) -> None:
-        """Start `nodes` nodes, each with a state machine from `machine`, and wait for a leader.
+        """Start `nodes` nodes, each with a state machine from `machine`, and wait until they serve.
 
         `settings` are fields of `NodeSettings`.
         """
@@ -191,7 +191,7 @@ class InProcessCluster:
         return results[0]
 
     def until(self, condition: Callable[[], object], timeout: float = WAIT_SECONDS) -> None:
-        """Advance time until `condition` is true. Raise `AssertionError` after `timeout`."""
+        """Advance time until `condition()` is true, or raise `AssertionError` at `timeout`."""
         not_before = 0.0
 
         def is_true() -> object:
@@ -218,7 +218,10 @@ class InProcessCluster:
             self.advance(min(left, STEP_SECONDS))
 
     def crash(self, party: Party) -> None:
-        """Kill the simulated process of a node or client."""
+        """Kill the simulated process of a node, given by its id, or of a client of this cluster.
+
+        A node loses what it has not fsynced, and can be started again with `restart`.
+        """
         with self._network.mutex:
             self._host(party).kill()
         if isinstance(party, str):

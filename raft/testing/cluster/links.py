@@ -26,7 +26,10 @@ class Links:
     _last_arrival: dict[Link, float] = Factory(dict)
 
     def arrival(self, link: Link, earliest: float) -> float:
-        """Return the arrival time of a message that a fast, idle link delivers at `earliest`."""
+        """Return when a message arrives over `link`, given its `earliest` arrival on a fast link.
+
+        With `in_order`, that time is also recorded, so that later messages cannot arrive before it.
+        """
         moment = earliest + self.slow.get(link, 0.0)
         if self.in_order:
             moment = self._last_arrival[link] = max(moment, self._last_arrival.get(link, 0.0))

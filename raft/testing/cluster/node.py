@@ -66,7 +66,10 @@ class SimNode(WholeNode):
         self.auditor.catch_up(self.applied, self.turn.log.cache.slice)
 
     def switch(self, version: int) -> None:
-        """Propose a switch to a state machine version. This is idempotent."""
+        """Append an entry that switches to the state machine `version`, without waiting for it.
+
+        Repeating the call is harmless.
+        """
         deadline = self.clock() + SWITCH_SECONDS
         self.pending.write(Batch([encode_version(version)], deadline, nobody, Kind.VERSION))
 

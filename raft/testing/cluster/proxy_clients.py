@@ -27,7 +27,7 @@ class BlockingCalls:
 
 @frozen
 class AsyncCalls:
-    """The calls that an `AsyncProxy` needs. Other tasks run between calls, but not during one."""
+    """The calls that an `AsyncProxy` needs. Other tasks cannot run during a read or a write."""
 
     blocking: BlockingCalls
     has_answer: Callable[[object], bool]

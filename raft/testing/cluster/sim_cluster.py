@@ -151,7 +151,7 @@ class SimCluster(Generic[M]):
     # Client operations.
 
     def write(self, command: object, timeout: float = WAIT_SECONDS) -> Any:
-        """Write a command and return its result. It is applied exactly once, despite retries.
+        """Write a command and return its result. Despite retries, it is applied at most once.
 
         Raises:
             CommandError, CommandFailed, ...: the state machine's error, as a client receives it.
@@ -162,6 +162,8 @@ class SimCluster(Generic[M]):
 
     def read(self, query: object, timeout: float = WAIT_SECONDS) -> Any:
         """Run a query and return its answer, which reflects all earlier writes.
+
+        The query is also run on an extra state machine, to check that it changes nothing.
 
         Raises:
             CommandError, CommandFailed, ...: the state machine's error, as a client receives it.
@@ -192,7 +194,7 @@ class SimCluster(Generic[M]):
         self.world.run(seconds)
 
     def settle(self, timeout: float = WAIT_SECONDS) -> None:
-        """Advance time until all running nodes have applied the same entries.
+        """Advance time until a leader exists and all running nodes have the same applied index.
 
         Raises:
             NeverHappened: the timeout expired, because a node is unreachable or there is no leader.
@@ -461,7 +463,11 @@ def _named(made: object) -> str:
 
 
 def _find_divergence(wire: Wire[SimNode], auditor: Auditor) -> MachineFault | None:
-    """Compare the states of nodes that have applied the same entries; return the first fault."""
+    """Return the first fault of the state machines, or None.
+
+    That is a fault which the auditor has recorded, a node that has stopped, or a difference between
+    nodes that have applied the same entries.
+    """
     auditor.settle()
     if auditor.ledger.faults:
         return auditor.ledger.faults[0]

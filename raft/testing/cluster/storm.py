@@ -65,7 +65,7 @@ class FaultTarget(Protocol):
         """Advance simulated time."""
 
     def settle(self, timeout: float = ...) -> None:
-        """Wait until all nodes have the same state."""
+        """Advance time until all running nodes have applied the same entries."""
 
     def crash(self, node: str | None) -> None:
         """Simulate a power failure of a node."""
@@ -99,7 +99,10 @@ class FaultInjector:
         self._first_version = cluster.version
 
     def upgrade(self, part: float) -> None:
-        """Propose the state machine version that is due once the run's fraction `part` is over."""
+        """Propose the next state machine version if it is due at the fraction `part` of the run.
+
+        The versions are spread evenly over the run. Nothing happens without a leader.
+        """
         before, newest = self.cluster.version, self.cluster.versions[1]
         due = self._first_version + int(part * (newest - self._first_version + 1))
         if due > before and (leader := serving(self.cluster.wire)) is not None:

@@ -135,7 +135,7 @@ class WholeNode:
         self.on_change(change)
 
     def turned(self) -> None:
-        """Count the turn, append due ticks and compare digests. Called at the end of each turn."""
+        """Count the node's turn, append due ticks and compare digests. Called after each turn."""
         self.turns += 1
         if self.ticks is not None and self.context.turns.is_open:
             self.ticks.append_due()
@@ -188,7 +188,7 @@ class WholeNode:
 
 
 def leader_of(wire: Wire[N], among: Iterable[str] = "", seconds: float = ELECTED_SECONDS) -> N:
-    """Wait for a leader in `among`, or among all nodes, that is ready to serve, and return it.
+    """Advance time until a node in `among`, or any node, leads and can serve; return that node.
 
     Raises:
         NeverHappened: there is none within `seconds`.

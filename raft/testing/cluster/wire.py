@@ -53,7 +53,7 @@ class Wire(Links, Generic[AnyNode]):
         self.separate(ids, self.nodes)
 
     def sever(self, pairs: Iterable[tuple[str, str]]) -> None:
-        """Cut the links within each pair, and notify both nodes that the peer is unreachable."""
+        """Cut both links within each pair of nodes, and report the peer as unreachable to both."""
         super().sever(pairs)
         for one, other in sorted(self.cut):
             if one in self.nodes:
@@ -66,7 +66,11 @@ class Wire(Links, Generic[AnyNode]):
     def carry(
         self, sender: str, receiver: str, message: ms.Message | StateDigest, *beside: Any
     ) -> bool:
-        """Schedule the delivery of a message. Return False if the receiver is unreachable."""
+        """Schedule the delivery of a message. Return False if the receiver is down or cut off.
+
+        A message that `drop` selects is lost, although the result is True. `beside` has its records
+        and its snapshot chunk.
+        """
         node = self.nodes.get(receiver)
         if node is None or (sender, receiver) in self.cut:
             return False
@@ -94,7 +98,7 @@ class Wire(Links, Generic[AnyNode]):
 
 
 class Port:
-    """One node's end of the wire."""
+    """One node's end of a `Wire`, through which it sends messages to its peers."""
 
     gathers = False
 

@@ -45,7 +45,7 @@ class World(Clock):
         return self.pool
 
     def run(self, seconds: float = 0.0, until: Callable[[], object] | None = None) -> None:
-        """Run at least one turn, and advance time by `seconds` or until `until` is true.
+        """Run the calls that are due, then advance time by `seconds` or until `until()` is true.
 
         Raises:
             NeverHappened: `until` is not true by the end.

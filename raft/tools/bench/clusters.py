@@ -43,7 +43,7 @@ NOT_KV = (
 
 @define(eq=False)
 class ExistingCluster(Loaded):
-    """The running cluster `task.plan.running`. `async with` connects to it and cleans up.
+    """A cluster that is already running. `async with` connects to it, and cleans up afterwards.
 
     No node is started, stopped or configured. All keys begin with the plan's prefix, so no other
     key is touched, and they are deleted however the run ends. The nodes' resource usage is known
@@ -268,7 +268,7 @@ class LocalCluster(Loaded):
         return self
 
     async def prepare(self) -> None:
-        """Start every node."""
+        """Start every node, and wait for a leader and until all have applied the same entries."""
         self.leader = await self.cluster.start(START_SECONDS)
         await self.cluster.wait_until_equal(1)
 
@@ -284,7 +284,7 @@ class LocalCluster(Loaded):
         return await self.cluster.statuses()
 
     async def number(self, id: str, key: str) -> int:
-        """Return the integer `key` from a node's status, or -1 if the node does not answer."""
+        """Return the integer `key` from a node's status, or -1 without that key or an answer."""
         status = await self.cluster.status(id)
         return -1 if status is None else int(str(status.get(key, -1)))
 

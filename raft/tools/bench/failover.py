@@ -61,7 +61,10 @@ def _rank(ordered: Sequence[float], share: float) -> float | None:
 
 
 async def _kill(target: LocalCluster, client: RaftClient) -> float:
-    """Kill the leader, and return the seconds until a new write is acknowledged."""
+    """Kill the leader, and return the seconds until a new write is acknowledged.
+
+    Before it returns, the killed node is restarted and has caught up.
+    """
     cluster = target.cluster
     leader = await cluster.wait_for_leader(START_SECONDS)
     await client.write(["set", "before", 1])

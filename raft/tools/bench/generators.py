@@ -71,7 +71,9 @@ def keys(value_bytes: int = 1, prefix: str = "") -> list[str]:
 
 
 def operations(kind: str, value_bytes: int, seed: int, prefix: str = "") -> Operations:
-    """Generate the operations of a "write", "read" or "mixed" run. Mixed runs use Zipf keys.
+    """Generate the operations of a "write", "read" or "mixed" run.
+
+    A mixed run has 90% reads, and draws its keys from a Zipf distribution.
 
     Raises:
         InvariantViolated: there is no such kind.
@@ -153,14 +155,14 @@ class ClosedLoop(Loop):
         self._counted: Deferred[Any] | None = None
 
     def start(self) -> None:
-        """Start an operation in every slot, and keep the slots filled until `stop`."""
+        """Start `outstanding` operations, and replace each one that finishes until `stop`."""
         self._running = True
         self._open = self._outstanding
         for place in range(self._outstanding):
             self._one(place)
 
     async def measure(self, seconds: float, count: int = 0) -> float:
-        """Record latencies for `seconds`, and return the actual duration.
+        """Record latencies and failures for `seconds`, and return the actual duration in seconds.
 
         If `count` is given, the measurement ends early once that many operations have finished.
         """
@@ -231,7 +233,10 @@ def summary(latencies: array[float], seconds: float) -> dict[str, float]:
 
 
 def percentile(latencies: array[float], share: float) -> float:
-    """Return one percentile by rank, in milliseconds, or 0 if there are no latencies."""
+    """Return the percentile `share`, from 0 to 1, of latencies in seconds, as milliseconds.
+
+    The result is 0 if there are no latencies.
+    """
     return _at(sorted(latencies), share)
 
 
@@ -286,7 +291,11 @@ class OpenLoop(Loop):
         return self._clock() - begun
 
     def extra_results(self) -> dict[str, float]:
-        """Return the offered load and the refusals of the last measurement."""
+        """Return a dict of the last measurement's offered and refused operations.
+
+        It also has the latencies of the refusals, and the most operations that were in flight at
+        once.
+        """
         return {
             "offered": self._offered,
             "refused": len(self.refusals),

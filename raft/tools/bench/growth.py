@@ -18,7 +18,7 @@ SPAN_SECONDS = 3600.0
 
 
 async def measure(task: Task) -> list[Row]:
-    """Return a row for each power of ten of entries and each cluster size.
+    """Measure writes as the log grows; return a row for each cluster size and power of ten.
 
     Raises:
         RaftError: no leader was elected, or the load failed.

@@ -124,7 +124,11 @@ class Loaded(ABC):
     # -- Load ----------------------------------------------------------------------------------
 
     async def start_load(self, outstanding: int, value_bytes: int, **special: object) -> None:
-        """Start the load, which runs until `stop_load`. `special` overrides fields of the job."""
+        """Start the load generators, with `outstanding` operations in flight among them.
+
+        The load runs until `stop_load`. `special` overrides fields of the job that each worker is
+        sent.
+        """
         await self._connect()
         workload, plan, count = self.task.workload, self.task.plan, len(self._loaders)
         jobs = [
@@ -192,7 +196,9 @@ class Loaded(ABC):
     # -- Measurement ---------------------------------------------------------------------------
 
     async def measured(self, seconds: float, count: int = 0) -> Row:
-        """Measure for `seconds`, or until `count` operations have finished, and return the row.
+        """Measure the running load for `seconds`, or until `count` operations have finished.
+
+        Returns a dict with the throughput, latencies, failures, elections and resource usage.
 
         Raises:
             InvariantViolated: no operation succeeded.
@@ -244,7 +250,10 @@ class Loaded(ABC):
         }
 
     async def read_counters(self, used_here: Mapping[str, Usage] | None = None) -> Measurements:
-        """Read the current usage and counters. Local usage is read last, unless it is given."""
+        """Return the processes' current resource usage and the nodes' counters.
+
+        The usage of processes on this host is read last, unless it is given as `used_here`.
+        """
         statuses = await self.statuses()
         # The status of a node that has stopped or diverged lacks the counters.
         answered = {

@@ -1,4 +1,4 @@
-"""The measuring process's handle on one load generator, to which it sends orders."""
+"""The benchmark's handle on one load generator, to which it sends JSON commands ("orders")."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ class Loader:
             await deferLater(self.reactor, POLL_SECONDS)
 
     async def order(self, order: Row, seconds: float = 0.0) -> Row:
-        """Send an order and return the answer.
+        """Send the worker a command, and return its answer. `seconds` is how long it should take.
 
         Raises:
             InvariantViolated: the worker failed. The message includes its error.

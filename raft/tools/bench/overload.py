@@ -18,7 +18,7 @@ TIMEOUT_SECONDS = 3.0
 
 
 async def measure(task: Task) -> list[Row]:
-    """Return a row for the closed-loop throughput, and one for each multiple of it.
+    """Measure the sustainable throughput, then offer multiples of it; return a row for each.
 
     Raises:
         RaftError: no leader was elected, or the load failed.

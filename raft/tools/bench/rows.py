@@ -59,7 +59,7 @@ KEYS: Final[Mapping[str, str]] = {
 def row_of(
     workload: Workload, outstanding: int, value_bytes: int, runs: Sequence[Row], nodes: int = 3
 ) -> Row:
-    """Return the row for one point, with the medians of `runs` and the runs themselves.
+    """Return the result row for one concurrency and value size: the medians of `runs`, and `runs`.
 
     Raises:
         InvariantViolated: writes were acknowledged, but no majority of `nodes` has fsynced.
@@ -155,7 +155,7 @@ def _each(runs: Sequence[Row], part: str, name: str, key: str) -> list[float]:
 
 
 def median(found: Sequence[float | None]) -> float | None:
-    """Return the median, or None if one of `found` is not known or there are none."""
+    """Return the median to three decimals, or None if `found` is empty or contains None."""
     known = [each for each in found if each is not None]
     return round(statistics.median(known), 3) if known and len(known) == len(found) else None
 
@@ -213,7 +213,7 @@ def mebibytes(size_bytes: int | None) -> float | None:
 
 
 def parts(whole: int, count: int) -> Iterator[int]:
-    """Split `whole` into `count` nearly equal parts, each of which is at least 1."""
+    """Yield `count` nearly equal integers that add up to `whole`, but are each at least 1."""
     for number in range(count):
         yield max(1, whole // count + (number < whole % count))
 

@@ -1,4 +1,4 @@
-"""Runner of workloads: the closed loops W0 to W6, and the choice of a module for the others."""
+"""Runs a workload: the closed loops W0 to W6 here, and the others through their own modules."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ async def measured(task: Task) -> list[Row]:
 
 
 async def _closed_loop(task: Task) -> list[Row]:
-    """Return a row for each point of the workload, all measured on one cluster.
+    """Measure each concurrency and value size of a workload on one cluster; return a row for each.
 
     Raises:
         RaftError: no leader was elected, or the load failed.

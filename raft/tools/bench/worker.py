@@ -44,7 +44,7 @@ class Worker:
         self._close: list[Callable[[], Any]] = []
 
     async def execute(self, order: Job) -> Job:
-        """Carry out one order, and return its answer."""
+        """Carry out the benchmark's `start`, `measure` or `stop`, and return the answer."""
         orders: dict[str, Callable[[Job], Awaitable[Job]]] = {
             "start": self._start,
             "measure": self._measure,
@@ -155,7 +155,7 @@ def alone(connections: list[ClientConnection], timeout_seconds: float) -> Issue:
 
 
 async def fill(issue: Issue, value_bytes: int, count: int = 0, prefix: str = "") -> None:
-    """Write each key of the load once, or else `count` filler keys that the load never uses."""
+    """Write `count` filler keys that the load never uses, or each of the load's keys if it is 0."""
     names = [f"filled-{number}" for number in range(count)] or keys(value_bytes, prefix)
     value = "v" * value_bytes
     for begin in range(0, len(names), FILL_AT_ONCE):

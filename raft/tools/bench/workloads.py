@@ -54,7 +54,11 @@ class Workload:
         return self.operations == "write"
 
     def points(self) -> list[tuple[int, int]]:
-        """Return each (outstanding, value_bytes) to be measured."""
+        """Return the `(outstanding, value_bytes)` pairs to measure.
+
+        For large values, `outstanding` is reduced so that at most `OUTSTANDING_BYTES` are in
+        flight.
+        """
         return [
             (min(count, max(1, OUTSTANDING_BYTES // size)), size)
             for size in self.value_bytes

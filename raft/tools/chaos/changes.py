@@ -34,7 +34,10 @@ Members = dict[str, bool]
 async def until(
     stage: Stage, change: Callable[[], Any], is_made: Callable[[Members], bool]
 ) -> bool:
-    """Retry a change until `is_made` holds for the committed members; return whether it did."""
+    """Repeat the membership `change` until `is_made` is true of the committed members.
+
+    Returns False if that has not happened after `CHANGE_SECONDS`.
+    """
     deadline = time.monotonic() + CHANGE_SECONDS
     while time.monotonic() < deadline:
         await tried(change())
@@ -50,7 +53,7 @@ async def until(
 
 
 async def replace(stage: Stage, rng: random.Random) -> None:
-    """Replace a member by a new node."""
+    """Start a new node, and have it replace a member, which is stopped once that has committed."""
     with changing(stage), stage.taken(rng) as old:
         new = _newcomer(stage)
         stage.record("replace", f"{new} replaces {old}")
@@ -88,7 +91,10 @@ async def grow_and_shrink(stage: Stage, rng: random.Random) -> None:
 
 
 async def remove(stage: Stage, id: str) -> bool:
-    """Remove a member and stop its process. Return whether the removal was committed."""
+    """Remove the member `id`, and return whether the removal was committed in time.
+
+    Only if it was is the node's process stopped.
+    """
     client = stage.client
     removed = await until(
         stage, lambda: client.remove(id, ATTEMPT_SECONDS), lambda members: id not in members
@@ -110,7 +116,7 @@ def _retire(stage: Stage, id: str) -> None:
 
 
 async def wipe(stage: Stage, rng: random.Random) -> None:
-    """Delete the data of a node, remove it, and let it join again.
+    """Kill a node, delete its data, remove it from the cluster, and add it again.
 
     At most a minority of the nodes is ever without its data.
     """

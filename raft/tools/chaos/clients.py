@@ -81,13 +81,13 @@ class ClientRecords:
         self.acknowledged[key] = value
 
     def progress(self) -> None:
-        """Record that a write was acknowledged just now."""
+        """Record that a write was just acknowledged, and update the longest gap between writes."""
         now = time.monotonic_ns()
         self.longest_seconds = max(self.longest_seconds, (now - self.last_ns) / 1e9)
         self.last_ns = now
 
     def close(self) -> None:
-        """End the last interval without writes, and close the file."""
+        """Count the time since the last acknowledged write as a gap, and close the file."""
         self.progress()
         if self._file is not None:
             self._file.close()
@@ -107,7 +107,11 @@ class ClientRecords:
         ]
 
     def differences(self, found: Mapping[str, Value]) -> list[str]:
-        """Return a message for each key in the store `found` that contradicts the ledger."""
+        """Return a message for each way in which the store `found` contradicts the recorded writes.
+
+        That is an acknowledged write that is lost, a refused one that is present, or a value that
+        nobody wrote.
+        """
         wrong = self.lost(found)
         for key, value in found.items():
             if key in self.refused:
@@ -140,7 +144,11 @@ class ChaosClient:
             await deferLater(reactor, self.rng.expovariate(1 / PAUSE_SECONDS))
 
     async def ask(self, call: Deferred[Any], writes: bool) -> tuple[str, Any]:
-        """Await a call, and return its outcome ("ok", "refused" or "unknown") and its result."""
+        """Await a call, and return its outcome ("ok", "refused" or "unknown") and its result.
+
+        The outcome is counted in `notes`. An error of the command itself counts as "ok", and an
+        error that no fault explains is recorded as a violation.
+        """
         outcome, result = "ok", None
         self.notes.asked[self.name] += 1
         try:
@@ -197,7 +205,7 @@ async def lists(worker: ChaosClient) -> None:
 
 
 async def ledger(worker: ChaosClient) -> None:
-    """Write a new key, and record the outcome in the ledger."""
+    """Write a new key, and record whether the write was acknowledged, refused or unknown."""
     notes, number = worker.notes, next(worker.numbers)
     key = f"{notes.prefix}{worker.name}/{number}"
     notes.unknown[key] = number

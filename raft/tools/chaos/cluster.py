@@ -129,7 +129,10 @@ class ChaosCluster(ProcessCluster):
             self._equip(node)
 
     def dialled(self, place: NodePlace) -> DialledPlace:
-        """Return `place` with the addresses of its proxies, creating the proxies on first use."""
+        """Return a node's addresses as others dial them, which are those of its proxies.
+
+        `place` has the ports on which the node listens. The proxies are started on first use.
+        """
         found = self._proxied.get(place.id)
         if found is None:
             proxy_addresses = self.mesh.add(place.id, place.port, place.port + PORTS_ABOVE[1])
@@ -151,7 +154,7 @@ class ChaosCluster(ProcessCluster):
         return self.directory / f"{id}.clock"
 
     def set_clock(self, id: str, ahead_seconds: float) -> None:
-        """Set a node's wall clock, whether its process runs or not."""
+        """Put a node's wall clock `ahead_seconds` ahead of the real one, whether it runs or not."""
         wall_clock.set_ahead(self._clock(id), ahead_seconds)
 
     def _calls(self, id: str) -> Path:
@@ -164,7 +167,10 @@ class ChaosCluster(ProcessCluster):
     # -- Membership changes --------------------------------------------------------------------
 
     def newcomer(self) -> NodeProcess:
-        """Write the configuration file of a new node, without starting it or making it a member."""
+        """Create and return a new node with its files and proxies, without starting it.
+
+        It is added to `nodes`, but is not yet a member of the cluster.
+        """
         self._numbers += 1
         (plain,) = places(1, free_base_port(1, PORTS_ABOVE), [HOST])
         place = NodePlace(f"node{self._numbers}", plain.host, plain.port)
@@ -192,7 +198,7 @@ class ChaosCluster(ProcessCluster):
         write_file(node.config_path, with_settings(text, self.template.settings))
 
     def member(self, id: str) -> dict[str, object]:
-        """Return the member description with which node `id` is added to the cluster."""
+        """Return the dict of id and proxy addresses with which node `id` is added as a member."""
         proxied = self._proxied[id]
         return {"id": id, "peer_address": proxied.peers, "client_address": proxied.clients}
 
@@ -256,7 +262,10 @@ def template_of(path: Path) -> Template:
 
 
 def mounted(path: Path, size_bytes: int) -> bool:
-    """Mount a tmpfs of `size_bytes` at `path`, and return whether that succeeded."""
+    """Mount a tmpfs of `size_bytes` at `path`, and return whether that succeeded.
+
+    It needs root on Linux.
+    """
     if sys.platform != "linux" or os.geteuid() != 0:
         return False
     path.mkdir(mode=0o700, exist_ok=True)

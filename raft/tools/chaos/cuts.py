@@ -33,7 +33,7 @@ def _ids(stage: Stage) -> list[str]:
 
 
 def _one(stage: Stage, rng: random.Random) -> tuple[str, list[str]]:
-    """Choose a node, the leader more often than others, and return it with the others."""
+    """Return the id of a random node, more often the leader, and a list of the other ids."""
     ids = _ids(stage)
     wants_leader, place = rng.random() < 0.5, rng.random()
     leads = wants_leader and stage.leader in ids
@@ -48,7 +48,7 @@ def _any_link(stage: Stage, rng: random.Random) -> Link:
 
 
 async def one_way(stage: Stage, rng: random.Random) -> None:
-    """Cut one link in one direction."""
+    """Cut one direction of the link between two nodes for a while."""
     units, link = stage.units(rng), _any_link(stage, rng)
     stage.record("cut one way", f"{link.source} -> {link.target} is cut for {units:.1f} T")
     await _during(stage, [link], Mode.CUT, units)
@@ -69,7 +69,7 @@ async def mute(stage: Stage, rng: random.Random) -> None:
 
 
 async def isolate(stage: Stage, rng: random.Random) -> None:
-    """Cut a node off in both directions; its clients may still reach it."""
+    """Cut a node off from all others for a while, and in half of the cases from its clients too."""
     units, (one, others) = stage.units(rng), _one(stage, rng)
     with_clients = [CLIENTS] if rng.random() < 0.5 else []
     also = " and its clients" if with_clients else ""
@@ -118,7 +118,7 @@ async def delay(stage: Stage, rng: random.Random) -> None:
 
 
 async def refuse(stage: Stage, rng: random.Random) -> None:
-    """Reset the connections between two nodes, and all new ones, for a while."""
+    """For a while, reset all existing and new connections between two nodes."""
     units, link = stage.units(rng), _any_link(stage, rng)
     stage.record("refuse", f"{link.source} -> {link.target} is reset for {units:.1f} T")
     await _during(stage, [link], Mode.REFUSE, units)

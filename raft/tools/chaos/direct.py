@@ -49,7 +49,7 @@ class DirectReader:
         self._loop.start(SPACING_SECONDS)
 
     def stop(self) -> None:
-        """Stop reading. Reads that are still unanswered are recorded as unknown."""
+        """Stop reading, and close the connections. Unanswered reads are recorded as unknown."""
         if self._loop.running:
             self._loop.stop()
         for connection in self._connections.values():

@@ -23,7 +23,10 @@ STRANGE_BYTES: Final = 20_000
 
 
 async def kill(stage: Stage, rng: random.Random) -> None:
-    """Kill a node's process, and start it again after up to 10 election timeouts."""
+    """Kill a node's process, and start it again after up to 10 election timeouts.
+
+    In 30% of the cases it is killed and started once more while it recovers.
+    """
     units, hurry = stage.units(rng, 0.05, 10.0), rng.random() < 0.3
     with stage.taken(rng) as id:
         stage.record("kill -9", f"kill -9 of {id} for {units:.1f} T")
@@ -101,7 +104,7 @@ async def roll(stage: Stage, _rng: random.Random) -> None:
 
 
 async def disk_error(stage: Stage, rng: random.Random) -> None:
-    """Make an fsync fail with EIO. The node must exit without acknowledging the write."""
+    """Make a node's next durable write fail with EIO, by strace. The node may exit and restart."""
     with stage.taken(rng) as id:
         injection = "fdatasync,pwritev2:error=EIO:when=1"
         await _injected(stage, id, injection, "EIO", rng.uniform(5, 10))
@@ -222,7 +225,10 @@ async def transfer(stage: Stage, _rng: random.Random) -> None:
 
 
 async def all_started(stage: Stage, seconds: float) -> bool:
-    """Start every node that is down, and return whether all of them answer in time."""
+    """Start every node that is down, and return whether all of them answer within `seconds`.
+
+    Nodes that have lost their data and not yet rejoined are left out.
+    """
     ids = [id for id in stage.cluster.nodes if id not in stage.damaged]
     for id in ids:
         stage.start(id)

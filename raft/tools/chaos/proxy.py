@@ -66,7 +66,11 @@ class Link:
     flows: set[Flow] = Factory(set)
 
     def become(self, mode: Mode, delay_seconds: float = 0.0) -> None:
-        """Switch to `mode`. Connections that lost bytes during a cut are reset when it ends."""
+        """Switch the link to `mode`, and delay its bytes by `delay_seconds`.
+
+        `REFUSE` resets its connections. Those that lost bytes during a cut are reset when the cut
+        ends.
+        """
         self.mode = mode
         self.delay_seconds = delay_seconds
         for flow in list(self.flows):
@@ -94,7 +98,10 @@ class Link:
         return len(flows)
 
     def duplicate(self) -> int:
-        """Replay the first bytes of each connection on a new one; return how many there were."""
+        """Replay the first bytes of each connection from source to target on a new connection.
+
+        Returns the number of connections that were replayed.
+        """
         flows = [flow for flow in self.flows if flow.is_forward and flow.remembered]
         for flow in flows:
             flow.pair.proxy.repeat(bytes(flow.remembered))
@@ -123,7 +130,10 @@ class Flow:
         link.flows.add(self)
 
     def write(self, octets: bytes) -> None:
-        """Accept bytes from the sender. An empty string marks the end of the stream."""
+        """Queue bytes from the sender for delivery, or discard them if the link is cut.
+
+        Empty bytes mark the end of the stream.
+        """
         if self.pair.is_over:
             return
         if self.link.mode is Mode.CUT:

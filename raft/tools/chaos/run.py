@@ -182,7 +182,7 @@ class Run:
         return self.outcome
 
     async def start(self) -> None:
-        """Start the nodes, and watch them.
+        """Start the nodes and wait for a leader; then restart nodes that exit, and sample memory.
 
         Raises:
             RaftError: there is no leader in time.
@@ -256,7 +256,11 @@ class Run:
         return reader
 
     async def heal(self, phase: str) -> None:
-        """Undo every fault, and check that the cluster accepts a new write within a time limit."""
+        """Heal the network, start all nodes, and check that a new write succeeds in time.
+
+        The cluster's membership is then restored to its planned size. Failures are recorded as
+        violations.
+        """
         stage = self.stage
         self._log_event("healing")
         self._mesh.heal()
@@ -290,7 +294,11 @@ class Run:
             pass
 
     async def check_phase(self, notes: ClientRecords, history: Path) -> None:
-        """Check the cluster against all answers that the clients received in this phase."""
+        """Check the cluster against all answers that the clients received in this phase.
+
+        Violations are recorded, and the phase's counts are added to the result. If there is no
+        violation, most of the phase's keys are deleted.
+        """
         violations = list(notes.violations)
         violations += await equal(self.stage, EQUAL_SECONDS)
         if self.plan.draw is None:
@@ -309,7 +317,11 @@ class Run:
             await self._thin_out(notes)
 
     async def _check_history(self, history: Path) -> list[str]:
-        """Check a history and return its violations. Delete the file if it is linearizable."""
+        """Check a history file for linearizability, and return a list of violations.
+
+        The file is deleted if it is linearizable. An undecided check is recorded, but is not a
+        violation.
+        """
         history_check = await checked(history, history.with_suffix(".svg"))
         self._log_event(
             f"history of {history_check.operations} operations: {history_check.verdict}"
@@ -324,7 +336,10 @@ class Run:
         return []
 
     async def _thin_out(self, notes: ClientRecords) -> None:
-        """Delete all but `KEPT_KEYS` of a phase's ledger keys, to keep the state small."""
+        """Delete the keys that a phase wrote to detect lost writes, except for `KEPT_KEYS` of them.
+
+        This keeps the state small. The remaining keys are checked again at the end of the run.
+        """
         gone = [*list(notes.acknowledged)[KEPT_KEYS:], *notes.unknown, *notes.refused]
         for start in range(0, len(gone), BATCH):
             deleting = [self._client.write(["delete", key]) for key in gone[start : start + BATCH]]

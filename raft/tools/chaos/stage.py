@@ -30,7 +30,7 @@ class Nobody(Exception):
 
 @define(eq=False)
 class Stage:
-    """A cluster with its links, and the faults that are in progress on it.
+    """The cluster that faults act on, with its links and the record of which nodes are affected.
 
     Attributes:
         cluster: the nodes.
@@ -88,7 +88,9 @@ class Stage:
 
     @contextmanager
     def taken(self, rng: random.Random) -> Iterator[str]:
-        """Choose a free node, preferring the leader, and reserve it for the `with` block.
+        """Yield the id of a random free node, and keep other faults from choosing it meanwhile.
+
+        The leader is chosen more often than the others.
 
         Raises:
             Nobody: none is free.
@@ -143,7 +145,11 @@ class Stage:
     # -- Watching ------------------------------------------------------------------------------
 
     def watch(self) -> None:
-        """Track the leader and restart nodes that exit, until `stop_watching`."""
+        """Start a task that tracks the leader and restarts nodes that exit by themselves.
+
+        Such an exit is a violation unless the node is `excused`. The task runs until
+        `stop_watching`.
+        """
         if self._watching is None:
             self._watching = Deferred.fromCoroutine(self._watch())
 

@@ -88,7 +88,7 @@ class FaultSchedule:
     def __init__(
         self, stage: Stage, seed: str, kinds: Collection[str] = (), mean_seconds: float = 1.0
     ) -> None:
-        """Draw the weights.
+        """Choose how likely each kind of fault is in this phase, without injecting any yet.
 
         Args:
             stage: the cluster to inject faults into.
@@ -118,7 +118,10 @@ class FaultSchedule:
         return pause, kind, rng
 
     async def inject(self, seconds: float) -> None:
-        """Inject faults for `seconds`, and then wait until the last one has ended."""
+        """Inject faults for `seconds`, and then wait until the last one has ended.
+
+        A fault is skipped if `AT_ONCE` others are in progress, or if no node is eligible for it.
+        """
         end = time.monotonic() + seconds
         while True:
             self.count += 1

@@ -56,7 +56,10 @@ async def found_under(client: RaftClient, prefix: str) -> dict[str, Value]:
 
 
 async def equal(stage: Stage, seconds: float) -> list[str]:
-    """Wait until all nodes have the same state. Return a violation if they do not in time."""
+    """Wait until all nodes report the same last index, applied index and digest.
+
+    Returns [], or a list with one violation if their digests keep differing or `seconds` pass.
+    """
     deadline, differing = time.monotonic() + seconds, 0
     while True:
         statuses = await stage.cluster.statuses(stage.cluster.nodes)
@@ -79,7 +82,7 @@ def _state(status: Status | None) -> tuple[object, object, object] | None:
 
 
 async def kept(client: RaftClient, notes: ClientRecords) -> list[str]:
-    """Return a violation for each ledger key that is lost or has a wrong value."""
+    """Read a phase's keys, and return a violation for each that contradicts a write's outcome."""
     try:
         found = await found_under(client, notes.prefix)
     except RaftError as error:
@@ -88,7 +91,11 @@ async def kept(client: RaftClient, notes: ClientRecords) -> list[str]:
 
 
 def idle(asked: Counter[str], done: Counter[str]) -> list[str]:
-    """Return a violation for each client that never succeeded, and so has tested nothing."""
+    """Return a violation for each client that had no success in `IDLE_OPERATIONS` or more tries.
+
+    Such a client has tested nothing. `asked` and `done` count the started and successful
+    operations.
+    """
     return [
         f"client {name} started {count} operations, and none succeeded"
         for name, count in sorted(asked.items())
@@ -106,7 +113,11 @@ class CheckedHistory:
 
 
 async def checked(history: Path, picture: Path) -> CheckedHistory:
-    """Check a history with `raft check`, in a separate process."""
+    """Check a history file with `raft check` in another process, and return the verdict.
+
+    A counterexample is drawn to the SVG file `picture`. The verdict is "bad" if the check could not
+    run.
+    """
     if not history.exists():
         return CheckedHistory("bad", 0, "no client wrote a history file")
     command = ["-c", "from raft.cli.main import main; main()", "check", str(history)]
@@ -140,7 +151,11 @@ class Logs:
 
 
 async def descriptors_are_few(stage: Stage) -> list[str]:
-    """Return a violation for each node that keeps too many descriptors open without clients."""
+    """Return a violation for each node that keeps more than `DESCRIPTORS` descriptors open.
+
+    It waits up to `DESCRIPTORS_SECONDS` for the counts to fall. Call it after the clients have
+    closed.
+    """
     deadline = time.monotonic() + DESCRIPTORS_SECONDS
     while True:
         counts = {

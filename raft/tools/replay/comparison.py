@@ -20,14 +20,21 @@ from raft.tools.replay.states import BYTES, CONTENT, ORDER, StateHash
 
 @define(eq=False)
 class StateComparison:
-    """Compares the states of a replay with those of one source, in the order of the log."""
+    """Compares a replay's state hashes with those of a recording, or of the node's snapshots.
+
+    `equal_index` is the last entry after which they were found equal.
+    """
 
     report: Report
     source: Literal["recording", "snapshot"]
     equal_index: int | None = None
 
     def compare(self, index: int, theirs: StateHash, ours: StateHash) -> None:
-        """Compare the states after entry `index`."""
+        """Compare the state hashes after entry `index`, and add any difference to the report.
+
+        Snapshots that differ only in the order of their bytes, or hashes made by different methods,
+        give only a note.
+        """
         if theirs.method != ours.method:
             self.report.note(
                 "States are not compared: the recording is of another kind of machine."
@@ -49,7 +56,7 @@ class StateComparison:
 
 @frozen
 class StoredState:
-    """The digest and state hash of one of the node's snapshots, restored with this code."""
+    """The digest and state hash of one of the node's snapshots, restored by the installed code."""
 
     digest: Digest
     state: StateHash | None
@@ -69,7 +76,11 @@ class SnapshotComparison:
         self._states = StateComparison(self.report, "snapshot", self._equal_index)
 
     def compare(self, digest: Digest, state: StateHash | None) -> None:
-        """Compare the replay with the snapshot at the digest's index."""
+        """Compare the replay's digest and state with the node's snapshot at the digest's index.
+
+        Differences are added to the report. If the two digests have different origins, `digest`
+        adopts the snapshot's value instead.
+        """
         index = digest.index
         theirs = self.stored[index].digest
         stored_state = self.stored[index].state
@@ -89,7 +100,10 @@ class SnapshotComparison:
         self.report.compared_snapshots.append(index)
 
     def compare_checkpoint(self, own: Checkpoint | None, stored: Checkpoint) -> None:
-        """Compare the replay with the node's checkpoint, as a start of the node does."""
+        """Report a difference if the replay's checkpoint `own` contradicts the node's, `stored`.
+
+        A node makes the same check when it starts.
+        """
         if own is None or (own.term, own.skipped_count) != (stored.term, stored.skipped_count):
             return
         if own.contradicts(stored):
@@ -104,7 +118,7 @@ class RecordingComparison:
     """
 
     def __init__(self, recording: Recording, source: Source, report: Report) -> None:
-        """Raise `BadConfiguration` if the recording has nothing in common with `source`."""
+        """Raise `BadConfiguration` if the recording is of another cluster or of other entries."""
         self._recording, self._source, self._report = recording, source, report
         theirs, ours = recording.header.cluster_id, source.log.survey.identity.cluster_id
         if first_id(theirs) != first_id(ours):
@@ -144,7 +158,10 @@ class RecordingComparison:
         outcome: Result | None,
         raised: BaseException | None,
     ) -> None:
-        """Compare the outcome of the entry with this index, term and checksum.
+        """Compare an entry's replayed outcome with the recorded one, and report a difference.
+
+        `head` is the entry's index, term and checksum, and `raised` is the state machine's
+        exception, if any. Entries outside the common range are ignored.
 
         Raises:
             BadConfiguration: the recording is of another log.
@@ -201,7 +218,10 @@ class RecordingComparison:
         self._report.equal_state_index = self._states.equal_index
 
     def _has_other_form(self, recorded: State, state: StateHash) -> bool:
-        """Return whether this code serializes the shared starting state with different bytes."""
+        """Return whether the starting state's snapshot has other bytes than in the recording.
+
+        The installed code then has another snapshot format, so later states cannot be compared.
+        """
         source, server_id = self._source, self._recording.header.server_id
         return (
             recorded.index == source.snapshot_index

@@ -94,12 +94,12 @@ class Entry(msgspec.Struct, tag="entry", omit_defaults=True):
 
     @property
     def outcome(self) -> Result:
-        """The outcome, as the replica encodes it."""
+        """The outcome as the replica encodes it: an error code or "", and MessagePack bytes."""
         return self.error, self.packed or _pack(self.result)
 
 
 class State(msgspec.Struct, tag="state", frozen=True):
-    """The state after an entry."""
+    """A line of a recording with the hash of the state after the entry `index`."""
 
     index: _Number
     state: StateHash
@@ -200,7 +200,7 @@ class Recording:
 
     @classmethod
     def read(cls, path: str, keys: Keyring) -> Recording:
-        """Check the whole file.
+        """Read and validate the whole file at `path`, and return a `Recording` that describes it.
 
         Raises:
             BadConfiguration: the file is unreadable, damaged or not a recording, or its key is

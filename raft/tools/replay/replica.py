@@ -64,7 +64,9 @@ class ReplayingReplica(Replica):
             return content
 
     def step(self, records: bytes, offset: int) -> int:
-        """Apply one time slice of the records from `offset` on, and return the next offset.
+        """Apply `records` from the byte `offset` on for one time slice, and return the next offset.
+
+        The outcomes are left in `results` and `raised`.
 
         Raises:
             NodeFailed: a node would stop.
@@ -99,7 +101,11 @@ class ReplayingReplica(Replica):
             ) from error
 
     def ask(self, payload: bytes) -> Result:
-        """Answer a query as a node does, however long it takes. Apply nothing afterwards."""
+        """Return the outcome of an encoded query, as a node would answer it, however long it takes.
+
+        No entry may be applied afterwards, because this turns off the canonical encoding of
+        results.
+        """
         self.codec.encode_result = self._encode_as_given
         self.raised.clear()
         if not ILongQueryStateMachine.providedBy(self.machine):

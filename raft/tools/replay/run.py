@@ -65,7 +65,10 @@ class _NodeWouldStop(Exception):
 def replay(
     source: Source, factory: MachineFactory, options: Options, progress: Callable[[int], object]
 ) -> Report:
-    """Replay `source`; `progress` gets the number of entries applied, and may raise to stop.
+    """Replay the entries of `source` on a new state machine, and return a `Report`.
+
+    If a node would stop at them, the error is in `Report.failure`. `progress` is called with the
+    number of entries applied so far, and may raise to stop the replay.
 
     Raises:
         BadConfiguration: the machine cannot be made, the recording is of another log, or a file
@@ -182,7 +185,7 @@ class _Run:
 
     @contextmanager
     def _replica(self, snapshot_index: int) -> Iterator[ReplayingReplica]:
-        """Yield a new machine with the state of a snapshot, or with its initial state for 0."""
+        """Yield a new replica with the state of a snapshot, or the initial state for index 0."""
         with ExitStack() as stack:
             directory = stack.enter_context(_machine_directory())
             replica = ReplayingReplica(*self._factory(directory))

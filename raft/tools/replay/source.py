@@ -32,7 +32,9 @@ class Source:
 
     @classmethod
     def of(cls, log: StoppedLog, first: int | None = None, last: int | None = None) -> Source:
-        """Choose the last snapshot before entry `first`, or by default the earliest possible start.
+        """Return the `Source` for replaying the entries `first` to `last`, by default all possible.
+
+        It starts from the newest snapshot before `first`, or else from the initial state.
 
         Raises:
             BadConfiguration: the data does not reach from `first` to `last`.
