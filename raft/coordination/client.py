@@ -139,7 +139,7 @@ class Coordination:
     def set(
         self, key: str, value: object, *, lease: Lease | None = None, ttl: float | None = None
     ) -> Deferred[int]:
-        """Store a value under `key`, and fire with the revision of the write.
+        """Store a value that ends with `lease` or after `ttl` seconds; fire with the revision.
 
         With `lease`, which is opened if necessary, the key is deleted when that lease ends. With
         `ttl`, it is deleted after that many seconds.
@@ -164,7 +164,7 @@ class Coordination:
     def scan(
         self, prefix: str = "", limit: int = 1000, after: str | None = None
     ) -> Deferred[list[list[Any]]]:
-        """Fire with up to `limit` rows `[key, value, revision]` whose keys begin with `prefix`.
+        """Fire with a page of `[key, value, revision]` for keys with `prefix`, following `after`.
 
         The rows are sorted by key. Pass the last key as `after` to get the next page.
 
@@ -193,7 +193,7 @@ class Coordination:
         return self._access.write("commit", conditions, then, otherwise).addCallback(committed)
 
     def watch(self, key: str, *, after: int | None = None, reload: bool = False) -> Watch:
-        """Return a `Watch`, which yields the changes of a key or of all keys in a directory.
+        """Return a `Watch` of the changes of a key, or of the keys in a directory such as `a/`.
 
         A directory is a name that is empty or ends in `/`.
 

@@ -133,10 +133,9 @@ class WorkQueue:
         return self._access.write("put", self.name, value, {"delay": delay, "attempts": attempts})
 
     def get(self, *, seconds: float = 300, timeout: float | None = None) -> Deferred[Item]:
-        """Wait for an item, and fire with its delivery as an `Item`.
+        """Wait for an `Item`, which the worker keeps for `seconds` or until the lease ends.
 
-        The worker has `seconds` to finish it. After that, or when the lease ends, the item is taken
-        back. `timeout` limits the wait for an item.
+        An item that is not finished by then is taken back. `timeout` limits the wait for an item.
 
         Cancelling the call does not use up any item's attempt. It raises the errors of
         `Lock.acquire`.
@@ -161,16 +160,16 @@ class WorkQueue:
         return self.get()
 
     def counts(self) -> Deferred[dict[str, int]]:
-        """Fire with a dict that counts this queue's items by stage, and its waiting requests.
+        """Fire with a dict of the counts `ready`, `delayed`, `given`, `failed` and `waiting`.
 
-        The keys are `ready`, `delayed`, `given` (delivered to a worker), `failed` and `waiting`.
+        `given` counts the items that workers have, and `waiting` the requests for an item.
         """
         return self._access.read("queue", self.name)
 
     def failed(self, limit: int = 1000, after: int = 0) -> Deferred[list[list[Any]]]:
-        """Fire with a list of up to `limit` pairs `[id, value]` of items with no attempts left.
+        """Fire with `[id, value]` for the items with no attempts left and an id above `after`.
 
-        Only ids above `after` are listed, in ascending order.
+        The list has at most `limit` such pairs, in ascending order of id.
         """
         return self._access.read("failed", self.name, limit, after)
 

@@ -104,7 +104,7 @@ async def roll(stage: Stage, _rng: random.Random) -> None:
 
 
 async def disk_error(stage: Stage, rng: random.Random) -> None:
-    """Make a node's next durable write fail with EIO, by strace. The node may exit and restart."""
+    """Make a node's next durable write fail with EIO. The node must not acknowledge that write."""
     with stage.taken(rng) as id:
         injection = "fdatasync,pwritev2:error=EIO:when=1"
         await _injected(stage, id, injection, "EIO", rng.uniform(5, 10))
