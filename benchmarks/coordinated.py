@@ -77,7 +77,7 @@ class App(Coordinated):
 
     @command
     def expire(self, number: int) -> None:
-        self.enqueue("mail", self.guests.pop(number))
+        self.enqueue("mail", self.guests.pop(number).name)
 
     @command
     def fill(self, first: int, end: int) -> None:
