@@ -680,5 +680,5 @@ def _text(value: object) -> str | None:
 
 def _number(value: object) -> int:
     if not isinstance(value, int):
-        raise TypeError(f"expected a number, got {value!r}")
+        raise TypeError(f"expected a number in the details of an error, got {value!r}")
     return value

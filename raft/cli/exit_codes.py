@@ -20,7 +20,7 @@ class _BadCommandLine(click.UsageError):
 
 
 class VerdictCommand(click.Command):
-    """A command whose exit code is a verdict, so that usage errors exit with `BAD_INPUT`."""
+    """A command whose exit code is a verdict. Usage errors exit with `BAD_INPUT`, not 2."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse the command line, and make a usage error exit with 3 instead of 2."""

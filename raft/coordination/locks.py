@@ -294,7 +294,9 @@ def _while_certain(hold: Hold, work: Deferred[Any]) -> Deferred[Any]:
             alarm.cancel()
         elif isinstance(result, Failure) and result.check(*_CANCELLED):
             hold.check()
-            raise LeaseInDoubt(f"the work under {hold.name} was cancelled")
+            raise LeaseInDoubt(
+                f"the work under {hold.name} was cancelled, because the lock may have been lost"
+            )
         return result
 
     return work.addBoth(ended)

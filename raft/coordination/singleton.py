@@ -168,7 +168,11 @@ class SingletonService(Service):
 
     async def _run_child(self, hold: Hold) -> None:
         child = self._child if IService.providedBy(self._child) else self._child(hold)
-        _log.info("{name} starts here with token {token}", name=self._name, token=hold.token)
+        _log.info(
+            "{name} starts here with token {token}, because this process has its lock",
+            name=self._name,
+            token=hold.token,
+        )
         uncertain = unheard(hold.lease.when_uncertain(self._stop_seconds))
         try:
             child.privilegedStartService()

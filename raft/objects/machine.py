@@ -524,7 +524,7 @@ class _Head(NamedTuple):
 def _head(slices: Iterator[list[Any]]) -> _Head:
     head: list[Any] = next(slices, [None])
     if len(head) != 2 or head[0] != FORMAT:
-        raise ValueError("it is no snapshot of a replicated class")
+        raise ValueError("it is not a snapshot of a replicated class")
     return msgspec.msgpack.decode(head[1], type=_Head)
 
 

@@ -50,7 +50,7 @@ class Schema(Struct, frozen=True, omit_defaults=True):
             found = msgspec.json.decode(content, type=cls)
         except PLAIN_ERRORS as error:
             raise BadConfiguration(
-                f"the stored schema is of no replicated class: {error}"
+                f"the stored schema is not that of a replicated class: {error}"
             ) from error
         if not 1 <= found.format <= FORMAT:
             raise BadConfiguration(f"the stored schema has format {found.format}: upgrade txraft")

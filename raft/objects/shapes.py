@@ -257,7 +257,9 @@ def field_of(shape: Shape, default: object, path: str) -> Field:
         from_plain(plain, strict_type(shape))
         return Field(shape, msgspec.json.decode(msgspec.json.encode(spelled_out(plain, "$"))))
     except PLAIN_ERRORS as error:
-        raise BadConfiguration(f"{path}: the default {default!r} is no {shape}") from error
+        raise BadConfiguration(
+            f"{path}: the default {default!r} is not of the type {shape}"
+        ) from error
 
 
 def spelled_out(plain: Any, prefix: str = "") -> Any:

@@ -119,7 +119,10 @@ class HttpConnection(ProtocolWrapper):
         self._proceed()
 
     def serve(self, process: Callable[[], object]) -> None:
-        """Call `process` for a complete request, once there is time and no response is unread."""
+        """Call `process` for a complete request.
+
+        That waits until this turn has time left and the client has read earlier responses.
+        """
         self._process = process
         self._proceed()
 

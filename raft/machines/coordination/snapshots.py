@@ -99,7 +99,7 @@ def filling(state: Tables, chunks: Iterator[bytes]) -> Iterator[None]:
     state.history.expect(state.head)
     yield from _reading(following, ChangeRow, state.history.restore)
     if next(slices, None) is not None:
-        raise ValueError("the snapshot goes on after its last table")
+        raise ValueError("the snapshot has extra data after its last table")
     state.topics.age(state.head.revision, state.head.limits)
     yield from grants.finding_pending(state)
 

@@ -108,7 +108,10 @@ class ChecksumView:
         # The file is gone after a restore, and grows no more.
         with suppress(FileNotFoundError):
             if self._wal.stat().st_size > self._most_wal_bytes:
-                raise ChecksumAbandoned(f"too much was written to {self._wal} meanwhile")
+                raise ChecksumAbandoned(
+                    f"the checksum was abandoned, because {self._wal} "
+                    "grew too much while it was computed"
+                )
 
     def interrupt(self) -> None:
         """Stop `checksum` after its current row."""

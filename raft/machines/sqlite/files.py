@@ -194,7 +194,9 @@ def whole_connection(path: Path) -> sqlite3.Connection:
     try:
         ((mode,),) = opened.execute("PRAGMA journal_mode = DELETE").fetchall()
         if mode != "delete":
-            raise sqlite3.OperationalError(f"{path} stays in the journal mode {mode}")
+            raise sqlite3.OperationalError(
+                f"{path} cannot use write-ahead logging, and stays in the journal mode {mode}"
+            )
         opened.execute("PRAGMA synchronous = FULL")
     except BaseException:
         opened.close()

@@ -542,7 +542,9 @@ class SQLiteDatabase:
                 self._log.repeat(recorded)
                 self._run(command, is_exact=True)
         except CommandError as error:
-            raise StateMachineFailed(f"a command failed when it was repeated: {error}") from error
+            raise StateMachineFailed(
+                f"after a rollback, an earlier command failed when it was repeated: {error}"
+            ) from error
         finally:
             self.active_version = version
 

@@ -128,7 +128,10 @@ class ReadView:
     def query(self, query: Value, timeout_seconds: float) -> Value:
         """Return the answer to a query; raise `CommandError` if it is refused or times out."""
         if not self._reader.connection.in_transaction:
-            raise StateMachineFailed("SQLite has ended the read transaction after an error")
+            raise StateMachineFailed(
+                "this query was not run, because an earlier error "
+                "ended its read transaction; retry it"
+            )
         self._steps, self._deadline = self._most_steps, time.monotonic() + timeout_seconds
         if (schema := _schema(query)) is not None:
             return check_schema(schema, lambda: self._is_late)

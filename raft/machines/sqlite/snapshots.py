@@ -52,7 +52,9 @@ def _chunks(path: Path, checkpoint: Checkpoint) -> Generator[bytes, None, None]:
         (page_count,) = reader.execute("PRAGMA page_count").fetchone()
         done, frame_count = checkpoint()
         if done < 0:
-            raise OSError(f"another program runs a checkpoint of {path}")
+            raise OSError(
+                f"no snapshot can be taken while another program runs a checkpoint of {path}"
+            )
         database = descriptor_of(path)
         # SQLite has no locks on this file.
         frames = _Frames(opened.enter_context(wal_of(path).open("rb", 0)), page_bytes)

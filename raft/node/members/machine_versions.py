@@ -226,7 +226,7 @@ class MachineVersions:
 
     def _refuse_if_manual(self) -> None:
         if self.upgrades.is_manual:
-            raise BadBackup(f"it has another schema, {_NOT_FINAL}")
+            raise BadBackup(f"its class has another schema, {_NOT_FINAL}")
 
     def update(self) -> None:
         """On the leader, check new members and append a due switch, at the end of a turn.

@@ -92,7 +92,10 @@ class Skipping:
             return at
         done = self.context.replica.skips.done
         if len(done | set(skips.named.values())) >= SKIPS_LIMIT:
-            raise Refused(f"{SKIPS_LIMIT} entries were skipped already, which is the limit")
+            raise Refused(
+                f"{SKIPS_LIMIT} entries were skipped already, which is the limit; correct "
+                "the state machine so that it can apply this entry"
+            )
         return 0
 
     def _check_entry(self, index: int) -> None:

@@ -78,7 +78,7 @@ class Transfer:
         if self.installed:
             return
         if now - self.moved_at > GIVE_UP_SECONDS:
-            raise NotFound("the receiver made no progress for too long")
+            raise NotFound("the receiver made no progress for too long with this snapshot")
         if self.falls > MOST_FALLS:
             raise NotFound("the receiver repeatedly lost the part that it had received")
 

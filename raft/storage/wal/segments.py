@@ -117,7 +117,7 @@ def decode_header(content: bytes, path: str, number: int, incarnation: int, size
         raise StorageDamaged(path, 0, f"the segment's header is damaged; {remedy}")
     if version & ~ENCRYPTED > FORMAT_VERSION:
         raise BadConfiguration(
-            f"{path} has log format {version}, but this release supports only up to "
+            f"{path} has log format {version & ~ENCRYPTED}, but this release supports only up to "
             f"{FORMAT_VERSION}: start the node with the newer version that wrote it"
         )
     if found_number != number:

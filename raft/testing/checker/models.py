@@ -90,7 +90,9 @@ class Model:
 
     def is_idle(self, operation: Operation) -> bool:
         """Return whether the operation is known to have changed nothing."""
-        return operation.op in self.reads or (operation.ok is True and operation.output is False)
+        is_refused = operation.ok is True and operation.output is False
+        # For a dequeue, False is the value of the item that it has removed.
+        return operation.op in self.reads or (is_refused and operation.op != "dequeue")
 
     def _general(self, number: int, operation: Operation) -> Move:
         judged = Judged(

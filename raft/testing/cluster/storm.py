@@ -83,7 +83,11 @@ class FaultTarget(Protocol):
         """Drop each message with probability `rate`."""
 
     def slow_disk(self, node: str | None, seconds: float) -> None:
-        """Make each fsync of a node take up to `seconds`."""
+        """Make each fsync of a node take up to `seconds`.
+
+        Raises:
+            BadConfiguration: `node` is None or is not running.
+        """
 
     def switch(self, version: int | None = None, timeout: float = ...) -> None:
         """Switch to another state machine version."""
