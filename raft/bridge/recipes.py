@@ -61,7 +61,7 @@ class RemoteCoordination(PerProcess[Coordination]):
         return self._lock(claim, lambda c: c.semaphore(name, size, lease=inner(lease)))
 
     def barrier(self, name: str, parties: int, lease: LeaseOf) -> RemoteLock:
-        """Return a lock for one party of a barrier."""
+        """Return a barrier: a lock that all its parties acquire together."""
         claim = Claim(self, name, 1, parties, "barrier")
         return self._lock(claim, lambda c: c.barrier(name, parties, lease=inner(lease)))
 

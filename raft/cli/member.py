@@ -197,7 +197,8 @@ def add(id: str, peers: str, clients: str) -> Change:
     """Add a running node as a voter.
 
     PEERS and CLIENTS are the peer and client addresses of the node ID. The node first catches up as
-    a learner. If it fails to catch up, the membership does not change.
+    a learner. If it fails to catch up, it is removed again,
+    or stays a learner if the log was compacted meanwhile.
     """
     return lambda client, seconds: client.add(fields(id, peers, clients), seconds)
 

@@ -195,7 +195,7 @@ def whole_connection(path: Path) -> sqlite3.Connection:
         ((mode,),) = opened.execute("PRAGMA journal_mode = DELETE").fetchall()
         if mode != "delete":
             raise sqlite3.OperationalError(
-                f"{path} cannot use write-ahead logging, and stays in the journal mode {mode}"
+                f"{path} cannot merge its -wal file, and stays in the journal mode {mode}"
             )
         opened.execute("PRAGMA synchronous = FULL")
     except BaseException:
