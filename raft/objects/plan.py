@@ -168,10 +168,9 @@ def _check_names(kind: Any, stored: Mapping[str, str]) -> None:
         raise BadConfiguration(f"{name}.{each}: this name is reserved; choose another one")
     for each in sorted({*kind._renamed, *kind._retired} - stored.keys()):
         raise BadConfiguration(
-            f"{name}: `renamed` or `retired` has {each!r}, which is not a field, method or "(
-                "refusal of the class; give its current name, and keep "
-                "the definition of what is retired"
-            )
+            f"{name}: `renamed` or `retired` has {each!r}, which is not a field, method or "
+            "refusal of the class; give its current name, and keep the definition of what is "
+            "retired"
         )
     for each, stored_name in stored.items():
         if list(stored.values()).count(stored_name) > 1 or not stored_name.isidentifier():

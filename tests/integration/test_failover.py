@@ -17,7 +17,7 @@ from raft.errors import NotApplied, OutcomeUnknown, RaftError, Timeout
 from raft.testing.ledger import Ledger, read_everything
 from raft.testing.processes import ProcessCluster
 from raft.tools.chaos.clients import ClientGroup, ClientRecords
-from raft.tools.chaos.verdict import judged, kept
+from raft.tools.chaos.verdict import checked, kept
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(200)]
 
@@ -80,7 +80,7 @@ async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed_ten_times(
     assert notes.violations == []
     assert len(notes.acknowledged) >= KILLS
     assert await kept(connect(shared), notes) == []
-    judgement = await judged(history, tmp_path / "history.svg")
+    judgement = await checked(history, tmp_path / "history.svg")
     assert judgement.verdict == "linearizable", judgement.text
 
 

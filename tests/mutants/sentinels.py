@@ -539,8 +539,8 @@ SENTINELS = (
         "a frame is not synced",
         "D1",
         "raft.storage.wal.writer",
-        "            sync(self.files, fd)\n        self.sync_count += 1",
-        "        self.sync_count += 1",
+        "            sync(self.files, fd)\n        if size_bytes >= max",
+        "        if size_bytes >= max",
         "tests/storage/test_one_call.py::test_a_save_is_durable_whatever_the_one_call_achieves",
     ),
     Sentinel(
