@@ -95,7 +95,7 @@ def schema_of(source: str) -> bytes:
         ("a: Any = 0", "Any is not supported; use None, bool"),
         ("a: complex = 0j", "complex is not supported"),
         ("a: 'Missing' = 0", "cannot be resolved"),
-        ("a: int = 'x'", "the default 'x' is no int"),
+        ("a: int = 'x'", "the default 'x' is not of the type int"),
         ("a: Table = Factory(Table)", r"Table\[str, int\]"),
         ("a: Table[str, int] = Table()", r"Factory\(Table\)"),
         ("a: Table[str | None, int] = Factory(Table)", "keys must have an order"),
