@@ -420,8 +420,8 @@ def columns(heads: Mapping[str, str], rows: list[dict[str, str]]) -> str:
 def headline() -> str:
     heads = {
         "what": "Workload",
-        "ours": "txraft, a second",
-        "theirs": "etcd, a second",
+        "ours": "txraft, per second",
+        "theirs": "etcd 3.4, per second",
         "rate": "Throughput, times etcd's",
         "time": "Median latency, times etcd's",
     }
@@ -431,8 +431,8 @@ def headline() -> str:
 COMPARED = {
     "beside": "beside",
     "what": "workload",
-    "ours": "txraft, a second",
-    "theirs": "the other, a second",
+    "ours": "txraft, per second",
+    "theirs": "the other, per second",
     "rate": "throughput",
 }
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 from html import escape
 
-ROW, TOP, LEFT, WIDTH = 19, 46, 470, 860
-TICKS = (0.25, 0.5, 1, 2, 4, 8, 16)
+ROW, TOP, LEFT, WIDTH = 19, 46, 470, 910
+TICKS = (0.25, 0.5, 1, 2, 4, 8, 16, 32)
 STYLE = """
     svg { --paper: #fff; --ink: #1b2028; --grid: #d5dae2; --ahead: #2f5fd0; --behind: #c2571a; }
     @media (prefers-color-scheme: dark) {
