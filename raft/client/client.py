@@ -10,7 +10,7 @@ from itertools import count
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from attrs import evolve
-from twisted.internet.defer import CancelledError, Deferred, fail, gatherResults, succeed
+from twisted.internet.defer import CancelledError, Deferred, fail, gatherResults
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -710,6 +710,8 @@ class RaftClient:
         check_thread(self._reactor, "RaftClient")
         if self._closed is None:
             self._closed = NotAppended("the client is closed")
+            # The errbacks that run below may call `close` again.
+            self._ended: Deferred[None] = Deferred()
             for call in (self._turn, self._pause):
                 if call is not None:
                     call.cancel()
@@ -724,9 +726,12 @@ class RaftClient:
                 self._spread.close(self._closed)
             if self._recording is not None:
                 self._recording.close()
-            self._ended: Deferred[None] = succeed(None)
-            if self._session_keeper is not None:
-                self._ended = self._session_keeper.close(self._links.kept, keep_session)
+            if self._session_keeper is None:
+                self._ended.callback(None)
+            else:
+                self._session_keeper.close(self._links.kept, keep_session).chainDeferred(
+                    self._ended
+                )
         twins = [twin.close() for twin in self._twins]
         closed: Deferred[None] = Deferred()
 

@@ -245,12 +245,13 @@ class ObjectMachine:
         """
         before, running = self.active, [due[min(due)]]
 
-        def run() -> None:
+        def run() -> Iterator[None]:
             for version, running[0] in due.items():
                 # Each sees the `active_version` of its own release, also if that one is left out.
                 self.active = msgspec.structs.replace(during, version=version)
                 self._drop_cached_properties()
                 running[0](self._instance)
+                yield
 
         self._activate_schema(during)
         self.context, self.is_migrating = context, True

@@ -14,6 +14,7 @@ import msgspec
 from attrs import frozen
 
 from raft.errors import BadConfiguration
+from raft.objects import format_1
 from raft.objects.methods import Refusal
 from raft.objects.shapes import (
     PLAIN_ERRORS,
@@ -70,9 +71,9 @@ class RefusalType:
                 plain = flattener(struct, self.kind.__name__, Use.RESULT)(struct(**plain))
         plain = projected(to_plain(plain), shape)
         from_plain(plain, struct)
+        if shape != (self.fields.shape if format > 1 else format_1.shape_of(self.fields.shape)):
+            from_plain(plain, strict_type(shape))
         if format > 1:
-            if shape != self.fields.shape:
-                from_plain(plain, strict_type(shape))
             if not _has_fields(self.kind) and (attributes := dict(self._attributes(refusal))):
                 plain[_ATTRIBUTES] = attributes
             plain = spelled_out(plain)

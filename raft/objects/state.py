@@ -262,8 +262,8 @@ class State:
             self._read(self._instance)
         self.put_back_fields(values)
 
-    def migrate(self, during: Schema, run: Callable[[], None]) -> bytes:
-        """Call `run`, which runs migrations, under the schema `during`; undo it all if it raises.
+    def migrate(self, during: Schema, run: Callable[[], Iterator[None]]) -> bytes:
+        """Run migrations under the schema `during`; `run` yields after each. An error undoes all.
 
         Returns bytes for the digest: the changed fields, and a checksum of each table that was
         written.
@@ -275,8 +275,8 @@ class State:
             self.undo = written = _WrittenTables(self)
             for storage in self._tables.values():
                 storage.decode = storage.counting_decode  # type: ignore[method-assign]
-            run()
-            effects = self.commit()[1]
+            # A migration must see the fields as they were stored by the one before it.
+            effects = b"".join(self.commit()[1] for _ in run())
             tables = sorted(each.field.stored_name for each in written.tables if each.is_active)
             return effects + _encode([(name, self._tables[name].checksum()) for name in tables])
         except BaseException:

@@ -373,7 +373,7 @@ class Converter:
         self.decode = msgspec.msgpack.Decoder(annotation).decode
         self.is_in_force = active == own
         self._path, self._own, self._active = path, own, active
-        self._older = None if active == own else strict_type(active)
+        self._older = None if active == own else strict_type(active) or type(None)
         self._flatten = flattener(annotation, path, use)
         self._flatten_decoded = flattener(annotation, path, Use.ANSWER)
         self._has_records = any(each.kind == "record" for each in active.walk())

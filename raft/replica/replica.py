@@ -598,6 +598,8 @@ class Replica:
             close = getattr(before, "close", None)
             if close is not None:
                 close()
+        # A migration that failed did so on the data that is now replaced.
+        self.skips.migration_error = ""
         self.sessions.load(())
         self._backup_time_us = meta.time_us
         self.last_time_us = max(self.last_time_us, meta.time_us)

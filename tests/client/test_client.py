@@ -965,6 +965,13 @@ def test_closing_leaves_the_outcome_of_each_change_of_the_cluster_unknown() -> N
     assert [type(each.error) for each in asked] == [errors.OutcomeUnknown] * 3
 
 
+def test_an_errback_that_close_fires_may_close_again() -> None:
+    bench = leading()
+    again = Outcome(bench.client.write("a").addErrback(lambda _: bench.client.close()))
+    assert Outcome(bench.client.close()).is_there
+    assert again.value is None
+
+
 def test_a_client_closed_in_a_callback_answers_the_rest_of_the_batch() -> None:
     bench = leading()
     bench.client.write("a").addCallback(lambda _: bench.client.close() and None)

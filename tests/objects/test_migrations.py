@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from decimal import Decimal
+
 import pytest
 from attrs import Factory, define, frozen
 
@@ -210,6 +212,28 @@ def test_releases_that_a_cluster_leaves_out_migrate_in_order(hotel):
     roll_out(hotel, Third)
     hotel.advance(3)
     assert hotel.read(["state"]) == [11, 0, ["L"]]
+
+
+def test_a_migration_sees_the_fields_as_the_one_before_it_has_stored_them(hotel):
+    @define
+    class Third(Hotel, version=3):
+        balance: Decimal = Decimal(0)
+
+        @migration(2)
+        def to_decimal(self) -> None:
+            self.balance = 1234567890123456789
+
+        @migration(3)
+        def to_euros(self) -> None:
+            self.balance /= 100
+
+        @query
+        def euros(self) -> Decimal:
+            return self.balance
+
+    roll_out(hotel, Third)
+    hotel.advance(3)
+    assert hotel.read(["euros"]) == "12345678901234567.89"
 
 
 def test_a_migration_stays_declared_so_that_an_old_backup_is_not_taken_for_migrated(

@@ -7,6 +7,7 @@ import pytest
 from raft.codec import PLAIN
 from raft.formats import records
 from raft.interfaces import IStateMachine
+from raft.objects.schema import Schema
 from raft.replica import Replica, schemas
 from tests.objects.loading import load
 
@@ -65,6 +66,7 @@ def outcomes(module, schema):
         ("str", "str | None"),
         ("int", "int | float"),
         ("int", "int | None"),
+        ("None", "int | None"),
         ("Literal['a']", "Literal['a', 'long']"),
         ("Literal['a']", "str"),
         ("Literal[1]", "int"),
@@ -77,3 +79,10 @@ def test_wider_code_accepts_and_refuses_as_the_former_code_does(former, wider):
     old, new = (load(SOURCE.format(kind=kind, key=key)) for kind in (former, wider))
     schema = IStateMachine(old.App()).schema
     assert outcomes(new, schema) == outcomes(old, schema) != outcomes(new, b"")
+
+
+def test_a_wider_field_of_a_refusal_waits_for_the_switch_in_schema_format_1_too():
+    source = SOURCE.replace("(Coordinated)", "(Replicated)")
+    old, new = (load(source.format(kind=kind, key="str")) for kind in ("str", "str | None"))
+    schema = Schema.decode(IStateMachine(old.App()).schema).in_format(1).encode()
+    assert outcomes(new, schema)["refuse", 0] == outcomes(old, schema)["refuse", 0]
