@@ -43,7 +43,7 @@ def described(value):
     """Return a form of a value that is equal for equal values, also across modules."""
     kind = type(value)
     if isinstance(value, enum.Enum):
-        return value.name, value.value if isinstance(value, int | str) else None
+        return value.name, value.value
     if isinstance(value, tuple | list):
         return tuple(map(described, value))
     if isinstance(value, datetime) and value.tzinfo:
@@ -73,6 +73,8 @@ def is_kept(given, found):
         return to_builtins(given) == to_builtins(found)
     if not isinstance(found, tuple):
         return False
+    if isinstance(given, str) and found[:1] == ("instant",):
+        return described(datetime.fromisoformat(given)) == found
     if isinstance(given, int | str):
         return len(found) == 2 and given == found[1]
     return isinstance(given, tuple) and len(given) == len(found) and all(map(is_kept, given, found))
@@ -279,8 +281,8 @@ class Trial:
         (name, edited), former = self.program.edited(self.rng), self.module
         try:
             new = edited.load()
-        except (AssertionError, ValueError, AttributeError):
-            # The new validator refuses a default in the source.
+        except (AssertionError, ValueError, AttributeError, TypeError):
+            # The new validator or hook fails for a default in the source.
             return
         for id in sorted(self.cluster.nodes):
             self.module = new
