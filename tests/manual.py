@@ -283,7 +283,7 @@ def argument(declared: tuple[bytes, amp.Argument]) -> tuple[str, str]:
 
 def wire_bounds() -> str:
     box = table(
-        ("bound", "strangers", "peers", "clients"),
+        ("bound", "unauthenticated", "peers", "clients"),
         (
             (
                 "box",
