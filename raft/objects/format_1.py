@@ -41,8 +41,10 @@ class InstanceConverter(Converter):
         plain = to_plain(value)
         if self._older is not None:
             plain = projected(plain, self._active)
-            from_plain(plain, self._older)
+        # Code with the schema's own type encodes first, and both must raise the same class.
         content = encode_as_given(plain)
+        if self._older is not None:
+            from_plain(plain, self._older)
         return plain, content, self.decode(content)
 
     def canonical(self, content: bytes) -> bytes:

@@ -60,6 +60,7 @@ def outcomes(module, schema):
     return found | {"digest": replica.digest}
 
 
+@pytest.mark.parametrize("format", [1, 2])
 @pytest.mark.parametrize(
     ("former", "wider"),
     [
@@ -74,15 +75,9 @@ def outcomes(module, schema):
         ("Annotated[int, Meta(le=10)]", "Annotated[int, Meta(le=99)]"),
     ],
 )
-def test_wider_code_accepts_and_refuses_as_the_former_code_does(former, wider):
+def test_wider_code_accepts_and_refuses_as_the_former_code_does(former, wider, format):
     key = "str" if "|" in wider else "Kind"
-    old, new = (load(SOURCE.format(kind=kind, key=key)) for kind in (former, wider))
-    schema = IStateMachine(old.App()).schema
+    source = SOURCE if format == 2 else SOURCE.replace("(Coordinated)", "(Replicated)")
+    old, new = (load(source.format(kind=kind, key=key)) for kind in (former, wider))
+    schema = Schema.decode(IStateMachine(old.App()).schema).in_format(format).encode()
     assert outcomes(new, schema) == outcomes(old, schema) != outcomes(new, b"")
-
-
-def test_a_wider_field_of_a_refusal_waits_for_the_switch_in_schema_format_1_too():
-    source = SOURCE.replace("(Coordinated)", "(Replicated)")
-    old, new = (load(source.format(kind=kind, key="str")) for kind in ("str", "str | None"))
-    schema = Schema.decode(IStateMachine(old.App()).schema).in_format(1).encode()
-    assert outcomes(new, schema)["refuse", 0] == outcomes(old, schema)["refuse", 0]
