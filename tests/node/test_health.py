@@ -187,10 +187,9 @@ def run_seed(seed):
 
 
 @pytest.mark.slow
-@pytest.mark.deadline(120)
-@pytest.mark.parametrize("first", [0, 15])
-def test_the_status_tells_what_a_write_gets_and_service_resumes(first):
-    assert True in {run_seed(seed) for seed in range(first, first + 15)}
+@pytest.mark.deadline(240)
+def test_the_status_tells_what_a_write_gets_and_service_resumes():
+    assert {run_seed(seed) for seed in range(30)} == {True, False}
 
 
 @pytest.mark.parametrize("condition", [full_disk, refused_certificate, blocked_client_port])
