@@ -22,6 +22,14 @@ Function = TypeVar("Function", bound=Callable[[Any], None])
 _VERSION: Final = "_raft_migration"
 
 
+class ChangedTwice(Exception):
+    """Two migrations of one switch have changed the field that the exception names.
+
+    The schema of a release that a cluster leaves out is unknown. Its migration can therefore write
+    data of a later release, through a helper, which the later migration would then count again.
+    """
+
+
 def migration(version: int) -> Callable[[Function], Function]:
     """Mark a method that changes the stored data for `version` of the class.
 
@@ -86,6 +94,11 @@ def failure_text(function: Any, error: Exception) -> str:
 
     The exception's text may hold secrets, so it is included only for a `BadValue`.
     """
+    if type(error) is ChangedTwice:
+        return (
+            f"the migration {function.__name__}() changes the field {error}, as an earlier one of "
+            "this switch does; install the release of the earlier migration first, and finalize it"
+        )
     frames = traceback.extract_tb(error.__traceback__)
     own = [
         each for each in frames if each.filename == inspect.unwrap(function).__code__.co_filename

@@ -26,6 +26,7 @@ from raft.machines.slices import packed
 from raft.objects.changes import Key
 from raft.objects.format_1 import InstanceConverter
 from raft.objects.keys import comparable
+from raft.objects.migrations import ChangedTwice
 from raft.objects.plan import Plan, StateField
 from raft.objects.schema import Schema
 from raft.objects.shapes import to_plain
@@ -266,7 +267,7 @@ class State:
         """Run migrations under the schema `during`; `run` yields after each. An error undoes all.
 
         Returns bytes for the digest: the changed fields, and a checksum of each table that was
-        written.
+        written. Raises `ChangedTwice` if two of the migrations change the same field.
         """
         before, values = self._active, self._values
         leaves = {name: each.rows.frozen() for name, each in self._tables.items()}
@@ -275,10 +276,19 @@ class State:
             self.undo = written = _WrittenTables(self)
             for storage in self._tables.values():
                 storage.decode = storage.counting_decode  # type: ignore[method-assign]
-            # A migration must see the fields as they were stored by the one before it.
-            effects = b"".join(self.commit()[1] for _ in run())
-            tables = sorted(each.field.stored_name for each in written.tables if each.is_active)
-            return effects + _encode([(name, self._tables[name].checksum()) for name in tables])
+            effects, tables, changed_fields = b"", set[str](), set[str]()
+            for _ in run():
+                # A migration must see the fields as they were stored by the one before it.
+                keys, content = self.commit()
+                own = [each for each in written.take() if each.is_active]
+                names = {name for name, _ in keys} | {t.field.name for t in own if t.is_visible}
+                if names & changed_fields:
+                    raise ChangedTwice(min(names & changed_fields))
+                effects += content
+                changed_fields |= names
+                tables |= {each.field.stored_name for each in own}
+            checksums = [(name, self._tables[name].checksum()) for name in sorted(tables)]
+            return effects + _encode(checksums)
         except BaseException:
             self._values = values
             self.put_back_fields()
@@ -478,12 +488,17 @@ class _WrittenTables(list[Any]):
     """Replaces the undo log during a migration, and remembers only which tables were written."""
 
     def __init__(self, state: State) -> None:
-        self.tables: set[TableStorage] = set()
+        self._tables: set[TableStorage] = set()
         self._state = state
 
     def append(self, change: Any) -> None:
-        self.tables.add(change[0])
+        self._tables.add(change[0])
         self._state.progress += 1
+
+    def take(self) -> set[TableStorage]:
+        """Return the tables that were written since the last call."""
+        tables, self._tables = self._tables, set()
+        return tables
 
 
 def _free(rows: SortedRows) -> None:

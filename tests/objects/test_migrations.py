@@ -203,29 +203,72 @@ def test_a_node_whose_migration_gives_another_result_stops(hotel):
 def test_releases_that_a_cluster_leaves_out_migrate_in_order(hotel):
     @define
     class Third(Renamed, version=3):
+        initials: str = ""
+
         @migration(3)
         def abbreviate(self) -> None:
-            self.runs += 10
-            for number, person in self.people.items():
-                self.people[number] = Person(person.first, person.last[0])
+            self.initials = "".join(each.last[0] for each in self.people.values())
+
+        @query
+        def short(self) -> str:
+            return self.initials
 
     roll_out(hotel, Third)
     hotel.advance(3)
-    assert hotel.read(["state"]) == [11, 0, ["L"]]
+    assert (hotel.read(["state"]), hotel.read(["short"])) == ([1, 0, ["Lovelace"]], "L")
+
+
+@pytest.mark.parametrize("field", ["total", "totals"])
+def test_two_migrations_that_change_one_field_need_the_release_in_between(hotel, field):
+    @define
+    class Counting(Renamed, version=3):
+        total: int = 0
+        totals: Table[str, int] = Factory(Table)
+
+        def person(self, name: str) -> Person:
+            self.count_one()
+            return Person(*name.split())
+
+        def count_one(self) -> None:
+            if field == "total":
+                self.total += 1
+            else:
+                self.totals["all"] = self.totals.get("all", 0) + 1
+
+        @migration(3)
+        def count_all(self) -> None:
+            for _ in self.people:
+                self.count_one()
+
+        @query
+        def counted(self) -> int:
+            return self.total + self.totals.get("all", 0)
+
+    roll_out(hotel, Counting)
+    hotel.advance(3)
+    error = hotel.nodes[hotel.leader].status()["migration_error"]
+    assert f"count_all() changes the field {field}, as an earlier one" in error
+    assert (hotel.read(["state"]), hotel.read(["counted"])) == ([0, 1, []], 0)
+    roll_out(hotel, Renamed)
+    hotel.run(hotel.caller.finalize_upgrade())
+    roll_out(hotel, Counting)
+    restart_all(hotel)
+    assert (hotel.read(["counted"]), hotel.failures(), hotel.problems()) == (1, {}, [])
 
 
 def test_a_migration_sees_the_fields_as_the_one_before_it_has_stored_them(hotel):
     @define
     class Third(Hotel, version=3):
+        cents: Decimal = Decimal(0)
         balance: Decimal = Decimal(0)
 
         @migration(2)
         def to_decimal(self) -> None:
-            self.balance = 1234567890123456789
+            self.cents = 1234567890123456789
 
         @migration(3)
         def to_euros(self) -> None:
-            self.balance /= 100
+            self.balance = self.cents / 100
 
         @query
         def euros(self) -> Decimal:
@@ -234,6 +277,27 @@ def test_a_migration_sees_the_fields_as_the_one_before_it_has_stored_them(hotel)
     roll_out(hotel, Third)
     hotel.advance(3)
     assert hotel.read(["euros"]) == "12345678901234567.89"
+
+
+def test_a_restore_forgets_the_failed_migration_of_the_state_before_it(hotel, tmp_path):
+    @define
+    class Emptied(Renamed):
+        @migration(2)
+        def split_names(self) -> None:
+            raise NotImplementedError
+
+    def error_after_restoring(name):
+        hotel.run(hotel.nodes[hotel.leader].restore(str(tmp_path / name), replace=True))
+        hotel.advance(5)
+        return {node.replica.skips.migration_error != "" for node in hotel.nodes.values()}
+
+    hotel.run(hotel.nodes[hotel.leader].backup(str(tmp_path / "old")))
+    roll_out(hotel, Renamed)
+    hotel.run(hotel.nodes[hotel.leader].backup(str(tmp_path / "new")))
+    for node in hotel.nodes.values():
+        hotel.run(node.take_snapshot())
+    roll_out(hotel, Emptied)
+    assert (error_after_restoring("old"), error_after_restoring("new")) == ({True}, {False})
 
 
 def test_a_migration_stays_declared_so_that_an_old_backup_is_not_taken_for_migrated(
@@ -379,15 +443,16 @@ def test_a_type_can_be_widened_by_a_rolling_upgrade(hotel):
 def test_each_migration_sees_the_version_of_its_own_release(hotel):
     @define
     class Fourth(Hotel, version=4):
+        first_seen: tuple[int, ...] = ()
         seen: tuple[int, ...] = ()
 
         @migration(2)
         def second(self) -> None:
-            self.seen += (self.active_version,)
+            self.first_seen = (self.active_version,)
 
         @migration(3)
         def third(self) -> None:
-            self.seen += (self.active_version,)
+            self.seen = (*self.first_seen, self.active_version)
 
         @query
         def versions(self) -> list[int]:
