@@ -42,7 +42,7 @@ from typing import Annotated
 
 import msgspec
 from attrs import frozen
-from zlib_ng.zlib_ng import crc32
+from zlib_ng.zlib_ng import crc32, crc32_combine
 
 from raft.codec import UNREADABLE
 from raft.core.configuration import Configuration, Member
@@ -59,6 +59,8 @@ RUN_BYTES = 65536
 """The size at which `summarise` ends a run, and so the granularity of what a leader sends."""
 VIEWED_BYTES = 4096
 """Payloads of at least this size are checksummed through a memory view instead of a copy."""
+LARGE_BYTES = 32768
+"""Payloads of at least this size are checksummed only once on a node; see `continued_checksum`."""
 
 
 class Kind(IntEnum):
@@ -180,6 +182,27 @@ def _verified(records: bytes, offset: int, end: int) -> tuple[int, int, int, int
     if crc32(source[offset + 4 : stop]) != checksum:
         raise BadRecord(offset, "wrong checksum")
     return stop, index, term, time_us, kind
+
+
+def is_intact(record: bytes) -> bool:
+    """Return whether one whole record has the right checksum."""
+    return bool(crc32(memoryview(record)[4:]) == CHECKSUM.unpack_from(record)[0])
+
+
+def continued_checksum(records: bytes | memoryview, checksum: int) -> int:
+    """Return the CRC-32 of `records`, continued from `checksum`.
+
+    Large records at the start are not read, because the result follows from their own checksums.
+    Those were computed or verified when the records were made, received or read from the disk.
+    """
+    while len(records) >= LARGE_BYTES:
+        own, length, *_ = _unpack_header(records)
+        if length < LARGE_BYTES:
+            break
+        size = HEADER_BYTES + length
+        checksum = crc32_combine(crc32(records[:4], checksum), own, size - 4)
+        records = memoryview(records)[size:]
+    return crc32(records, checksum)
 
 
 def summarise(

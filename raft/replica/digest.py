@@ -56,6 +56,7 @@ from zlib_ng.zlib_ng import crc32
 
 from raft.codec import ENCODE_ERRORS
 from raft.errors import RaftError
+from raft.formats.records import continued_checksum
 from raft.replica.error_facts import digest_text
 
 FORMAT: Final = 2
@@ -66,7 +67,7 @@ BLOCK_ENTRIES: Final = 256
 """At each multiple of this index, the bytes of the entries themselves are added to the digest.
 
 Every record has its own checksum, so this only detects faulty memory, and need not be done for each
-entry.
+entry. For large entries, their own checksums stand in for their bytes.
 """
 KEPT_BLOCKS: Final = 64
 KEPT_BYTES: Final = 32_768
@@ -206,7 +207,7 @@ class Digest:
         """
         if index == self.index:
             return
-        self.records_crc = crc32(memoryview(records)[start:end], self.records_crc)
+        self.records_crc = continued_checksum(memoryview(records)[start:end], self.records_crc)
         self.index = index
         self._settle()
         if index % BLOCK_ENTRIES == 0:

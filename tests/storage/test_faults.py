@@ -18,7 +18,7 @@ from attrs import evolve
 from raft.core.configuration import Configuration
 from raft.core.outputs import HardState
 from raft.errors import RaftError, StorageDamaged, StorageFailed, StorageFull
-from raft.formats.records import HEADER_BYTES
+from raft.formats.records import HEADER_BYTES, LARGE_BYTES, encode
 from raft.interfaces import SnapshotMeta
 from raft.storage.files import RealFiles
 from raft.storage.reserve import ReservedFiles
@@ -659,4 +659,16 @@ def test_a_read_notices_bytes_that_changed_under_it(tmp_path):
     RealFiles().pwrite(segment.fd, [b"\xf5"], at)
     assert store.read(1, 2, 10)[0] == 2
     assert len(store.read(1, 2, 10)[1]) == HEADER_BYTES + 200
+    store.stop()
+
+
+def test_a_read_verifies_a_large_entry_because_nothing_does_so_later(tmp_path):
+    store = WriteAheadLog(str(tmp_path), RealFiles(), 1 << 20)
+    store.recover()
+    large = encode(1, 1, 0, 1, b"x" * LARGE_BYTES)
+    store._writer.write([(1, HardState(1), None, 1, 2, large)])
+    assert store.read(1, 2, 10) == (2, large)
+    RealFiles().pwrite(store._writer.segment.fd, [b"y"], store._writer.offset - 1)
+    with pytest.raises(StorageDamaged):
+        store.read(1, 2, 10)
     store.stop()

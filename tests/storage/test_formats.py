@@ -7,6 +7,7 @@ golden files of its own, beside these.
 from __future__ import annotations
 
 import pathlib
+import random
 import struct
 from zlib import crc32
 
@@ -18,9 +19,11 @@ from raft.core.outputs import HardState
 from raft.errors import BadConfiguration, StorageDamaged
 from raft.formats.records import (
     HEADER_BYTES,
+    LARGE_BYTES,
     RUN_BYTES,
     BadRecord,
     Kind,
+    continued_checksum,
     decode,
     decode_configuration,
     encode,
@@ -327,3 +330,13 @@ def test_what_is_no_meta_is_refused():
     with pytest.raises(BadRecord):
         snapshots.decode_meta(b"\xc1")
     assert snapshots.decode_meta(snapshots.encode_meta(META)) == META
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_checksum_that_is_derived_from_large_records_is_that_of_their_bytes(seed):
+    rng = random.Random(seed)
+    sizes = rng.choices([0, 9, LARGE_BYTES - 1, LARGE_BYTES, 3 * LARGE_BYTES], k=rng.randrange(5))
+    records = encode_commands(1, 1, 0, list(map(rng.randbytes, sizes)))
+    assert continued_checksum(records, seed) == crc32(records, seed)
+    body = [records, records]
+    assert frames.encode_header(1, 2, 3, body, True) == frames.encode_header(1, 2, 3, body)

@@ -24,6 +24,7 @@ from typing import NamedTuple
 from zlib_ng.zlib_ng import crc32
 
 from raft.formats.encryption import FileCipher
+from raft.formats.records import LARGE_BYTES, continued_checksum
 
 MAGIC = b"\xf5RFr"
 HEADER = struct.Struct("<4sIIIQQ")
@@ -42,13 +43,17 @@ class Frame(NamedTuple):
 
 
 def encode_header(
-    segment: int, sequence: int, previous: int, body: Sequence[bytes]
+    segment: int, sequence: int, previous: int, body: Sequence[bytes], is_plain: bool = False
 ) -> tuple[bytes, int]:
-    """Return the header and the checksum of the frame whose body is the chunks in `body`."""
+    """Return the header and the checksum of the frame whose body is the chunks in `body`.
+
+    `is_plain` promises that each chunk consists of whole, unencrypted records, which saves time.
+    """
     covered = _COVERED.pack(previous, sum(map(len, body)), segment, sequence)
     checksum = crc32(covered)
     for chunk in body:
-        checksum = crc32(chunk, checksum)
+        has_large = is_plain and len(chunk) >= LARGE_BYTES
+        checksum = continued_checksum(chunk, checksum) if has_large else crc32(chunk, checksum)
     return MAGIC + checksum.to_bytes(4, "little") + covered, checksum
 
 

@@ -345,7 +345,9 @@ class LogWriter:
         segment, offset = self.segment_index.segments[-1], self.offset
         if segment.cipher is not None and body:
             body = [segment.cipher.encrypt(self.sequence + 1, b"".join(body))]
-        header, checksum = frames.encode_header(segment.id, self.sequence + 1, self.checksum, body)
+        header, checksum = frames.encode_header(
+            segment.id, self.sequence + 1, self.checksum, body, is_plain=segment.cipher is None
+        )
         fd = segment.fd or segments.open_fd(self.files, segment)
         chunks = [header, *body]
         if len(body) != 1 or self.files.pwrite_synced(fd, chunks, offset) != size_bytes:
