@@ -13,7 +13,9 @@ import inspect
 import itertools
 import re
 import runpy
+import textwrap
 import tomllib
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -119,12 +121,20 @@ def shown(value: float) -> str:
 def command_pages() -> str:
     """Return each command with its options."""
     found = [f"## twistd raft\n\n{Options.longdesc}\n\n{twistd_options()}"]
+    shared = [*COMMON, *shared_rows()]
+    for path, command in all_commands():
+        found += command_page(command, path, shared)
+    return "\n\n".join(found)
+
+
+def all_commands() -> Iterator[tuple[str, click.Command]]:
     context = click.Context(command_line, info_name="raft")
     for name in COMMANDS:
         command = command_line.get_command(context, name)
         assert command is not None
-        found += command_page(command, f"raft {name}")
-    return "\n\n".join(found)
+        yield f"raft {name}", command
+        if isinstance(command, click.Group):
+            yield from ((f"raft {name} {verb}", each) for verb, each in command.commands.items())
 
 
 def twistd_options() -> str:
@@ -133,37 +143,74 @@ def twistd_options() -> str:
     return table(("option", "meaning"), rows)
 
 
-def command_page(command: click.Command, path: str) -> Iterator[str]:
+def command_page(command: click.Command, path: str, shared: list[tuple[str, str]]) -> Iterator[str]:
     context = click.Context(command)
-    arguments = [
+    words = [
         chunk
         for each in command.params
         if isinstance(each, click.Argument)
         for chunk in each.get_usage_pieces(context)
     ]
-    yield f"## {path}" if path.count(" ") == 1 else f"### {path}"
-    yield f"`{' '.join([path, *arguments])}`"
+    rows = option_rows(command)
+    if any("RAFT_CONTEXT" in help for _, help in rows):
+        words.append("[COMMON]")
+        rows = [row for row in rows if row not in COMMON]
+    words += [f"[{long_name(row)}]" for row in rows if row in shared]
+    usage = f"**`{' '.join([path, *words])}`**"
+    if path.count(" ") == 1:
+        yield f"## {path}"
+    if not isinstance(command, click.Group):
+        yield usage
+    yield description(command, path)
+    if own := [row for row in rows if row not in shared]:
+        yield table(("option", "meaning"), own)
+
+
+DESCRIBED_IN = {
+    "raft certs": "[TLS](../howto/tls.md)",
+    "raft keys rewrite": "[Encryption](../howto/encryption.md)",
+    "raft join": "[Membership](../howto/membership.md)",
+    "raft backup": "[Back up and restore](../howto/backup.md)",
+    "raft restore": "[Back up and restore](../howto/backup.md#restore)",
+    "raft recover": "[A lost majority](../howto/lost-majority.md)",
+    "raft skip": "[Skip a command](../howto/skip.md)",
+    "raft replay": "[Replay a log](../howto/replay.md)",
+    "raft kv import": "[Import and export](kv.md#import-and-export)",
+    "raft kv export": "[Import and export](kv.md#import-and-export)",
+    "raft sql load": "[Load and dump](sqlite.md#load-and-dump)",
+    "raft sql dump": "[Load and dump](sqlite.md#load-and-dump)",
+    "raft lock": "[Lock from a shell](../howto/coordination/shell.md)",
+    "raft check": "[Histories](histories.md)",
+    "raft chaos": "[Testing](../howto/testing.md#test-a-whole-cluster-under-faults)",
+    "raft bench": "[raft bench](bench.md)",
+}
+"""The commands that have a page or section of their own, which has the details of their help."""
+
+
+def description(command: click.Command, path: str) -> str:
+    """Return a command's help, or its summary and exit codes if another page describes it."""
+    summary, *paragraphs = inspect.cleandoc(command.help or "").split("\n\n")
+    if path in DESCRIBED_IN:
+        summary += f" See {DESCRIBED_IN[path]}."
+        paragraphs = [each for each in paragraphs if "Exit codes:" in each]
     # click's mark for a paragraph that keeps its lines.
     kept = r"(?ms)^\x08\n(.*?)(?=\n\n|\Z)"
-    yield re.sub(kept, r"```text\n\1\n```", inspect.cleandoc(command.help or ""))
-    rows = [option_row(each) for each in command.params if isinstance(each, click.Option)]
-    asks_nodes = any("RAFT_CONTEXT" in help for _, help in rows)
-    own = [row for row in rows if row not in COMMON or not asks_nodes]
-    if own:
-        yield table(("option", "meaning"), own)
-    if len(own) < len(rows):
-        yield "And the [common options](#common-options)."
-    if command.epilog and not isinstance(command, click.Group):
-        yield "\n".join(
-            [
-                "```sh",
-                *map(str.strip, command.epilog.partition("Examples:\n")[2].splitlines()),
-                "```",
-            ]
-        )
-    if isinstance(command, click.Group):
-        for name, each in command.commands.items():
-            yield from command_page(each, f"{path} {name}")
+    return re.sub(kept, r"```text\n\1\n```", "\n\n".join([summary, *paragraphs]))
+
+
+def option_rows(command: click.Command) -> list[tuple[str, str]]:
+    return [option_row(each) for each in command.params if isinstance(each, click.Option)]
+
+
+def long_name(row: tuple[str, str]) -> str:
+    return str(re.findall(r"--[\w-]+", row[0])[0])
+
+
+def shared_rows() -> list[tuple[str, str]]:
+    """Return the options that several commands have alike, other than the common ones."""
+    counts = Counter(row for _, command in all_commands() for row in option_rows(command))
+    common = set(map(long_name, COMMON))
+    return [row for row, count in counts.items() if count > 1 and long_name(row) not in common]
 
 
 def option_row(option: click.Option) -> tuple[str, str]:
@@ -174,7 +221,7 @@ def option_row(option: click.Option) -> tuple[str, str]:
     return names, (option.help or "") + (f" Default: `{shown}`." if shown is not None else "")
 
 
-COMMON = [option_row(each) for each in click.command()(cluster_options(lambda: None)).params]
+COMMON = option_rows(click.command()(cluster_options(lambda: None)))
 """Options by which commands find the cluster."""
 
 
@@ -199,33 +246,39 @@ def first_line(thing: object) -> str:
 
 # -- errors, status, metrics ---------------------------------------------------------------------
 
-BRANCHES = (
-    (errors.NotApplied, "not applied"),
-    (errors.OutcomeUnknown, "unknown"),
-    (errors.Timeout, "unknown if `appended`, else not applied"),
-    (errors.Refused, "refused"),
-    (errors.NodeFailed, "node failed"),
-)
+BRANCHES = {
+    "Not applied": errors.NotApplied,
+    "Outcome unknown": errors.OutcomeUnknown,
+    "Timed out": errors.Timeout,
+    "Refused": errors.Refused,
+    "Node failed": errors.NodeFailed,
+}
 
 
 def error_table() -> str:
-    rows = [
-        (
-            f"`{error.__name__}`",
-            f"`{code}`",
-            outcome,
-            ", ".join(f"`{each}`" for each in error.facts),
-            first_line(error),
-        )
-        for branch, outcome in BRANCHES
-        for code, error in errors.BY_CODE.items()
-        if issubclass(error, branch)
-    ]
-    return table(("class", "code", "the command", "attributes", "meaning"), rows)
+    """Return a section for each base class, with the errors that derive from it."""
+    found = []
+    for title, branch in BRANCHES.items():
+        rows = [
+            (error_with_attributes(error), f"`{code}`", first_line(error))
+            for code, error in errors.BY_CODE.items()
+            if issubclass(error, branch)
+        ]
+        found += [f"### {title}", table(("class", "code", "meaning"), rows)]
+    return "\n\n".join(found)
+
+
+def error_with_attributes(error: type[errors.RaftError]) -> str:
+    return f"`{error.__name__}({', '.join(error.facts)})`".replace("()", "")
 
 
 def status_keys() -> str:
-    return helped(status.KEYS)
+    """Return the keys of the status, each with the metric that has its value."""
+    exported = {key: f"`raft_{name}`" for name, key, _ in GAUGES}
+    exported |= {key: f"`raft_{name}_total`" for name, key, _ in COUNTERS}
+    rows = [(f"`{key}`", help, exported.pop(key, "")) for key, help in status.KEYS.items()]
+    assert not exported
+    return table(("key", "meaning", "metric"), rows)
 
 
 def helped(keys: Mapping[str, str]) -> str:
@@ -233,20 +286,17 @@ def helped(keys: Mapping[str, str]) -> str:
 
 
 def metrics() -> str:
-    rows = [(f"`raft_{name}`", f"`{key}`", help) for name, key, help in GAUGES]
-    rows += [(f"`raft_{name}_total`", f"`{key}`", help) for name, key, help in COUNTERS]
-    rows += [(f"`raft_{name}`, a histogram", "", help) for name, help in HISTOGRAMS.items()]
-    rows += [
-        (f"`raft_{name}`" + (by and f", by `{by}`"), "", help) for name, by, help, _ in DERIVED
-    ]
-    return table(("metric", "key of the status", "meaning"), rows)
+    """Return the metrics that are not simply a key of the status."""
+    rows = [(f"`raft_{name}`, a histogram", help) for name, help in HISTOGRAMS.items()]
+    rows += [(f"`raft_{name}`" + (by and f", by `{by}`"), help) for name, by, help, _ in DERIVED]
+    return table(("metric", "meaning"), rows)
 
 
 # -- the wire ------------------------------------------------------------------------------------
 
 
 def questions_of_clients() -> str:
-    return "\n\n".join(command_on_the_wire(each, each) for each in commands.QUESTIONS)
+    return "\n\n".join(map(command_on_the_wire, commands.QUESTIONS))
 
 
 def roles() -> str:
@@ -258,27 +308,30 @@ def roles() -> str:
 
 
 def messages_of_nodes() -> str:
-    return "\n\n".join(
-        command_on_the_wire(each, getattr(messages, each.__name__, None))
-        for each in commands.MESSAGES
-    )
+    return "\n\n".join(map(command_on_the_wire, commands.MESSAGES))
 
 
-def command_on_the_wire(command: type[amp.Command], explained: object) -> str:
+def command_on_the_wire(command: type[amp.Command]) -> str:
     text = prose(command)
-    if explained is not None and explained is not command:
-        text = re.sub(r"^See `[\w.]+`(?:[,;] |\.?)", "", text, count=1)
-        text = f"{prose(explained)}\n\n{text[:1].upper()}{text[1:]}".strip()
-    found = [f"### {command.__name__}", text]
-    for title, schema in (("argument", command.arguments), ("response", command.response)):
-        if schema:
-            found.append(table((title, "type"), map(argument, schema)))
-    return "\n\n".join(found)
+    if reference := re.match(r"See `raft\.core\.messages\.(\w+)`[;.]\s*", text):
+        text = f"{prose(getattr(messages, reference[1]))}\n\n{text[reference.end() :]}".strip()
+    lines = [
+        textwrap.fill(
+            f"{title:<10} " + ", ".join(map(argument, schema)), 100, subsequent_indent=11 * " "
+        )
+        for title, schema in (("arguments", command.arguments), ("response", command.response))
+        if schema
+    ]
+    declared = "\n".join(["```text", *lines, "```"]).replace("\N{NO-BREAK SPACE}", " ")
+    return f"### {command.__name__}\n\n{declared}\n\n{text}"
 
 
-def argument(declared: tuple[bytes, amp.Argument]) -> tuple[str, str]:
+def argument(declared: tuple[bytes, amp.Argument]) -> str:
     name, kind = declared
-    return f"`{name.decode()}`", type(kind).__name__ + (", optional" if kind.optional else "")
+    shown = name.decode() + ("?" if kind.optional else "")
+    if isinstance(kind, amp.Integer):
+        return shown
+    return f"{shown}:\N{NO-BREAK SPACE}{type(kind).__name__}"
 
 
 def wire_bounds() -> str:
@@ -306,10 +359,12 @@ def wire_bounds() -> str:
 
 
 def limit_rows(kind: type[attrs.AttrsInstance]) -> Iterator[tuple[str, str, str]]:
+    """Yield the limits that the page of node.toml does not have."""
     helps = listed_attributes(kind)
     for name, field in attrs.fields_dict(kind).items():
-        help = helps[name]
-        yield f"`{name}`", f"{field.default:,}", help[:1].upper() + help[1:]
+        if name not in attrs.fields_dict(config.LimitsTable):
+            help = helps[name]
+            yield f"`{name}`", f"{field.default:,}", help[:1].upper() + help[1:]
 
 
 # -- files, rules, machines, benchmarks -----------------------------------------------------------
@@ -343,10 +398,14 @@ FORMATS = {
 
 
 def formats() -> str:
-    return "\n\n".join(
-        f"### {title}\n\n{inspect.cleandoc(importlib.import_module(name).__doc__ or '')}"
-        for title, name in FORMATS.items()
-    )
+    return "\n\n".join(f"### {title}\n\n{format_of(name)}" for title, name in FORMATS.items())
+
+
+def format_of(module: str) -> str:
+    """Return the part of a module's docstring that defines its format."""
+    docstring = inspect.cleandoc(importlib.import_module(module).__doc__ or "")
+    _, text = docstring.split("\n\nFormat, as the manual shows it:\n\n")
+    return text
 
 
 RULE = re.compile(r"^([A-Z]\d+)  (\S.*(?:\n {4}\S.*)*)", re.MULTILINE)
@@ -383,17 +442,24 @@ def workloads() -> str:
     return table(("workload", "what it measures", "operations at once"), rows)
 
 
-def sql(key: str, title: str) -> str:
+def sql_examples(key: str) -> list[dict[str, str]]:
     """Return the examples of what a command may use, or may not, which tests run."""
     examples = tomllib.loads((ROOT / "tests/machines/sqlite_examples.toml").read_text("utf-8"))
-    return table(
-        (title, "for example", "SQLite says"),
-        ((each["use"], f"`{each['sql']}`", sqlite_page(each.get("see"))) for each in examples[key]),
-    )
+    return list(examples[key])
 
 
-def sqlite_page(name: str | None) -> str:
-    return f"[{name}](https://sqlite.org/{name}.html)" if name else ""
+def sql_allowed() -> str:
+    return "\n".join(f"- {linked_use(each)}" for each in sql_examples("may"))
+
+
+def sql_refused() -> str:
+    rows = ((linked_use(each), f"`{each['sql']}`") for each in sql_examples("may_not"))
+    return table(("a command may not use", "for example"), rows)
+
+
+def linked_use(example: dict[str, str]) -> str:
+    use, page = example["use"], example.get("see")
+    return f"[{use}](https://sqlite.org/{page}.html)" if page else use
 
 
 def measured() -> dict[str, Any]:
@@ -466,6 +532,7 @@ PARTS: Mapping[str, Callable[[], str]] = {
     "timings": lambda: keys_of(config.TimingsTable),
     "limits": lambda: keys_of(config.LimitsTable),
     "common-options": common_options,
+    "shared-options": lambda: table(("option", "meaning"), shared_rows()),
     "commands": command_pages,
     "faults": faults,
     "errors": error_table,
@@ -484,8 +551,8 @@ PARTS: Mapping[str, Callable[[], str]] = {
     "kv": key_value_store,
     **runpy.run_path(str(ROOT / "tests/coordination/pages.py"))["parts"](table),
     "sql-functions": sql_functions,
-    "sql-allowed": lambda: sql("may", "a command may use"),
-    "sql-refused": lambda: sql("may_not", "a command may not use"),
+    "sql-allowed": sql_allowed,
+    "sql-refused": sql_refused,
     "workloads": workloads,
     "bench-keys": lambda: helped(BENCH_KEYS),
     "figures": figures,

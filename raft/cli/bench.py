@@ -91,10 +91,10 @@ def timed(flag: str, name: str, least: float, default: float, text: str) -> Deco
     return click.option(flag, name, type=kind, default=default, show_default=True, help=text)
 
 
-def listed(flag: str) -> Decorator:
+def listed(flag: str, what: str) -> Decorator:
     """Return an option whose list of integers overrides a workload's defaults."""
     return click.option(
-        flag, type=Numbers(), default=(), help="Override the workload's default values."
+        flag, type=Numbers(), default=(), help=f"{what}, instead of the workload's own."
     )
 
 
@@ -122,8 +122,8 @@ def listed(flag: str) -> Decorator:
     1.0,
     "Seconds of unmeasured load before the first run.",
 )
-@listed("--outstanding")
-@listed("--value-bytes")
+@listed("--outstanding", "The numbers of operations at once")
+@listed("--value-bytes", "The sizes of values")
 @counted("--connections", 1, 2000, 100, "The number of connections in W2, W4c and W10c.")
 @counted("--clients", 1, 100, 8, "The number of clients in W10.")
 @counted(

@@ -1,20 +1,23 @@
 r"""Backup files: a cluster's state at one index, with a checksum over all of it.
 
 A backup is written under a temporary name, fsynced and renamed, and then its directory is fsynced.
-So it is always complete under its final name. Layout, little-endian:
+So it is always complete under its final name. Everything here blocks.
+
+Format, as the manual shows it:
+
+The layout is little-endian:
 
     magic     8 bytes  b"RAFTBAK\n"
     version   u32      of the format
     checksum  u32      CRC-32 of magic, version and all that follows in the header
     length    u32      of meta, in bytes
-    meta      MessagePack map: see `BackupMeta`
+    meta      MessagePack map: see below
     chunks    each: length u32 (not 0), CRC-32 u32 of the chunk chained to the one before, the
               first to the header's checksum; then the bytes
     footer    0 u32, the last chunk's CRC-32 u32, count of chunks u64, bytes in chunks u64,
               SHA-256 of meta and of all bytes in chunks (32 bytes), CRC-32 u32 of the footer so far
 
-The bytes in the chunks are a snapshot's content (see `raft.replica.snapshot_format`). Everything
-here blocks.
+The bytes in the chunks are a snapshot's content (see `raft.replica.snapshot_format`).
 
 Meta has these keys; a reader ignores others:
 

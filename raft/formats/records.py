@@ -1,14 +1,18 @@
 """Records: the single encoding of a log entry, in memory, on the wire and on disk.
 
 A record is encoded once, by the leader. The same bytes go into its log, over the wire and into the
-followers' logs, and the same checksum is verified at each step. Layout, little-endian:
+followers' logs, and the same checksum is verified at each step.
+
+Format, as the manual shows it:
+
+A record is one log entry, on disk and on the wire, with little-endian integers:
 
     checksum  u32   CRC-32 of all that follows in the record
     length    u32   of the payload, in bytes
     index     u64
     term      u64
     time      u64   cluster time, in microseconds
-    kind      u8    see `Kind`
+    kind      u8    see below
     payload   length bytes
 
 Kinds, with their payloads; a name in brackets is a MessagePack array:

@@ -3,6 +3,8 @@
 Each stored value passes through its encoder and decoder, so a running node holds exactly what a
 restored one will. While an older schema is in force, a value loses what that schema lacks.
 
+Format, as the manual shows it:
+
 A snapshot is a sequence of slices (`raft.machines.slices`). The first is `"objects 1"` with the
 encoded `[schema, revision, history]`, followed by the names of `State.unreadable_fields` at the
 switch from format 1, if any. Each further slice is a field's name with its encoded value, or with

@@ -1,14 +1,18 @@
 """The timers of a `Coordinated` class: four fields that share its undo log and snapshots.
 
+The leader appends `["$timer", name]` for each timer that is due. So each has an entry of its own,
+with its own `context.index`, and `raft skip` can name one that stops the nodes. The empty name
+only records the time, after 10 s without a command.
+
+Format, as the manual shows it:
+
+The timers are four fields of the class:
+
     _raft_timers    name -> (the time at which it is due, the encoded command)
     _raft_agenda    (that time, name) -> None, for each timer that is not paused
     _raft_failing   name -> (how often its command has failed, the last error)
     _raft_offset    the seconds by which the cluster's time is ahead of these times; a restore
                     raises it, so that each timer keeps its remaining time
-
-The leader appends `["$timer", name]` for each timer that is due. So each has an entry of its own,
-with its own `context.index`, and `raft skip` can name one that stops the nodes. The empty name
-only records the time, after 10 s without a command.
 
 While the active schema has these fields, a snapshot of the coordination machine follows the
 `["$end"]` of the class's snapshot.

@@ -1,18 +1,23 @@
 """The rolling digest, which is equal on all nodes that have applied the same entries.
 
 If two nodes have different digests at the same entry, one of their state machines has diverged: it
-used a clock, random numbers or the order of a set, or its memory is faulty. The digest covers, in
-log order, the result or error code of every command (never an error's text), every session that
-ended, and, at each multiple of 256 entries, the bytes of the entries themselves. It is updated once
-per run of entries, and a command whose result is None adds no cost.
+used a clock, random numbers or the order of a set, or its memory is faulty. The digest is updated
+once per run of entries, and a command whose result is None adds no cost. It does not protect
+against a malicious node.
 
-The digest has 64 bits: the CRC-32 of the input stream, and the CRC-32 of the same stream after each
-byte was substituted through a fixed table. The second does not follow from the first, because the
-table is not linear. Both can be continued from their value alone, so they can be stored in
-snapshots and notes. The digest does not protect against a malicious node.
+The second of its two checksums does not follow from the first, because the substitution is not
+linear. Both can be continued from their value alone, so they can be stored in snapshots and notes.
 
 The digest at each recent entry can be recomputed (`at`), so that the first entry at which two nodes
 differ can be found.
+
+Format, as the manual shows it:
+
+The digest covers, in log order, the result or error code of every command (never an error's text),
+every session that ended, and, at each multiple of 256 entries, the bytes of the entries themselves.
+
+The digest has 64 bits: the CRC-32 of the input stream, and the CRC-32 of the same stream after each
+byte was substituted through a fixed table.
 
 The input stream is a sequence of MessagePack values that alternate between an entry's index and its
 outcome. An index may appear several times, or not at all if the entry had no outcome.

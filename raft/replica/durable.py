@@ -6,6 +6,8 @@ stores the replica's progress and sessions, in the same transaction as the comma
 [RULES S5]. They are stored as *notes*, opaque key-value pairs of which each transaction changes
 only a few.
 
+Format, as the manual shows it:
+
 The notes have these keys. `0` holds the replica's progress, as a MessagePack array that begins with
 its format version. `s` and a session id hold the session without its results. `r`, the id and a
 sequence number (8 bytes, big-endian) hold one result. `k` holds the skipped entries, once there are

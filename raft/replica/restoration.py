@@ -3,19 +3,25 @@
 The leader appends the backup as RESTORE entries: the chunks in order, then an end entry with their
 total size and digest. A replica keeps no chunks in memory. At the end entry it reads them again
 from its log, checks the digest, and only then passes them to the state machine. The outcome of each
-entry depends only on the log, so either every node restores the backup or none does:
+entry depends only on the log, so either every node restores the backup or none does.
+
+No snapshot is taken while a restore is in progress, so the log is never compacted between its first
+chunk and its end, and a node that applies the end has all chunks.
+
+Format, as the manual shows it:
+
+A backup travels in restore entries, whose payloads are MessagePack arrays:
+
+    [0, id, offset, chunk]         id: 16 random bytes
+    [1, id, size, digest, meta]    SHA-256 of meta and all chunks; meta as in a backup file
+    [2, id]                        the restore is cancelled
+
+Each node applies them by these rules:
 
 - A chunk counts only if it follows the previous one without a gap. A chunk at offset 0 begins a
   restore, and cancels any other.
 - A new term (a leader's no-op) cancels a restore, and so does a give-up entry.
 - An end entry whose size or digest does not match the chunks changes nothing.
-
-No snapshot is taken while a restore is in progress, so the log is never compacted between its first
-chunk and its end, and a node that applies the end has all chunks. Payloads are MessagePack arrays:
-
-    [0, id, offset, chunk]         id: 16 random bytes
-    [1, id, size, digest, meta]    SHA-256 of meta and all chunks; meta as in a backup file
-    [2, id]                        the restore is cancelled
 """
 
 from __future__ import annotations

@@ -14,12 +14,6 @@ Invariants:
   in `results` until `kept_from` has passed it, so it is never executed again.
 - Nothing depends on which entries are applied together in one call.
 
-In a snapshot, the first slice of the section holds the limits: [timeout in microseconds, sessions,
-results, bytes of results]. Each further slice is an array of sessions, least recently used first:
-[id, time of the last use in microseconds, low mark, lowest number kept, [[number, code, result],
-...]]. The code is empty for a normal result. For an error it is the error's code, and the result
-holds the error's facts.
-
 This module enforces these rules:
 
 S1  A session is opened by a log entry, and is identified by that entry's index and a random number
@@ -34,6 +28,14 @@ S6  A refusal by the state machine is a result like any other.
 S7  A client retries a command with the same sequence number until it has an answer or times out.
 S8  A duplicate of a command that is still in progress waits for the original's result.
 S9  The commands of a session are appended in the order of their sequence numbers.
+
+Format, as the manual shows it:
+
+In a snapshot, the first slice of the section holds the limits: [timeout in microseconds, sessions,
+results, bytes of results]. Each further slice is an array of sessions, least recently used first:
+[id, time of the last use in microseconds, low mark, lowest number kept, [[number, code, result],
+...]]. The code is empty for a normal result. For an error it is the error's code, and the result
+holds the error's facts.
 """
 
 from __future__ import annotations

@@ -1,10 +1,14 @@
 """The format of a snapshot's content: a header, sections, and the state machine's own bytes.
 
+The size of a section need not be known in advance. Checksums, sizes and file names are handled by
+the storage layer. A reader refuses a snapshot with an unknown version or section, because silently
+dropping state would cause divergence.
+
+Format, as the manual shows it:
+
 The layout is 8 bytes `RAFTSNAP`, a u16 version, the u32 length of the header (little-endian), the
 header as a MessagePack map, the sections that it lists, and then the state machine's own bytes. A
-section is a sequence of slices, each prefixed with its length as a u32. It ends with a length of 0,
-so its size need not be known in advance. Checksums, sizes and file names are handled by the storage
-layer.
+section is a sequence of slices, each prefixed with its length as a u32. It ends with a length of 0.
 
 Keys of the header:
 
@@ -15,8 +19,7 @@ Keys of the header:
     sections      [[name, version], ...]
     migration_error  only after a failed migration, until the next switch: why it failed
 
-A reader refuses a snapshot with an unknown version or section, because silently dropping state
-would cause divergence. Each of these sections is omitted if it would be empty:
+A reader refuses an unknown section. Each of these is omitted if it would be empty:
 
     sessions  1  see `raft.replica.sessions`
     version   1  the state machine's active version, if above 1: MessagePack

@@ -2,7 +2,12 @@ r"""Snapshot files, which are written atomically and verified as they are read [
 
 A snapshot is the file `snapshot-<index>-<term>.snap`. It is written under a temporary name, fsynced
 and renamed, and then the directory is fsynced. It takes effect only once the log has a mark for it.
-Layout, little-endian:
+
+Because of the chaining, each checksum also covers all chunks before it.
+
+Format, as the manual shows it:
+
+The layout of `snapshot-<index>-<term>.snap` is little-endian:
 
     magic        8 bytes  b"RAFTSNP\n"
     version      u32      of the format
@@ -15,8 +20,6 @@ Layout, little-endian:
                  before, the first to the header's checksum; then the bytes
     footer       0 u32, the last chunk's CRC-32 u32, count of chunks u64, bytes in chunks u64,
                  CRC-32 u32 of the footer so far
-
-Because of the chaining, each checksum also covers all chunks before it.
 """
 
 from __future__ import annotations

@@ -201,9 +201,7 @@ class OneWay(amp.Command):
 
 @_declare
 class Hello(Question):
-    """The handshake: the first command on a connection between nodes, sent by the one that dials.
-
-    A client may omit it. The arguments follow; the response uses the same names.
+    """The handshake: the first command on a connection, sent by the side that dials.
 
     - `version`: the protocol version.
     - `cluster_id`: empty if the node belongs to no cluster yet. A client leaves it empty to accept
@@ -351,9 +349,8 @@ class AppendFragment(OneWay):
     begin at `offset_bytes`. A fragment at offset 0 starts over and discards earlier ones. Each
     fragment counts as contact with the leader.
 
-    With `keepalive`, `piece` is empty and the box is a busy leader's
-    `raft.core.messages.KeepAlive`. If records are partly sent, its sequence and offset continue
-    them.
+    With `keepalive`, `piece` is empty. If records are partly sent, the keepalive's sequence and
+    offset continue them.
     """
 
     arguments: ClassVar = [
@@ -368,8 +365,7 @@ class AppendFragment(OneWay):
 class AppendEntriesResult(OneWay):
     """See `raft.core.messages.AppendEntriesResult`.
 
-    With `keepalive`, the box is a follower's `raft.core.messages.KeepAlive`: `success` is False,
-    and all numbers but `term` are 0.
+    With `keepalive`, `success` is False, and all numbers but `term` are 0.
     """
 
     arguments: ClassVar = [
@@ -387,13 +383,11 @@ class AppendEntriesResult(OneWay):
 
 
 class InstallSnapshot(OneWay):
-    """See `raft.core.messages.InstallSnapshot`, with one chunk of the snapshot's bytes.
+    """One chunk of the leader's snapshot. It also counts as contact with the leader.
 
-    `configuration` is MessagePack `[[[id, incarnation, peer address, client address, voter], ...],
-    [outgoing id,
-    ...]]`. `checksum` is the CRC-32 of `chunk`, which begins at `offset_bytes`. `total_bytes` is
-    the snapshot's size, or -1 while it is unknown. `meta` is the snapshot's metadata, which the
-    transport does not interpret. `digest` comes with the last chunk and is the SHA-256 of the whole
+    `configuration` is encoded as in a log entry. `checksum` is the CRC-32 of `chunk`, which begins
+    at `offset_bytes`. `total_bytes` is the snapshot's size, or -1 while it is unknown. `meta` is
+    the snapshot's metadata. The last chunk has `done`, and `digest`, the SHA-256 of the whole
     snapshot. A node installs nothing that does not match it.
     """
 
@@ -427,13 +421,12 @@ class InstallSnapshotResult(OneWay):
 
 
 class StateDigest(OneWay):
-    """See `raft.transport.wire.StateDigest`; sent only to nodes whose `Hello` response allows it.
+    """The sender's digest, which is sent only to nodes whose `Hello` response allows it.
 
-    `digest` is the sender's digest at entry `index`, 8 bytes, big-endian, and `origin` identifies
-    where that digest began. `asks`: the receiver should send its own digest to every member.
-    `diverged`: the sender differs from a majority from this entry on, and stops serving. `copied`:
-    the sender's state comes from another node's snapshot, so its digest is not independent
-    evidence.
+    `digest` is its value at entry `index`, 8 bytes, big-endian, and `origin` identifies where that
+    digest began. `asks`: the receiver should send its own digest to every member. `diverged`: the
+    sender differs from a majority from this entry on, and stops serving. `copied`: the sender's
+    state comes from another node's snapshot, so its digest is not independent evidence.
     """
 
     arguments: ClassVar = [
@@ -469,7 +462,7 @@ class ReadIndex(OneWay):
 
 
 class ReadIndexResult(OneWay):
-    """See `raft.core.messages.ReadIndexResult`; `index` is missing if the leader has none."""
+    """The read `index` for `request`. It is missing if the sender is not the leader; retry then."""
 
     arguments: ClassVar = [
         (b"term", _INTEGER),
@@ -494,8 +487,7 @@ class Write(Question):
 
     In a session (`session`, 16 bytes), the commands have the sequence numbers `first_sequence`,
     `first_sequence` + 1 and so on, and `low_mark` is the lowest number that has no response yet.
-    The three arguments must be given together. The client may retry such a request on any node, and
-    each command is applied exactly once.
+    The three arguments must be given together.
     """
 
     arguments: ClassVar = [
@@ -563,10 +555,7 @@ class KeepSessions(Question):
 
 @_declare
 class CloseSessions(Question):
-    """Close sessions, and report whether each one existed.
-
-    The arguments are as in `KeepSessions`.
-    """
+    """Close sessions, and report whether each one existed, in the form of `KeepSessions`."""
 
     arguments: ClassVar = [(b"sessions", _LARGE_BYTES), (b"timeout_ms", _OPTIONAL_INTEGER)]
     response: ClassVar = [(b"present", _LARGE_BYTES)]
@@ -753,8 +742,7 @@ class BeginBackup(Question):
 
     The client fetches chunks by the backup's `name`, which expires after a minute without a
     request. `meta` is a MessagePack map, as in a backup file. Within `timeout_ms` the cluster must
-    confirm which entries the state has to include. A node serves at most four backups at once, and
-    responds to further ones with `OVERLOADED`.
+    confirm which entries the state has to include.
     """
 
     arguments: ClassVar = [(b"timeout_ms", _OPTIONAL_INTEGER)]
@@ -872,8 +860,8 @@ class Skip(Question):
     """Make all nodes skip the command at `index`; respond with the index of the skip entry.
 
     The leader accepts only if its state machine is held and has not reached the command. Otherwise,
-    or if the entry is not a command, the error is `REFUSED`. It is `NOT_FOUND` if the entry is not
-    committed, or is already in a snapshot. A repeated request gets the same response.
+    or if the entry runs no application code, the error is `REFUSED`. It is `NOT_FOUND` if the entry
+    is not committed, or is already in a snapshot. A repeated request gets the same response.
     """
 
     arguments: ClassVar = [(b"index", _INTEGER), (b"timeout_ms", _OPTIONAL_INTEGER)]

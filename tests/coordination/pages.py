@@ -67,11 +67,15 @@ def excerpt(path: str, *names: str) -> str:
 
 
 def calls() -> list[tuple[str, str]]:
+    """Return each class with its methods and properties. The site's API pages explain them."""
     rows = []
     for kind in CLASSES:
-        for name, member in vars(getattr(coordination, kind)).items():
-            if name[0] != "_" and (inspect.isfunction(member) or isinstance(member, property)):
-                rows.append((f"`{kind}.{name}{words(member)}`", member.__doc__.split("\n")[0]))
+        members = [
+            f"`{name}{words(member)}`"
+            for name, member in vars(getattr(coordination, kind)).items()
+            if name[0] != "_" and (inspect.isfunction(member) or isinstance(member, property))
+        ]
+        rows.append((f"`{kind}`", ", ".join(members)))
     return rows
 
 
@@ -90,7 +94,7 @@ def parts(table: Callable[..., str]) -> dict[str, Callable[[], str]]:
     limits = [(f"`{name}`", f"{most:,}", text) for name, (most, text) in LIMITS.items()]
     return {
         **{f"recipe-{name}": partial(excerpt, *where) for name, where in EXCERPTS.items()},
-        "coordination-calls": lambda: table(("call", "meaning"), calls()),
+        "coordination-calls": lambda: table(("class", "calls"), calls()),
         "coordination-commands": partial(verbs, "command", COMMANDS),
         "coordination-conditions": partial(verbs, "condition", CONDITIONS),
         "coordination-queries": partial(verbs, "query", QUERIES),

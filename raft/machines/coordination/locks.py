@@ -22,8 +22,6 @@ def acquire(
 ) -> int | None:
     """Request `share` of the `size` units of a lock; return the fencing token, or 0 if queued.
 
-    `place` is the id that the client chose for this request.
-
     The options are `value`, which everyone can read; `together`, for a barrier; and `wait`, which
     if false returns None instead of waiting. Repeating the command with the same `place` changes
     nothing.

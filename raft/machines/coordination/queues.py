@@ -90,8 +90,6 @@ def take(
 ) -> Any:
     """Request an item to work on for `seconds`; return its delivery, or 0 if the request waits.
 
-    `place` is the id that the client chose for this request.
-
     A delivery is `[item, value, token, attempt, due]`, as in the query `given`. If a request with
     `confirms` has to wait, its item is only reserved, and uses up no attempt until this command is
     repeated.

@@ -1,9 +1,12 @@
 """Snapshots of the coordination machine, which are sequences of slices (`raft.machines.slices`).
 
-The first is `["coordination 2", head]`, with the version of the machine that is in force. Then each
-table follows: a slice with its number of rows, and slices of keys and encoded rows in turn. The
-tables are keys, leases, places, takers, items, timers, finished timers and the history; version 1
-has no finished timers. `raft/machines/coordination/rows.py` has their fields.
+Format, as the manual shows it:
+
+A snapshot is a sequence of slices. The first is `["coordination 2", head]`, with the version of the
+machine that is in force. Then each table follows: a slice with its number of rows, and slices of
+keys and encoded rows in turn. The tables are keys, leases, places, takers, items, timers, finished
+timers and the history; version 1 has no finished timers. `raft/machines/coordination/rows.py` has
+their fields.
 """
 
 from __future__ import annotations

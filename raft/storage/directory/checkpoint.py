@@ -1,9 +1,15 @@
 """The file `checkpoint`, which holds this node's digest at an entry that it has applied.
 
 At startup the node replays the log up to that entry, and compares digests to learn whether its code
-still builds the same state. The file is overwritten in place, and is fsynced only at a clean stop.
-It may therefore be out of date, torn or missing; a torn or missing one is ignored. Its numbers are
-little-endian:
+still builds the same state.
+
+The salt of its hashes is stored only in the log, so the file reveals nothing about the content of
+an encrypted directory.
+
+Format, as the manual shows it:
+
+The file is overwritten in place, and is fsynced only at a clean stop. It may be out of date, and a
+torn or missing one is ignored. Its numbers are little-endian:
 
     8 bytes   `RAFTCKP1`
     u64       the entry's index
@@ -15,8 +21,7 @@ little-endian:
     8 bytes   a hash of that checksum
     u32       the CRC-32 of the directory's incarnation and all of the above
 
-The hashes are salted with the term's random seed, which is stored only in the log. So the file
-reveals nothing about the content of an encrypted directory.
+The hashes are salted with the term's random seed.
 """
 
 from __future__ import annotations

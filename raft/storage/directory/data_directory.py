@@ -8,12 +8,14 @@ so it is not mistaken for the one that voted and acknowledged writes [RULES M7, 
 The directory (0700) and its files (0600) are private, and the process holds a lock for as long as
 it runs. The lock must be taken after a daemon has forked, so call `open` in `startService`.
 
+Format, as the manual shows it:
+
 `identity` is one JSON object:
 
     format_version  1
     cluster_id      empty until the node belongs to a cluster
     server_id       the node's id
-    incarnation     16 hexadecimal digits
+    incarnation     16 random hexadecimal digits, chosen when the directory is created
     checksum        CRC-32 of the four values in this order, joined by zero bytes, as 8
                     hexadecimal digits
 

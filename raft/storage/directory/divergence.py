@@ -4,7 +4,9 @@ It is written before the node stops for that reason, so that the wrong state is 
 restart. The node never removes it, because it cannot know whether the state is correct again. It
 goes away when an operator empties the directory.
 
-It is one JSON object:
+Format, as the manual shows it:
+
+`diverged` is one JSON object:
 
     format_version   1
     index            the first entry whose digest differs, if `is_exact`; else the first one at

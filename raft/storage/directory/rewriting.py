@@ -1,9 +1,12 @@
 """Rewriting all segments and snapshots of a stopped node, with its current key or unencrypted.
 
-Frame checksums are chained across all segments, so the segments must be replaced together. Each is
-first written as `log-<number>.wal.tmp`. The empty file `rewrite.pending` then marks all copies as
-complete, and they are renamed. After a crash, the next start renames the remaining copies, or
-deletes them if that file is missing.
+Frame checksums are chained across all segments, so the segments must be replaced together.
+
+Format, as the manual shows it:
+
+Each rewritten segment is first written as `log-<number>.wal.tmp`. The empty file `rewrite.pending`
+then marks all copies as complete, and they are renamed. After a crash, the next start renames the
+remaining copies, or deletes them if that file is missing.
 """
 
 from __future__ import annotations

@@ -6,7 +6,9 @@ two. So both changes are first written atomically to one file. From then on the 
 the new cluster, and the next process that opens it completes the remaining steps. Each step is
 idempotent.
 
-The file `survivor.pending`, little-endian:
+Format, as the manual shows it:
+
+`survivor.pending` holds the changes of a recovery until they are made. It is little-endian:
 
     magic        8 bytes  b"RAFTSRV\n"
     version      u32      1

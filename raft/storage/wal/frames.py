@@ -1,5 +1,11 @@
 r"""Frames of the log: the unit that is written and fsynced, and that a crash can tear [RULES D1].
 
+Frame n is written only after the fsync of frame n-1 has returned, so a valid frame n proves that
+n-1 was durable. Invalid bytes are therefore either a torn frame that was never acknowledged, if no
+valid frame follows them, or damage, if one does.
+
+Format, as the manual shows it:
+
 A frame wraps whole records. Layout, little-endian:
 
     magic      4 bytes  b"\xf5RFr"
@@ -9,10 +15,6 @@ A frame wraps whole records. Layout, little-endian:
     segment    u64      the random id of the segment: a foreign frame does not pass
     sequence   u64      one more than the frame before, through all segments; the first is 1
     body       length bytes of whole records
-
-Frame n is written only after the fsync of frame n-1 has returned, so a valid frame n proves that
-n-1 was durable. Invalid bytes are therefore either a torn frame that was never acknowledged, if no
-valid frame follows them, or damage, if one does.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 r"""Records that are local to one node's log: hard state, truncation, snapshot mark and segment.
 
-They have the layout of all records (see `raft.formats.records`) with kinds from 128 on:
+Format, as the manual shows it:
+
+The kinds of records that are local to one log are:
 
     128 HARD_STATE  term: current_term; payload: b"" for no vote, else b"\x01" and the id voted for
     129 TRUNCATE    index: the first entry removed; term: of the entry before it

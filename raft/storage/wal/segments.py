@@ -8,7 +8,10 @@ frames it would only double what the disk writes, so the space is then just allo
 unused space reads as zeros. Old segments are never recycled, because stale frames after the last
 one would hide damage.
 
-The header has a 512-byte block to itself. Its layout is little-endian:
+Format, as the manual shows it:
+
+A segment `log-<number>.wal` has a header in a 512-byte block of its own, then frames, and then
+zeros. The header is little-endian:
 
     magic        8 bytes  b"RAFTLOG\n"
     version      u32      of the format

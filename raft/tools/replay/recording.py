@@ -1,6 +1,8 @@
 """Recordings: the results of a replay, as a file of JSON lines.
 
-Each line is one object, and its `type` says which:
+Format, as the manual shows it:
+
+Each line is one JSON object, and its `type` says which:
 
     recording  the first line. format_version: 1; cluster_id; server_id; committed_index: entries
                up to it are known to be committed; key: see below

@@ -1,6 +1,12 @@
 """Hashes of a machine's state that do not depend on the order in which it was built.
 
 Two nodes with one state may write different snapshots, so snapshots are not compared as they are.
+
+A machine on disk other than SQLite has no hash, because its snapshots may hold the node's notes and
+the layout of its files.
+
+Format, as the manual shows it:
+
 A state has named parts. The hash of a part is the sum, modulo 2**128, of the BLAKE2b hashes (16
 bytes, big-endian) of its rows in MessagePack, with dicts in the order of their keys. The `method`
 says what the parts and rows are:
@@ -12,8 +18,7 @@ says what the parts and rows are:
     bytes         any other machine in memory. `content`: each [byte, count] of its snapshot.
                   `order`: the SHA-256 of the snapshot as the one row
 
-A difference in `order` alone does not count. Any other machine on disk has no hash, because its
-snapshots may hold the node's notes and the layout of its files.
+A difference in `order` alone does not count.
 """
 
 from __future__ import annotations
