@@ -168,6 +168,7 @@ def command_page(command: click.Command, path: str, shared: list[tuple[str, str]
 
 DESCRIBED_IN = {
     "raft certs": "[TLS](../howto/tls.md)",
+    "raft keys new": "[Encryption](../howto/encryption.md#rotate-the-key)",
     "raft keys rewrite": "[Encryption](../howto/encryption.md)",
     "raft join": "[Membership](../howto/membership.md)",
     "raft backup": "[Back up and restore](../howto/backup.md)",
@@ -179,7 +180,6 @@ DESCRIBED_IN = {
     "raft kv export": "[Import and export](kv.md#import-and-export)",
     "raft sql load": "[Load and dump](sqlite.md#load-and-dump)",
     "raft sql dump": "[Load and dump](sqlite.md#load-and-dump)",
-    "raft lock": "[Lock from a shell](../howto/coordination/shell.md)",
     "raft check": "[Histories](histories.md)",
     "raft chaos": "[Testing](../howto/testing.md#test-a-whole-cluster-under-faults)",
     "raft bench": "[raft bench](bench.md)",
