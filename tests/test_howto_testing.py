@@ -21,12 +21,16 @@ TESTS = (ROOT / "examples" / "test_lockers.py").read_text()
 RIGHT = "-                locker = min(self.free)\n"
 DIFFERS = "the machine answered differently to the same command"
 FORGETS = "a state machine restored from a snapshot differs from the original"
+CHANGES = "the machine changed its state with a command that failed"
 
-((HALF, REPORT),) = re.findall(r"```diff\n(.*?)```\n.*?```text\n(.*?)\n```", GUIDE, re.DOTALL)
+HALF = (
+    f"{RIGHT}+                locker = min(self.free); self.free.discard(locker)\n"
+    "-                self.free.remove(locker)\n+                pass\n"
+)
 BUGS = [
     ("-        now = context.time\n+        now = time.time()\n", DIFFERS),
     (f"{RIGHT}+                locker = next(iter(self.free))\n", DIFFERS),
-    (HALF, REPORT.partition(" (entry")[0]),
+    (HALF, CHANGES),
 ]
 
 
@@ -52,9 +56,8 @@ def test_the_guide_shows_the_examples_as_they_are() -> None:
     blocks = re.findall(
         r"```python\n(.*?)```", GUIDE.partition("## Test a whole cluster")[0], re.DOTALL
     )
-    assert len(blocks) == 4
-    for block in blocks[:2]:
-        assert block in LOCKERS or block in TESTS
+    assert len(blocks) == 2
+    assert blocks[0] in TESTS
 
 
 @pytest.mark.slow
@@ -87,5 +90,5 @@ def test_each_bug_of_the_guide_is_found(diff: str, told: str, tmp_path: Path) ->
 
 
 def test_the_guide_shows_what_the_reports_say() -> None:
-    for report in (DIFFERS, FORGETS):
+    for report in (DIFFERS, CHANGES, FORGETS):
         assert f"`{report}`" in GUIDE

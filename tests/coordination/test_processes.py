@@ -337,7 +337,10 @@ PRINTS = {
     "from_kazoo": "[('app/colour', 'green')]\n['workers/7']\nleading\nhello\n",
     "from_pysyncobj": "3\n5\njob\nlocked\n",
     "scheduled_jobs": "hello 1\nhello 2\nhello 3\n",
-    "fenced_lock": shown_in("locks.md"),
+    "fenced_lock": (
+        "free while it is held: False\nlarger fencing token: True\n"
+        "the second holder may write: True\nthe first holder may write: False\n"
+    ),
     "watched_keys": shown_in("keys.md"),
     "work_queue": "killed a worker\n" * 3 + "sum 820\n",
 }
