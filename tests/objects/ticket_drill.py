@@ -10,6 +10,7 @@ seed decides the faults and the customers' choices, but not how the processes in
 from __future__ import annotations
 
 import argparse
+import math
 import os
 import random
 import signal
@@ -143,7 +144,15 @@ class Drill:
             return {(each["last_applied"], each["digest"]) for each in found}
         return set()
 
+    def wait_for_backlog(self):
+        """Wait while the workers reduce the backlog, which grows with the length of the run."""
+        before = math.inf
+        while 0 < (ready := self.client.read(["queue", "mail"])["ready"]) < before:
+            before = ready
+            until(self.is_idle, 10)
+
     def check(self):
+        self.wait_for_backlog()
         assert until(self.is_idle, TIMEOUT_SECONDS), (
             self.client.read(["$timers", False, 5]),
             self.client.read(["queue", "mail"]),
