@@ -34,6 +34,12 @@ class IClassMachine(ISchemaStateMachine):
         `schema` is the last one in the log. A node calls this after it has restored its snapshot.
         """
 
+    def switch_obstacle() -> str:
+        """Return why a switch from the active schema to this code's would lose data, or "".
+
+        `check_start` refuses the same, but a node that has joined a cluster had no data to check.
+        """
+
     def ignores_schema(schema: bytes) -> bool:
         """Return whether an entry that switches to `schema` has no effect on any node."""
 

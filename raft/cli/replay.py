@@ -102,7 +102,7 @@ class _ReplayCommand(VerdictCommand):
 @click.option(
     "--migrate",
     is_flag=True,
-    help="After the last entry, try the migration to a replicated class's new schema.",
+    help="Start at the newest snapshot, and try a class's migration after the last entry.",
 )
 @click.option("--record", type=_FILE, help="Write the results to this new file.")
 @click.option("--plaintext", is_flag=True, help="Do not encrypt the recording with the node's key.")
@@ -153,7 +153,8 @@ def _replayed(request: _Request, check_signals: Callable[[], None]) -> Replayed:
     with ExitStack() as stack:
         with progress("Reading"):
             log = stack.enter_context(stopped_log(directory, request.keys))
-            source = Source.of(log, request.first, request.last)
+            only_migrates = request.migrate and not (request.compare or request.record)
+            source = Source.of(log, request.first, request.last, as_a_node=only_migrates)
             recording = Recording.read(request.compare, request.keys) if request.compare else None
         writer = None
         if request.record is not None:

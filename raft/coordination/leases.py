@@ -224,8 +224,10 @@ class Lease:
         sent_at = self._access.clock.seconds()
         try:
             answer = await shielded(client.write(["renew", [self.id]], seconds))
-        except RaftError:
-            if not self._access.is_closed:
+        except RaftError as error:
+            # A restored backup may be of a class that had no coordination yet.
+            is_unserved = isinstance(error, CommandError) and error.reason == "unknown-command"
+            if not (self._access.is_closed or is_unserved):
                 return False
             answer = None
         if answer == [True]:

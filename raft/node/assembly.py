@@ -211,9 +211,9 @@ def _build_membership(
     node.clones = ClonedDirectories(node.clock, network)
     node.turn.heard = node.clones.heard
     node.upgrades = Upgrades(context, network, node.waiters)
-    node.versions = MachineVersions(context, node.pending, network, node.upgrades)
-    node.pending.first_schema = node.versions.first_schema
     node.divergence = DivergenceWatch(context, network, diverged)
+    node.versions = MachineVersions(context, node.pending, network, node.upgrades, node.divergence)
+    node.pending.first_schema = node.versions.first_schema
     said = {each.id: each.peer_address for each in node.settings.first_members}
     node.connections = Connections(context, network, said)
     node.members = KnownMembers(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dis
 import inspect
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import date, time, timedelta
 from decimal import Decimal
 from functools import cached_property
@@ -17,6 +17,7 @@ from zope.interface import providedBy
 
 from raft.errors import BadConfiguration
 from raft.interfaces import IStateMachine
+from raft.objects import migrations
 from raft.objects.methods import Method
 from raft.objects.plan import Plan
 from raft.objects.schema import Schema
@@ -68,10 +69,23 @@ def looks_like_state(plan: Plan, kind: type, name: str) -> bool:
     return not is_cached and all(each.name != name for each in plan.fields)
 
 
-def check_retired(plan: Plan, kind: type, stored: Schema) -> None:
-    """Raise `BadConfiguration` if a new command uses a field that this release retires.
+def role_hook(instance: Any) -> Callable[[Any], str] | None:
+    """Return the object's method `role_of(command)`, which tells the role that a call needs.
 
-    The switch from the schema `stored` would erase the field before the command could run.
+    A query of that name, or a helper with other parameters, belongs to the application.
+    """
+    member = inspect.getattr_static(instance, "role_of", None)
+    if not inspect.isfunction(getattr(member, "__func__", member)):
+        return None
+    method: Callable[[Any], str] = instance.role_of
+    return method if list(inspect.signature(method).parameters) == ["command"] else None
+
+
+def check_retired(plan: Plan, kind: type, stored: Schema) -> None:
+    """Raise `BadConfiguration` if a command that `stored` lacks uses a field that is retired now.
+
+    The switch from the schema `stored` would erase the field before the command could run. The
+    command may be retired too, if the cluster has left out the release in which it moved the data.
     """
     erased = [
         each.name
@@ -79,13 +93,20 @@ def check_retired(plan: Plan, kind: type, stored: Schema) -> None:
         if each.stored_name in stored.state and each.stored_name not in plan.schema.state
     ]
     for each in plan.operations.values() if erased else ():
-        if each.stored_name in plan.schema.commands and each.stored_name not in stored.commands:
-            used = set(_names_used(kind, each.function, set()))
-            for name in filter(used.__contains__, erased):
+        if not each.is_command or each.stored_name in stored.commands:
+            continue
+        for name in filter(set(_names_used(kind, each.function, set())).__contains__, erased):
+            if each.stored_name in plan.schema.commands:
                 raise BadConfiguration(
                     f"{plan.name}.{name} is retired, and the new command {each.name} uses it; the "
                     "switch would erase the field before that command can run. Move the data in "
                     "a @migration instead"
+                )
+            if not migrations.due(stored, plan.schema):
+                raise BadConfiguration(
+                    f"the switch would erase {plan.name}.{name}, and the retired command "
+                    f"{each.name}, which uses it, is not in the stored schema. If the data needs "
+                    "that command, upgrade to the release that has it first; otherwise delete it"
                 )
 
 

@@ -39,15 +39,6 @@ class Coordinated(Replicated):
             object.__setattr__(self, "_machine", machine := CoordinatedMachine(self))
         return machine
 
-    def _running(self) -> CoordinatedMachine:
-        machine: Any = self._machine
-        if machine is None or machine.context is None:
-            raise TypeError(
-                "timers and jobs exist only in a command that a node or SimCluster runs"
-            )
-        machine.check_in_force()
-        return machine  # type: ignore[no-any-return]
-
     def start_timer(
         self,
         name: str,
@@ -70,11 +61,11 @@ class Coordinated(Replicated):
             *args: its arguments.
             **named: its arguments by name.
         """
-        self._running().start_timer(name, seconds, call, args, named)
+        _running(self).start_timer(name, seconds, call, args, named)
 
     def cancel_timer(self, name: str) -> bool:
         """Remove a timer, and return whether it existed."""
-        return self._running().timers.cancel(name)
+        return _running(self).timers.cancel(name)
 
     def enqueue(self, queue: str, value: object, *, delay: float = 0, attempts: int = 5) -> None:
         """Put a job into a work queue, if and only if the running command succeeds.
@@ -86,4 +77,12 @@ class Coordinated(Replicated):
             delay: seconds until the job is offered.
             attempts: how often it is offered before it counts as failed.
         """
-        self._running().enqueue(queue, value, delay, attempts)
+        _running(self).enqueue(queue, value, delay, attempts)
+
+
+def _running(instance: Coordinated) -> CoordinatedMachine:
+    machine: Any = instance._machine
+    if machine is None or machine.context is None:
+        raise TypeError("timers and jobs exist only in a command that a node or SimCluster runs")
+    machine.check_in_force()
+    return machine  # type: ignore[no-any-return]

@@ -99,6 +99,7 @@ class CoordinatedMachine(ObjectMachine):
         self.coordination = _Coordination()
         self._operations: list[Any] = []
         self._last_time = 0.0
+        self._role_of_call: Callable[[Any], str] = lambda _: "writer"
         super().__init__(instance)
         self.timers = Timers(instance)
         members: list[Operation | StateField] = [*self.plan.operations.values(), *self.plan.fields]
@@ -108,6 +109,9 @@ class CoordinatedMachine(ObjectMachine):
                     f"{self.plan.name}.{each.name}: a Coordinated class needs this name itself; "
                     "choose another one"
                 )
+
+    def _use_role_hook(self, role_of: Callable[[Any], str]) -> None:
+        self._role_of_call = role_of
 
     def _activate_schema(self, active: Schema) -> None:
         super()._activate_schema(active)
@@ -270,7 +274,9 @@ class CoordinatedMachine(ObjectMachine):
             return "admin"
         # The schema may change before the command is applied, so this does not ask for it.
         is_call = verb is not None and (len(command) == 1 or type(command[1]) is dict)
-        return "writer" if is_call and verb != "limits" else self.coordination.role_of(command)
+        if is_call and verb != "limits":
+            return self._role_of_call(command[:2])
+        return self.coordination.role_of(command)
 
     def only_queues(self, command: Any) -> bool:
         """See `IQueueingStateMachine`."""

@@ -143,10 +143,17 @@ class ObjectMachine:
         }
         self.is_migrating = False
         self._unreadable = ""
+        self._obstacle: str | None = None
         self._tolerated: tuple[str, ...] = ()
         self._last_refusal: CommandError | None = None
         self._logged: set[str] = set()
         self._activate_schema(plan.schema)
+        if (role_of := class_checks.role_hook(instance)) is not None:
+            self._use_role_hook(role_of)
+
+    def _use_role_hook(self, role_of: Callable[[Any], str]) -> None:
+        # A node decodes the commands of writers only for a state machine with this attribute.
+        vars(self)["role_of"] = role_of
 
     @property
     def progress(self) -> int:
@@ -157,7 +164,11 @@ class ObjectMachine:
 
     def check_schema(self, schema: bytes) -> None:
         """See `ISchemaStateMachine`."""
-        self.plan.abilities.check_replays(Schema.decode(schema), self.plan.name)
+        self._check_replays(Schema.decode(schema))
+
+    def _check_replays(self, stored: Schema) -> None:
+        self.plan.abilities.check_replays(stored, self.plan.name)
+        migrations.check_bodies(self.plan.name, self.plan.migrations, stored)
 
     def check_start(self, schema: bytes) -> None:
         """See `IClassMachine`."""
@@ -180,6 +191,16 @@ class ObjectMachine:
         class_checks.check_retired(self.plan, type(self._instance), stored)
         migrations.check_versions(self.plan.name, self.plan.schema, stored)
 
+    def switch_obstacle(self) -> str:
+        """See `IClassMachine`."""
+        if self._obstacle is None:
+            try:
+                self._check_switch_from(self.active)
+                self._obstacle = ""
+            except BadConfiguration as error:
+                self._obstacle = str(error)
+        return self._obstacle
+
     def _unreadable_error(self, problem: str) -> BadConfiguration:
         return NewerState(
             f"{self.plan.name} cannot read the stored data: {problem}. Run the former code, or "
@@ -199,8 +220,7 @@ class ObjectMachine:
 
     def migrates_to(self, schema: bytes) -> bool:
         """See `IClassMachine`."""
-        versions = Schema.decode(schema).migrations if self.active_schema else ()
-        return any(each > self.active.version for each in versions)
+        return bool(self.active_schema and migrations.due(self.active, Schema.decode(schema)))
 
     def switch_schema(self, schema: bytes) -> None:
         """See `ISchemaStateMachine`."""
@@ -209,7 +229,7 @@ class ObjectMachine:
     def switch_to(self, schema: bytes, context: Context | None) -> None:
         """See `IClassMachine`."""
         before, after, is_first = self.active, Schema.decode(schema), not self.active_schema
-        due = {} if is_first else migrations.due(self.plan.migrations, before, after)
+        due = [] if is_first else migrations.due(before, after)
         self._state.put_back_fields()
         effects = self._migrate(due, migrations.between(before, after), context) if due else b""
         self._activate_schema(after)
@@ -237,39 +257,35 @@ class ObjectMachine:
         self._tolerated = tuple(found)
         return " ".join(found).encode()
 
-    def _migrate(self, due: dict[int, Any], during: Schema, context: Context | None) -> bytes:
-        """Run the migrations `due` atomically, under the schema `during`.
+    def _migrate(self, due: list[int], during: Schema, context: Context | None) -> bytes:
+        """Run the one migration in `due` atomically, under the schema `during`.
 
-        Returns bytes that represent their changes, for the digest. Raises `MigrationFailed` if one
+        Returns bytes that represent its changes, for the digest. Raises `MigrationFailed` if it
         raises.
         """
-        before, running = self.active, [due[min(due)]]
-
-        def run() -> Iterator[None]:
-            for version, running[0] in due.items():
-                # Each sees the `active_version` of its own release, also if that one is left out.
-                self.active = msgspec.structs.replace(during, version=version)
-                self._drop_cached_properties()
-                running[0](self._instance)
-                yield
-
+        (version,), before = due, self.active
+        function = self.plan.migrations[version]
+        # It sees the `active_version` of its own release, also if that one is left out.
+        during = msgspec.structs.replace(during, version=version)
+        self._drop_cached_properties()
         self._activate_schema(during)
         self.context, self.is_migrating = context, True
         try:
             # A collection of millions of new objects would hold the GIL for too long.
             with collector_paused(), decimal.localcontext(DECIMALS):
-                return self._state.migrate(during, run)
+                return self._state.migrate(during, lambda: function(self._instance))
         except Exception as error:
             self._activate_schema(before)
             if isinstance(error, MemoryError | RecursionError | OSError):
                 raise
-            raise MigrationFailed(migrations.failure_text(running[0], error)) from error
+            raise MigrationFailed(migrations.failure_text(function, error)) from error
         finally:
             self.context, self.is_migrating = None, False
             self._drop_cached_properties()
 
     def _activate_schema(self, active: Schema) -> None:
         self.active = active
+        self._obstacle = None
         self._commands = {
             each.stored_name: _Callable.of(each, active)
             for each in self.plan.operations.values()
@@ -465,7 +481,7 @@ class ObjectMachine:
         head = _head(slices)
         stored = Schema.decode(head.schema) if head.schema else self.plan.schema
         try:
-            self.plan.abilities.check_replays(stored, self.plan.name)
+            self._check_replays(stored)
         except BadConfiguration as error:
             if self.active_schema and stored.replays(self.active):
                 raise NewerState(str(error)) from error

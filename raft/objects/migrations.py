@@ -22,14 +22,6 @@ Function = TypeVar("Function", bound=Callable[[Any], None])
 _VERSION: Final = "_raft_migration"
 
 
-class ChangedTwice(Exception):
-    """Two migrations of one switch have changed the field that the exception names.
-
-    The schema of a release that a cluster leaves out is unknown. Its migration can therefore write
-    data of a later release, through a helper, which the later migration would then count again.
-    """
-
-
 def migration(version: int) -> Callable[[Function], Function]:
     """Mark a method that changes the stored data for `version` of the class.
 
@@ -38,7 +30,7 @@ def migration(version: int) -> Callable[[Function], Function]:
     are undone and the switch does not happen.
 
     Never remove the method. Once each node has a snapshot from after the switch, its body may
-    become `raise NotImplementedError`; an older backup then stays at its own version.
+    become `raise NotImplementedError`. Such code refuses data of a lower version.
     """
     if type(version) is not int or version < 2:
         raise BadConfiguration("write @migration(2), with the version for which it runs")
@@ -68,13 +60,38 @@ def migrations_of(kind: Any) -> dict[int, Any]:
     return dict(sorted(found.items()))
 
 
-def due(migrations: Mapping[int, Any], before: Schema, after: Schema) -> dict[int, Any]:
-    """Return the migrations to run at the switch from `before` to `after`, by version, in order."""
-    return {each: migrations[each] for each in after.migrations if each > before.version}
+def due(before: Schema, after: Schema) -> list[int]:
+    """Return the versions of the migrations that the switch from `before` to `after` needs."""
+    return [each for each in after.migrations if each > before.version]
+
+
+def check_bodies(name: str, migrations: Mapping[int, Any], stored: Schema) -> None:
+    """Raise `BadConfiguration` if `stored` needs a migration whose body has been deleted.
+
+    The other methods of such code no longer handle that data either.
+    """
+    for version, function in migrations.items():
+        is_deleted = inspect.unwrap(function).__code__.co_names == ("NotImplementedError",)
+        if is_deleted and stored.version < version:
+            raise BadConfiguration(
+                f"{name} cannot replay the stored data: it has version {stored.version}, and the "
+                f"body of the migration {function.__name__}() is deleted. Run the former code "
+                "until the node has a snapshot from after the switch (raft snapshot)"
+            )
 
 
 def check_versions(name: str, own: Schema, stored: Schema) -> None:
-    """Raise `BadConfiguration` for a new migration to a version that the cluster has reached."""
+    """Raise `BadConfiguration` unless the switch from `stored` can run all new migrations.
+
+    A switch runs at most one. The schema of a release that is left out is unknown, so its migration
+    would lose what it writes to fields that were retired since, or fill those of later releases.
+    """
+    if len(versions := due(stored, own)) > 1:
+        raise BadConfiguration(
+            f"{name} has migrations to the versions {', '.join(map(str, versions))}, and the data "
+            f"has version {stored.version}; a switch runs only one, so upgrade to the release of "
+            f"version {versions[0]} first"
+        )
     for version in own.migrations:
         if version <= stored.version and version not in stored.migrations:
             raise BadConfiguration(
@@ -94,11 +111,6 @@ def failure_text(function: Any, error: Exception) -> str:
 
     The exception's text may hold secrets, so it is included only for a `BadValue`.
     """
-    if type(error) is ChangedTwice:
-        return (
-            f"the migration {function.__name__}() changes the field {error}, as an earlier one of "
-            "this switch does; install the release of the earlier migration first, and finalize it"
-        )
     frames = traceback.extract_tb(error.__traceback__)
     own = [
         each for each in frames if each.filename == inspect.unwrap(function).__code__.co_filename

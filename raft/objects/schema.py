@@ -117,10 +117,12 @@ class Schema(Struct, frozen=True, omit_defaults=True):
             # Without it, an older backup would be mistaken for a migrated one.
             yield f"the migration to version {version} is gone (its body may become a `raise`)"
         for name, field in stored.state.items():
-            if name not in self.state:
-                yield f"the field {name} is gone"
-            else:
+            if name in self.state:
                 yield from field_differences(field, self.state[name], name)
+            elif name == "_raft_timers":
+                yield "its base class was Coordinated, and must stay so"
+            elif not name.startswith("_raft_"):
+                yield f"the field {name} is gone"
         for name, signature in stored.commands.items():
             if (own := self.commands.get(name)) is None:
                 yield f"the command {name} is gone"

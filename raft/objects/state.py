@@ -28,7 +28,6 @@ from raft.machines.slices import packed
 from raft.objects.changes import Key
 from raft.objects.format_1 import InstanceConverter
 from raft.objects.keys import comparable
-from raft.objects.migrations import ChangedTwice
 from raft.objects.plan import Plan, StateField
 from raft.objects.schema import Schema
 from raft.objects.shapes import to_plain
@@ -265,11 +264,11 @@ class State:
             self._read(self._instance)
         self.put_back_fields(values)
 
-    def migrate(self, during: Schema, run: Callable[[], Iterator[None]]) -> bytes:
-        """Run migrations under the schema `during`; `run` yields after each. An error undoes all.
+    def migrate(self, during: Schema, run: Callable[[], None]) -> bytes:
+        """Run a migration under the schema `during`. An error undoes it.
 
         Returns bytes for the digest: the changed fields, and a checksum of each table that was
-        written. Raises `ChangedTwice` if two of the migrations change the same field.
+        written.
         """
         before, values = self._active, self._values
         leaves = {name: each.rows.frozen() for name, each in self._tables.items()}
@@ -278,19 +277,10 @@ class State:
             self.undo = written = _WrittenTables(self)
             for storage in self._tables.values():
                 storage.decode = storage.counting_decode  # type: ignore[method-assign]
-            effects, tables, changed_fields = b"", set[str](), set[str]()
-            for _ in run():
-                # A migration must see the fields as they were stored by the one before it.
-                keys, content = self.commit()
-                own = [each for each in written.take() if each.is_active]
-                names = {name for name, _ in keys} | {t.field.name for t in own if t.is_visible}
-                if names & changed_fields:
-                    raise ChangedTwice(min(names & changed_fields))
-                effects += content
-                changed_fields |= names
-                tables |= {each.field.stored_name for each in own}
-            checksums = [(name, self._tables[name].checksum()) for name in sorted(tables)]
-            return effects + _encode(checksums)
+            run()
+            effects = self.commit()[1]
+            tables = sorted(each.field.stored_name for each in written.tables if each.is_active)
+            return effects + _encode([(name, self._tables[name].checksum()) for name in tables])
         except BaseException:
             self._values = values
             self.put_back_fields()
@@ -490,17 +480,12 @@ class _WrittenTables(list[Any]):
     """Replaces the undo log during a migration, and remembers only which tables were written."""
 
     def __init__(self, state: State) -> None:
-        self._tables: set[TableStorage] = set()
+        self.tables: set[TableStorage] = set()
         self._state = state
 
     def append(self, change: Any) -> None:
-        self._tables.add(change[0])
+        self.tables.add(change[0])
         self._state.progress += 1
-
-    def take(self) -> set[TableStorage]:
-        """Return the tables that were written since the last call."""
-        tables, self._tables = self._tables, set()
-        return tables
 
 
 def _free(rows: SortedRows) -> None:

@@ -65,7 +65,7 @@ KINDS: Final = {
     "cut-off": ("warning", "{id} is running, but the other nodes cannot reach it"),
     "ticks-paused": ("warning", "Ticks are paused, because one was skipped"),
     "switch-paused": ("warning", "The version switch is paused, because it was skipped"),
-    "migration": ("warning", "A migration has failed, so the switch did not happen"),
+    "migration": ("warning", "A migration has failed or is refused, so the switch did not happen"),
     "timers": ("warning", "Timers are failing"),
     "engines": ("warning", "The nodes run different versions of SQLite"),
     "quota": ("warning", "The state is nearing its quota"),

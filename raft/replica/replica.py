@@ -1021,12 +1021,12 @@ class Replica:
             self.restorations.current = None
         elif kind == Kind.RECOVERY:
             self.recovery = decode_recovery(payload)
+        elif kind == Kind.SCHEMA and schemas.migrates(self.class_machine, payload):
+            self.skips.migration_error = (
+                f"the migration at entry {index} has failed, and the nodes have logged why"
+            )
         else:
             self.skips.withheld.add(SWITCH)
-            if kind == Kind.SCHEMA and schemas.migrates(self.class_machine, payload):
-                self.skips.migration_error = (
-                    f"the migration at entry {index} has failed, and the nodes have logged why"
-                )
         outcome = self.skips.refused(self._outcomes, index)
         if results is not None:
             results.append(outcome)

@@ -80,6 +80,8 @@ def check_log(
 ) -> bytes:
     """Check the schemas in `records`, which are yet to be applied; return the last to be active.
 
+    The result is empty if that is the unknown schema of a backup.
+
     Raises:
         BadConfiguration: the state machine's code cannot replay the records, or cannot run its own
             schema.
@@ -94,7 +96,7 @@ def check_log(
                 last = _checked(machine, record) or last
             is_blank = False
         elif record.kind == Kind.RESTORE:
-            is_blank = False
+            is_blank, last = False, b""
         elif is_blank and record.kind in (Kind.COMMAND, Kind.SESSION_COMMAND):
             raise BadConfiguration(
                 f"entry {record.index} of the log is a command of another state machine; run that "

@@ -16,8 +16,9 @@ The leader appends ticks and version or schema switches by itself, and would rep
 skipped. So a node that has skipped one asks leaders to withhold it until the node is restarted with
 other code.
 
-A switch whose migration raises counts as skipped, and the leader then appends a skip entry for it.
-Otherwise corrected code would replay the switch successfully, and reach a different state.
+A switch whose migration raises counts as skipped, and the leader appends a skip entry for it once a
+majority has its digest. Otherwise corrected code would replay the switch successfully, and reach a
+different state. A leader on which alone the migration has failed is set aside as diverged instead.
 Corrected code may have the same schema, so the leader cannot tell when all members run it. It
 therefore tries again only for `raft upgrade finalize`, also after restarts.
 """
@@ -104,11 +105,10 @@ class Skips:
     def migration_failed(self, index: int, error: str) -> None:
         """Count the schema switch at entry `index` as skipped, because its migration failed.
 
-        Leaders are then asked not to append a switch again, and `error` is kept for the status.
+        While `error` is kept, no leader appends a switch by itself.
         """
         self.done.add(index)
         self.unconfirmed.add(index)
-        self.withheld.add(SWITCH)
         self.migration_error = error
 
     def _forget_to(self, index: int) -> None:

@@ -220,6 +220,25 @@ def test_a_reserved_name_is_refused():
         SimCluster(Meter)
 
 
+@pytest.mark.parametrize("base", [Replicated, Coordinated])
+def test_a_class_can_reserve_commands_for_admins(base):
+    @define
+    class Guarded(base):
+        def role_of(self, command):
+            return "admin" if command[0] == "wipe" else "writer"
+
+    @define
+    class WithUsers(base):
+        def role_of(self, user):
+            return "owner"
+
+    role_of = IStateMachine(Guarded()).role_of
+    assert [role_of(each) for each in (["wipe"], ["wipe", {}, {}], ["pay", {}])] == [
+        *("admin", "admin", "writer")
+    ]
+    assert getattr(IStateMachine(WithUsers()), "role_of", lambda _: "writer")(["wipe"]) == "writer"
+
+
 def test_only_an_admin_may_drive_timers(theatre):
     machine = theatre.nodes["n1"].replica.machine
     terms = {"if": [], "then": []}

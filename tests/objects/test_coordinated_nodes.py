@@ -115,3 +115,13 @@ async def test_a_migration_can_be_tried_first_and_a_long_one_costs_no_election(c
     raft("upgrade", "finalize", "--timeout", "30")
     assert raft("read", ["row", {"key": 1}], "--timeout", "30") == "500\n"
     assert (await cluster.status(leader))["term"] == term
+
+    # After a snapshot, a trial no longer needs the body of the migration.
+    raft("snapshot", "-e", cluster.addresses[0], "--timeout", "30")
+    await cluster.stop()
+    emptied = second.partition("    @migration(2)")[0]
+    emptied += (
+        "    @migration(2)\n    def divide(self) -> None:\n        raise NotImplementedError\n"
+    )
+    (tmp_path / "app.py").write_text(emptied)
+    assert "No switch is waiting" in raft(*replay)

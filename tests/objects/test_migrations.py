@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from decimal import Decimal
-
 import pytest
 from attrs import Factory, define, frozen
 
-from raft.errors import BadConfiguration, CommandError, Refused
+from raft.errors import BadBackup, BadConfiguration, CommandError, Refused
 from raft.objects import Coordinated, Replicated, Table, command, migration, query
 from raft.testing import SimCluster
 from tests.node.deployment import Deployment, roll_out, skip_the_failure
@@ -200,104 +198,102 @@ def test_a_node_whose_migration_gives_another_result_stops(hotel):
     assert list(hotel.failures()) == ["n1"]
 
 
-def test_releases_that_a_cluster_leaves_out_migrate_in_order(hotel):
-    @define
-    class Third(Renamed, version=3):
-        initials: str = ""
-
-        @migration(3)
-        def abbreviate(self) -> None:
-            self.initials = "".join(each.last[0] for each in self.people.values())
-
-        @query
-        def short(self) -> str:
-            return self.initials
-
-    roll_out(hotel, Third)
-    hotel.advance(3)
-    assert (hotel.read(["state"]), hotel.read(["short"])) == ([1, 0, ["Lovelace"]], "L")
+@define
+class Abbreviated(Renamed, version=3):
+    @migration(3)
+    def abbreviate(self) -> None:
+        self.runs += 10
+        for number, person in self.people.items():
+            self.people[number] = Person(person.first, person.last[0])
 
 
-@pytest.mark.parametrize("field", ["total", "totals"])
-def test_two_migrations_that_change_one_field_need_the_release_in_between(hotel, field):
-    @define
-    class Counting(Renamed, version=3):
-        total: int = 0
-        totals: Table[str, int] = Factory(Table)
+@define
+class Emptied(Renamed):
+    @migration(2)
+    def split_names(self) -> None:
+        raise NotImplementedError
 
-        def person(self, name: str) -> Person:
-            self.count_one()
-            return Person(*name.split())
 
-        def count_one(self) -> None:
-            if field == "total":
-                self.total += 1
-            else:
-                self.totals["all"] = self.totals.get("all", 0) + 1
-
-        @migration(3)
-        def count_all(self) -> None:
-            for _ in self.people:
-                self.count_one()
-
-        @query
-        def counted(self) -> int:
-            return self.total + self.totals.get("all", 0)
-
-    roll_out(hotel, Counting)
-    hotel.advance(3)
-    error = hotel.nodes[hotel.leader].status()["migration_error"]
-    assert f"count_all() changes the field {field}, as an earlier one" in error
-    assert (hotel.read(["state"]), hotel.read(["counted"])) == ([0, 1, []], 0)
+def test_a_switch_runs_one_migration_so_the_release_in_between_is_needed(hotel, tmp_path):
+    hotel.run(hotel.caller.backup(tmp_path / "backup"))
+    with pytest.raises(BadConfiguration, match="upgrade to the release of version 2 first"):
+        hotel.install("n1", Abbreviated)
+    hotel.install("n1", Hotel)
     roll_out(hotel, Renamed)
-    hotel.run(hotel.caller.finalize_upgrade())
-    roll_out(hotel, Counting)
+    roll_out(hotel, Abbreviated)
     restart_all(hotel)
-    assert (hotel.read(["counted"]), hotel.failures(), hotel.problems()) == (1, {}, [])
+    with pytest.raises(BadBackup, match="upgrade to the release of version 2 first"):
+        hotel.run(hotel.caller.restore(tmp_path / "backup", replace=True))
+    assert hotel.read(["state"]) == [11, 0, ["L"]]
 
 
-def test_a_migration_sees_the_fields_as_the_one_before_it_has_stored_them(hotel):
+def test_the_leader_refuses_a_switch_that_no_start_has_checked(tmp_path):
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        add(hotel, "Ada Lovelace")
+        hotel.run(hotel.caller.backup(tmp_path / "backup"))
+        roll_out(hotel, Renamed)
+        hotel.run(hotel.caller.finalize_upgrade())
+        hotel.run(hotel.caller.restore(tmp_path / "backup", replace=True))
+        hotel.advance(2)
+        roll_out(hotel, Abbreviated)
+        with pytest.raises(Refused, match="upgrade to the release of version 2 first"):
+            hotel.run(hotel.caller.finalize_upgrade())
+        assert (hotel.read(["state"]), hotel.problems()) == ([0, 1, []], ["migration"])
+        roll_out(hotel, Renamed)
+        hotel.run(hotel.caller.finalize_upgrade())
+        assert (hotel.read(["state"]), hotel.problems()) == ([1, 0, ["Lovelace"]], [])
+
+
+def test_a_release_whose_command_moves_the_data_cannot_be_left_out(hotel):
     @define
-    class Third(Hotel, version=3):
-        cents: Decimal = Decimal(0)
-        balance: Decimal = Decimal(0)
+    class Moving(Hotel):
+        names: Table[int, str] = Factory(Table)
 
-        @migration(2)
-        def to_decimal(self) -> None:
-            self.cents = 1234567890123456789
+        @command
+        def move(self) -> None:
+            self.names.update((number, each.name) for number, each in self.guests.items())
 
-        @migration(3)
-        def to_euros(self) -> None:
-            self.balance = self.cents / 100
-
-        @query
-        def euros(self) -> Decimal:
-            return self.balance
-
-    roll_out(hotel, Third)
-    hotel.advance(3)
-    assert hotel.read(["euros"]) == "12345678901234567.89"
-
-
-def test_a_restore_forgets_the_failed_migration_of_the_state_before_it(hotel, tmp_path):
     @define
-    class Emptied(Renamed):
-        @migration(2)
-        def split_names(self) -> None:
-            raise NotImplementedError
+    class Moved(Moving, retired=["guests", "add", "move"]): ...
 
-    def error_after_restoring(name):
-        hotel.run(hotel.nodes[hotel.leader].restore(str(tmp_path / name), replace=True))
+    with pytest.raises(BadConfiguration, match="upgrade to the release that has it first"):
+        hotel.install("n1", Moved)
+    hotel.install("n1", Hotel)
+    roll_out(hotel, Moving)
+    roll_out(hotel, Moved)
+    assert hotel.read(["everyone"]) == []
+
+
+def test_a_leader_on_which_alone_a_migration_fails_does_not_undo_the_switch():
+    @define
+    class Lacking(Renamed):
+        def person(self, name: str) -> Person:
+            raise ImportError
+
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        add(hotel, "Ada Lovelace")
+        for id, code in (("n1", Lacking), ("n2", Renamed), ("n3", Renamed)):
+            hotel.install(id, code)
+            hotel.advance(2)
+        hotel.run(hotel.caller.transfer_leadership("n1"))
+        hotel.advance(1)
+        hotel.nodes["n1"].finalize_upgrade().addErrback(lambda _: None)
         hotel.advance(5)
-        return {node.replica.skips.migration_error != "" for node in hotel.nodes.values()}
+        assert (list(hotel.failures()), hotel.read(["state"])) == (["n1"], [1, 0, ["Lovelace"]])
 
-    hotel.run(hotel.nodes[hotel.leader].backup(str(tmp_path / "old")))
+
+def test_a_failed_migration_is_forgotten_after_a_switch_and_at_a_restore(hotel, tmp_path):
+    def restore(name):
+        hotel.run(hotel.caller.restore(tmp_path / name, replace=True))
+        hotel.advance(15)
+        return hotel.read(["state"]), hotel.problems()
+
+    hotel.run(hotel.caller.backup(tmp_path / "good"))
+    add(hotel, "Plato")
+    hotel.run(hotel.caller.backup(tmp_path / "bad"))
     roll_out(hotel, Renamed)
-    hotel.run(hotel.nodes[hotel.leader].backup(str(tmp_path / "new")))
-    for node in hotel.nodes.values():
-        hotel.run(node.take_snapshot())
-    roll_out(hotel, Emptied)
-    assert (error_after_restoring("old"), error_after_restoring("new")) == ({True}, {False})
+    assert restore("bad") == ([0, 2, []], ["migration"])
+    assert restore("good") == ([1, 0, ["Lovelace"]], [])
 
 
 def test_a_migration_stays_declared_so_that_an_old_backup_is_not_taken_for_migrated(
@@ -308,27 +304,21 @@ def test_a_migration_stays_declared_so_that_an_old_backup_is_not_taken_for_migra
         def split_names(self) -> None:
             pass
 
-    @define
-    class Emptied(Renamed):
-        @migration(2)
-        def split_names(self) -> None:
-            raise NotImplementedError
-
     hotel.run(hotel.caller.backup(tmp_path / "backup"))
     roll_out(hotel, Renamed)
     hotel.advance(3)
     with pytest.raises(BadConfiguration, match="migration to version 2 is gone"):
         hotel.install("n1", Forgetful)
-    with pytest.raises(BadConfiguration, match="raft replay"):
+    with pytest.raises(BadConfiguration, match=r"split_names\(\) is deleted.*raft snapshot"):
         hotel.install("n1", Emptied)
     hotel.install("n1", Renamed)
     hotel.advance(2)
     for node in hotel.nodes.values():
         hotel.run(node.take_snapshot())
     roll_out(hotel, Emptied)
-    hotel.run(hotel.caller.restore(tmp_path / "backup", replace=True))
-    hotel.advance(15)
-    assert (hotel.read(["state"]), hotel.problems()) == ([0, 1, []], ["migration"])
+    with pytest.raises(BadBackup, match=r"split_names\(\) is deleted"):
+        hotel.run(hotel.caller.restore(tmp_path / "backup", replace=True))
+    assert (hotel.read(["state"]), hotel.problems()) == ([1, 0, ["Lovelace"]], [])
 
 
 def test_a_migration_that_would_never_run_is_refused(hotel):
@@ -440,19 +430,14 @@ def test_a_type_can_be_widened_by_a_rolling_upgrade(hotel):
         hotel.install("n1", Hotel)
 
 
-def test_each_migration_sees_the_version_of_its_own_release(hotel):
+def test_a_migration_sees_the_version_of_its_own_release(hotel):
     @define
     class Fourth(Hotel, version=4):
-        first_seen: tuple[int, ...] = ()
         seen: tuple[int, ...] = ()
 
         @migration(2)
         def second(self) -> None:
-            self.first_seen = (self.active_version,)
-
-        @migration(3)
-        def third(self) -> None:
-            self.seen = (*self.first_seen, self.active_version)
+            self.seen += (self.active_version,)
 
         @query
         def versions(self) -> list[int]:
@@ -460,7 +445,7 @@ def test_each_migration_sees_the_version_of_its_own_release(hotel):
 
     roll_out(hotel, Fourth)
     hotel.advance(3)
-    assert hotel.read(["versions"]) == [2, 3, 4]
+    assert hotel.read(["versions"]) == [2, 4]
 
 
 def test_a_new_cluster_with_manual_upgrades_and_a_migration_restarts():
@@ -512,3 +497,32 @@ def test_a_node_that_missed_the_failure_goes_back_once_it_has_caught_up():
         hotel.advance(3)
         roll_out(hotel, Hotel)
         assert (hotel.failures(), hotel.problems()) == ({}, [])
+
+
+def test_a_lock_is_lost_when_a_backup_from_before_coordination_is_restored(tmp_path):
+    @define
+    class WithLocks(Coordinated, version=2):
+        guests: Table[int, Guest] = Factory(Table)
+        count: int = 0
+        add = Hotel.add
+
+        def _running(self) -> None: ...
+
+        @command
+        def later(self) -> None:
+            self.start_timer("soon", 1, self.later)
+
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        add(hotel, "Ada Lovelace")
+        hotel.run(hotel.caller.backup(tmp_path / "backup"))
+        roll_out(hotel, WithLocks)
+        hotel.run(hotel.caller.finalize_upgrade())
+        hotel.write(["later"])
+        with pytest.raises(BadConfiguration, match=r"data: its version.*was Coordinated, and must"):
+            hotel.install("n1", Hotel)
+        hotel.install("n1", WithLocks)
+        hotel.advance(2)
+        lost = hotel.run(hotel.coordination().lock("desk").acquire()).lost
+        hotel.run(hotel.caller.restore(tmp_path / "backup", replace=True))
+        hotel.advance(10)
+        assert lost.called

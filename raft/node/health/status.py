@@ -105,7 +105,7 @@ KEYS: Final[Mapping[str, str]] = {
     "machine_held": "Whether the node was started with `--hold`, and applies nothing.",
     "skipped": "The entries that were skipped.",
     "paused": "What the leader has stopped appending after a skip: `switch`, `ticks`, or nothing.",
-    "migration_error": "Why the pending migration of a replicated class failed, or empty.",
+    "migration_error": "Why the pending migration of a class failed or is refused, or empty.",
     "timer_count": "The number of timers of a `Coordinated` class; null for other state machines.",
     "failing_timer_count": "How many of them have failed or are paused.",
     "machine_version": "The version of the state machine in force.",
@@ -444,13 +444,14 @@ def _of_machine(parts: Parts) -> dict[str, object]:
     upgrades, replica = parts.versions.upgrades, parts.context.replica
     machine = ITimerMachine(replica.machine, None)
     timer_count, failing_count = (None, None) if machine is None else machine.timer_counts()
+    error = upgrades.switch_obstacle or replica.skips.migration_error
     found = {
-        "switch": upgrades.has_switch and SWITCH in upgrades.withheld(),
+        "switch": upgrades.has_switch and (bool(error) or SWITCH in upgrades.withheld()),
         "ticks": parts.ticks is not None and parts.ticks.is_paused,
     }
     return {
         "paused": [name for name, is_paused in found.items() if is_paused],
-        "migration_error": replica.skips.migration_error if upgrades.has_switch else "",
+        "migration_error": error if upgrades.has_switch else "",
         "timer_count": timer_count,
         "failing_timer_count": failing_count,
     }

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from typing import Protocol
 
 from attrs import Factory, define
 from twisted.logger import Logger
@@ -42,6 +43,8 @@ _log = Logger()
 
 RETRY_SECONDS = 1.0
 """How long the leader waits before it retries a switch that was refused."""
+AGREEMENT_SECONDS = 0.05
+"""How often the leader checks whether a migration that failed here has failed on a majority."""
 
 _NOT_FINAL = (
     "which would prevent a rollback to the previous release; run raft upgrade finalize first"
@@ -49,6 +52,15 @@ _NOT_FINAL = (
 
 Span = tuple[int, int]
 """The oldest and the newest version that a node's state machine supports."""
+
+
+class Digests(Protocol):
+    """The part of `DivergenceWatch` by which a leader learns that a majority has its outcomes."""
+
+    agreed_index: int
+
+    def ask(self, index: int) -> None:
+        """Compare the digests of all members at entry `index`."""
 
 
 def _numbers(engine: str) -> list[int]:
@@ -63,6 +75,7 @@ class MachineVersions:
     pending: PendingRequests
     network: PeerNetwork
     upgrades: Upgrades
+    divergence: Digests
     engines: dict[str, str] = Factory(dict)
     """The `engine` in the last handshake of each peer, also while it is not connected."""
     _asked: tuple[int, int] = (0, 0)
@@ -70,6 +83,8 @@ class MachineVersions:
     _not_before: float = 0.0
     _confirming: tuple[int, float] = (0, 0.0)
     """(index, deadline) of the failed switch for which a SKIP entry is in flight."""
+    _compared_index: int = 0
+    """The last failed switch at which this node has asked the members for their digests."""
 
     @property
     def required(self) -> int:
@@ -255,7 +270,13 @@ class MachineVersions:
     def _confirm_failed_switch(self) -> None:
         """Append a skip for a switch whose migration has failed; see `raft.replica.skips`."""
         now, index = self.context.clock(), min(self.context.replica.skips.unconfirmed)
-        if self._confirming[0] != index or now >= self._confirming[1]:
+        if self.divergence.agreed_index < index and self._compared_index != index:
+            self._compared_index = index
+            self.divergence.ask(index)
+        if self.divergence.agreed_index < index:
+            # The migration may have succeeded on a majority, which a skip entry would stop.
+            self.context.turns.review_by(now + AGREEMENT_SECONDS)
+        elif self._confirming[0] != index or now >= self._confirming[1]:
             self._confirming = index, now + self.context.settings.timeout_seconds
             self.pending.write(Batch([encode_skip(index)], self._confirming[1], nobody, Kind.SKIP))
 

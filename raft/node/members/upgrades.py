@@ -74,8 +74,16 @@ class Upgrades:
         return is_own_state and counts == {1} and first_ids == context.server.configuration.ids
 
     @property
+    def switch_obstacle(self) -> str:
+        """Why the switch to this node's schema would lose data and is refused, or ""."""
+        machine = self.context.replica.class_machine
+        return machine.switch_obstacle() if machine is not None and self.has_new_schema else ""
+
+    @property
     def may_switch(self) -> bool:
         """Whether the leader may now switch to a version or schema that all members support."""
+        if self.switch_obstacle:
+            return False
         if self._finalizing:
             return True
         if self.context.replica.skips.migration_error:
@@ -136,7 +144,9 @@ class Upgrades:
         failed_count = len(skips.done)
 
         def outcome() -> object:
-            if len(skips.done) > failed_count:
+            if self.switch_obstacle:
+                return Refused(f"the switch did not happen: {self.switch_obstacle}")
+            if len(skips.done) > failed_count and not skips.unconfirmed:
                 return Refused(f"the switch did not happen: {skips.migration_error}")
             if not self.has_switch:
                 return True

@@ -6,7 +6,7 @@ import copy
 from typing import Final
 
 from raft.codec import ENCODE_ERRORS, Codec
-from raft.errors import StateMachineFailed
+from raft.errors import BadConfiguration, StateMachineFailed
 from raft.interfaces import HIGHEST_INDEX, ILongQueryStateMachine
 from raft.internal_interfaces import MigrationFailed
 from raft.replica import Replica, Result
@@ -88,10 +88,13 @@ class ReplayingReplica(Replica):
     def switch_to_own_schema(self) -> None:
         """Switch a replicated class to the schema of the installed code, as an entry would.
 
-        Raises `StateMachineFailed` if a migration fails.
+        Raises `StateMachineFailed` if a migration fails, and `BadConfiguration` if a leader would
+        refuse the switch.
         """
         if self.class_machine is None:
             return
+        if obstacle := self.class_machine.switch_obstacle():
+            raise BadConfiguration(obstacle)
         self._enter(self.last_applied + 1, self.last_applied_term, *[self.last_time_us] * 2)
         try:
             self.class_machine.switch_to(self.class_machine.schema, self._context)

@@ -31,10 +31,17 @@ class Source:
     notes: tuple[str, ...]
 
     @classmethod
-    def of(cls, log: StoppedLog, first: int | None = None, last: int | None = None) -> Source:
+    def of(
+        cls,
+        log: StoppedLog,
+        first: int | None = None,
+        last: int | None = None,
+        as_a_node: bool = False,
+    ) -> Source:
         """Return the `Source` for replaying the entries `first` to `last`, by default all possible.
 
-        It starts from the newest snapshot before `first`, or else from the initial state.
+        It starts from the newest snapshot before `first`, or else from the initial state. With
+        `as_a_node`, `first` defaults to the entry after the newest snapshot.
 
         Raises:
             BadConfiguration: the data does not reach from `first` to `last`.
@@ -51,7 +58,8 @@ class Source:
             raise BadConfiguration(f"--to {last} is beyond the log: {reach}")
         if last < starts[0]:
             raise BadConfiguration(f"--to {last} is before the oldest snapshot: {reach}")
-        first = starts[0] + 1 if first is None else first
+        if first is None:
+            first = (max(each for each in starts if each <= last) if as_a_node else starts[0]) + 1
         if first <= starts[0]:
             raise BadConfiguration(f"--from {first} is not after the oldest snapshot: {reach}")
         if first > last + 1:
