@@ -102,30 +102,51 @@ def check_retired(plan: Plan, kind: type, stored: Schema) -> None:
                     "switch would erase the field before that command can run. Move the data in "
                     "a @migration instead"
                 )
-            if not migrations.due(stored, plan.schema):
-                raise BadConfiguration(
-                    f"the switch would erase {plan.name}.{name}, and the retired command "
-                    f"{each.name}, which uses it, is not in the stored schema. If the data needs "
-                    "that command, upgrade to the release that has it first; otherwise delete it"
-                )
+            raise BadConfiguration(
+                f"the switch would erase {plan.name}.{name}, and the retired command "
+                f"{each.name}, which uses it, is not in the stored schema. If the data needs "
+                "that command, upgrade to the release that has it first; otherwise delete it"
+            )
 
 
-def _names_used(kind: type, function: Any, seen: set[str]) -> Iterator[str]:
+def check_migrated_fields(plan: Plan, kind: type, stored: Schema) -> None:
+    """Raise `BadConfiguration` if the due migration uses a field that neither schema has.
+
+    Such a field was added and retired in releases that the cluster has left out, so the data that
+    the migration moves there would be lost.
+    """
+    kept = stored.state.keys() | plan.schema.state.keys()
+    missing = [each.name for each in plan.fields if each.stored_name not in kept]
+    for version in migrations.due(stored, plan.schema):
+        function = plan.migrations[version]
+        used = set(_names_used(kind, function, set(), with_guarded=True))
+        for name in filter(used.__contains__, missing):
+            raise BadConfiguration(
+                f"the migration {function.__name__}() uses {plan.name}.{name}, which is retired "
+                "and not in the stored data; upgrade to a release that has this field first, or "
+                "remove that use"
+            )
+
+
+def _names_used(
+    kind: type, function: Any, seen: set[str], with_guarded: bool = False
+) -> Iterator[str]:
     """Yield the attributes of `self` that a method and its helpers use.
 
-    A method that reads `active_version` is skipped, because it is assumed to guard its uses.
+    A method that reads `active_version` is assumed to guard its uses, and is skipped unless
+    `with_guarded` is true.
     """
     code = getattr(inspect.unwrap(function), "__code__", None)
     names = set(_names_in(code, code.co_varnames[0])) if code and code.co_argcount else ()
-    for name in () if "active_version" in names else names:
+    for name in () if "active_version" in names and not with_guarded else names:
         if name not in seen:
             seen.add(name)
             yield name
             member = inspect.getattr_static(kind, name, None)
             if isinstance(member, Method):
-                yield from _names_used(kind, member.function, seen)
+                yield from _names_used(kind, member.function, seen, with_guarded)
             elif isinstance(member, property) or inspect.isfunction(member):
-                yield from _names_used(kind, getattr(member, "fget", member), seen)
+                yield from _names_used(kind, getattr(member, "fget", member), seen, with_guarded)
 
 
 def _names_in(code: CodeType, own: str) -> Iterator[str]:

@@ -188,8 +188,9 @@ class ObjectMachine:
                 raise self._unreadable_error(problem)
 
     def _check_switch_from(self, stored: Schema) -> None:
-        class_checks.check_retired(self.plan, type(self._instance), stored)
         migrations.check_versions(self.plan.name, self.plan.schema, stored)
+        class_checks.check_retired(self.plan, type(self._instance), stored)
+        class_checks.check_migrated_fields(self.plan, type(self._instance), stored)
 
     def switch_obstacle(self) -> str:
         """See `IClassMachine`."""

@@ -264,6 +264,14 @@ def test_a_release_whose_command_moves_the_data_cannot_be_left_out(hotel):
     assert hotel.read(["everyone"]) == []
 
 
+def test_a_migration_cannot_move_data_into_a_field_that_is_retired_already(hotel):
+    @define
+    class Later(Renamed, retired=["guests", "people", "add"]): ...
+
+    with pytest.raises(BadConfiguration, match=r"split_names\(\) uses Later.people, which is ret"):
+        hotel.install("n1", Later)
+
+
 def test_a_leader_on_which_alone_a_migration_fails_does_not_undo_the_switch():
     @define
     class Lacking(Renamed):
