@@ -17,6 +17,10 @@ class IClassMachine(ISchemaStateMachine):
         "The schema of this code as txraft 0.1 writes it, for a cluster with such members. It is "
         "empty if that release cannot run the class."
     )
+    abilities: bytes = Attribute(
+        "Equal for two classes that can read the same stored data. Unlike `schema`, it changes "
+        "when retired code or the body of a migration is deleted."
+    )
     record_effects: Callable[[int, bytes, bool], None] = Attribute(
         "Set by the replica. It gets the index of each entry that changes the state, canonical "
         "bytes for those changes, and whether every member of the cluster records them."

@@ -179,6 +179,7 @@ def _identity(node: Components, directory: DataDirectory) -> Identity:
         schema=schemas.fingerprint(node.replica.schemas.schema) if node.replica.schemas else "",
         command_bytes=node.replica.codec.limit_bytes,
         release=VERSION,
+        abilities=schemas.fingerprint(getattr(node.replica.class_machine, "abilities", b"")),
         engine=getattr(IChecksummedStateMachine(node.replica.machine, None), "engine", ""),
         founders={each.id: each.peer_address for each in node.settings.first_members},
     )

@@ -17,7 +17,6 @@ from zope.interface import providedBy
 
 from raft.errors import BadConfiguration
 from raft.interfaces import IStateMachine
-from raft.objects import migrations
 from raft.objects.methods import Method
 from raft.objects.plan import Plan
 from raft.objects.schema import Schema
@@ -75,10 +74,12 @@ def role_hook(instance: Any) -> Callable[[Any], str] | None:
     A query of that name, or a helper with other parameters, belongs to the application.
     """
     member = inspect.getattr_static(instance, "role_of", None)
-    if not inspect.isfunction(getattr(member, "__func__", member)):
+    if not inspect.isfunction(function := getattr(member, "__func__", member)):
         return None
-    method: Callable[[Any], str] = instance.role_of
-    return method if list(inspect.signature(method).parameters) == ["command"] else None
+    # From CPython 3.14 on, `inspect.signature` would evaluate the annotations, which may fail.
+    code, method = inspect.unwrap(function).__code__, instance.role_of
+    names = code.co_varnames[inspect.ismethod(method) : code.co_argcount]
+    return method if names == ("command",) else None
 
 
 def check_retired(plan: Plan, kind: type, stored: Schema) -> None:
@@ -104,53 +105,33 @@ def check_retired(plan: Plan, kind: type, stored: Schema) -> None:
                 )
             raise BadConfiguration(
                 f"the switch would erase {plan.name}.{name}, and the retired command "
-                f"{each.name}, which uses it, is not in the stored schema. If the data needs "
-                "that command, upgrade to the release that has it first; otherwise delete it"
+                f"{each.name} still uses it. Delete that command; if it has to move the data "
+                "first, upgrade to a release in which it is not retired"
             )
 
 
-def check_migrated_fields(plan: Plan, kind: type, stored: Schema) -> None:
-    """Raise `BadConfiguration` if the due migration uses a field that neither schema has.
-
-    Such a field was added and retired in releases that the cluster has left out, so the data that
-    the migration moves there would be lost.
-    """
-    kept = stored.state.keys() | plan.schema.state.keys()
-    missing = [each.name for each in plan.fields if each.stored_name not in kept]
-    for version in migrations.due(stored, plan.schema):
-        function = plan.migrations[version]
-        used = set(_names_used(kind, function, set(), with_guarded=True))
-        for name in filter(used.__contains__, missing):
-            raise BadConfiguration(
-                f"the migration {function.__name__}() uses {plan.name}.{name}, which is retired "
-                "and not in the stored data; upgrade to a release that has this field first, or "
-                "remove that use"
-            )
-
-
-def _names_used(
-    kind: type, function: Any, seen: set[str], with_guarded: bool = False
-) -> Iterator[str]:
+def _names_used(kind: type, function: Any, seen: set[str]) -> Iterator[str]:
     """Yield the attributes of `self` that a method and its helpers use.
 
-    A method that reads `active_version` is assumed to guard its uses, and is skipped unless
-    `with_guarded` is true.
+    A method that reads `active_version` is skipped, because it is assumed to guard its uses.
     """
     code = getattr(inspect.unwrap(function), "__code__", None)
     names = set(_names_in(code, code.co_varnames[0])) if code and code.co_argcount else ()
-    for name in () if "active_version" in names and not with_guarded else names:
+    for name in () if "active_version" in names else names:
         if name not in seen:
             seen.add(name)
             yield name
             member = inspect.getattr_static(kind, name, None)
             if isinstance(member, Method):
-                yield from _names_used(kind, member.function, seen, with_guarded)
+                yield from _names_used(kind, member.function, seen)
             elif isinstance(member, property) or inspect.isfunction(member):
-                yield from _names_used(kind, getattr(member, "fget", member), seen, with_guarded)
+                yield from _names_used(kind, getattr(member, "fget", member), seen)
 
 
 def _names_in(code: CodeType, own: str) -> Iterator[str]:
-    steps = (each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG")
+    # An augmented assignment copies `self` before it reads the attribute.
+    ignored = ("EXTENDED_ARG", "COPY")
+    steps = (each for each in dis.get_instructions(code) if each.opname not in ignored)
     for first, second in pairwise(steps):
         loaded = first.argval[-1:] if isinstance(first.argval, tuple) else (first.argval,)
         if loaded == (own,) and second.opname.endswith(("_ATTR", "_METHOD")):

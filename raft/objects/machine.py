@@ -127,6 +127,7 @@ class ObjectMachine:
         self.plan = plan = plan_of(type(instance))
         class_checks.check_instance(plan, instance)
         self.schema, self.active_schema = plan.schema.encode(), b""
+        self.abilities = plan.abilities.encode() + b"%d" % migrations.oldest(plan.migrations)
         needs_format_2 = plan.migrations or any(each.is_hidden for each in plan.fields)
         self.compatible_schema = b"" if needs_format_2 else plan.schema.in_format(1).encode()
         self.record_effects: Callable[[int, bytes, bool], None] = lambda *_: None
@@ -190,7 +191,6 @@ class ObjectMachine:
     def _check_switch_from(self, stored: Schema) -> None:
         migrations.check_versions(self.plan.name, self.plan.schema, stored)
         class_checks.check_retired(self.plan, type(self._instance), stored)
-        class_checks.check_migrated_fields(self.plan, type(self._instance), stored)
 
     def switch_obstacle(self) -> str:
         """See `IClassMachine`."""
@@ -232,7 +232,8 @@ class ObjectMachine:
         before, after, is_first = self.active, Schema.decode(schema), not self.active_schema
         due = [] if is_first else migrations.due(before, after)
         self._state.put_back_fields()
-        effects = self._migrate(due, migrations.between(before, after), context) if due else b""
+        during, is_own = migrations.between(before, after), schema == self.schema
+        effects = self._migrate(due, during, is_own, context) if due else b""
         self._activate_schema(after)
         with _decimals(after):
             self._state.use_schema(after, resets=is_first)
@@ -258,11 +259,13 @@ class ObjectMachine:
         self._tolerated = tuple(found)
         return " ".join(found).encode()
 
-    def _migrate(self, due: list[int], during: Schema, context: Context | None) -> bytes:
+    def _migrate(
+        self, due: list[int], during: Schema, is_own: bool, context: Context | None
+    ) -> bytes:
         """Run the one migration in `due` atomically, under the schema `during`.
 
-        Returns bytes that represent its changes, for the digest. Raises `MigrationFailed` if it
-        raises.
+        `is_own` tells that the switch is to this code's schema. Returns bytes that represent the
+        changes, for the digest. Raises `MigrationFailed` if the migration raises.
         """
         (version,), before = due, self.active
         function = self.plan.migrations[version]
@@ -274,7 +277,7 @@ class ObjectMachine:
         try:
             # A collection of millions of new objects would hold the GIL for too long.
             with collector_paused(), decimal.localcontext(DECIMALS):
-                return self._state.migrate(during, lambda: function(self._instance))
+                return self._state.migrate(during, lambda: function(self._instance), is_own)
         except Exception as error:
             self._activate_schema(before)
             if isinstance(error, MemoryError | RecursionError | OSError):
@@ -484,7 +487,9 @@ class ObjectMachine:
         try:
             self._check_replays(stored)
         except BadConfiguration as error:
-            if self.active_schema and stored.replays(self.active):
+            # Only under format 1 may a leader have accepted a backup that no node can read.
+            is_checked = self.active.format > 1 or stored.replays(self.active)
+            if self.active_schema and is_checked:
                 raise NewerState(str(error)) from error
             raise
         content = yield from self._state.reading(stored, slices)
@@ -514,7 +519,9 @@ class ObjectMachine:
     def is_covered(self, schema: bytes) -> bool:
         """See `IClassMachine`."""
         found, active = Schema.decode(schema), self.active
-        return bool(self.active_schema) and found.format <= active.format and active.replays(found)
+        if not self.active_schema or migrations.due(found, active):
+            return False
+        return found.format <= active.format and active.replays(found)
 
 
 def _decimals(schema: Schema) -> AbstractContextManager[object]:

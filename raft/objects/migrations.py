@@ -14,6 +14,7 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from raft.errors import BadConfiguration
+from raft.internal_interfaces import NewerState
 from raft.objects.schema import Schema
 from raft.objects.values import BadValue
 
@@ -65,19 +66,27 @@ def due(before: Schema, after: Schema) -> list[int]:
     return [each for each in after.migrations if each > before.version]
 
 
-def check_bodies(name: str, migrations: Mapping[int, Any], stored: Schema) -> None:
-    """Raise `BadConfiguration` if `stored` needs a migration whose body has been deleted.
+def oldest(migrations: Mapping[int, Any]) -> int:
+    """Return the lowest version of the data that code with these migrations can run.
 
-    The other methods of such code no longer handle that data either.
+    Once the body of a migration is deleted, the other methods no longer handle earlier data either.
     """
-    for version, function in migrations.items():
-        is_deleted = inspect.unwrap(function).__code__.co_names == ("NotImplementedError",)
-        if is_deleted and stored.version < version:
-            raise BadConfiguration(
-                f"{name} cannot replay the stored data: it has version {stored.version}, and the "
-                f"body of the migration {function.__name__}() is deleted. Run the former code "
-                "until the node has a snapshot from after the switch (raft snapshot)"
-            )
+    deleted = (
+        version
+        for version, function in migrations.items()
+        if inspect.unwrap(function).__code__.co_names == ("NotImplementedError",)
+    )
+    return max(deleted, default=1)
+
+
+def check_bodies(name: str, migrations: Mapping[int, Any], stored: Schema) -> None:
+    """Raise `NewerState` if `stored` needs a migration whose body has been deleted."""
+    if stored.version < (version := oldest(migrations)):
+        raise NewerState(
+            f"{name} cannot replay the stored data: it has version {stored.version}, and the body "
+            f"of the migration {migrations[version].__name__}() is deleted. Run the former code "
+            "until the node has a snapshot from after the switch (raft snapshot)"
+        )
 
 
 def check_versions(name: str, own: Schema, stored: Schema) -> None:

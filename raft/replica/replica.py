@@ -427,6 +427,7 @@ class Replica:
         if self.class_machine is not None:
             header.digests[EFFECTS_FORMAT] = digest.local_effects, digest.local_origin
         header.migration_error = self.skips.migration_error[:1000] or UNSET
+        header.unconfirmed = sorted(self.skips.unconfirmed) or UNSET
         chunks = self.machine.snapshot()
         sections: list[Iterator[bytes]] = []
         if not self.sessions.is_untouched:
@@ -480,6 +481,7 @@ class Replica:
         self.last_applied = meta.index
         self.skips.resume_after(meta.index)
         self.skips.migration_error = content.header.migration_error or ""
+        self.skips.unconfirmed = set(content.header.unconfirmed or ())
         self.last_applied_term = meta.term
         self.last_time_us = meta.time_us
         self.configuration = meta.configuration

@@ -82,6 +82,7 @@ class Skips:
         withheld: what the leader should not append again: `SWITCH` and the verbs (see `verb_of`) of
             commands, if they were skipped in this process.
         unconfirmed: the switches that have failed here, and that no skip entry has named yet.
+            Snapshots keep them.
         migration_error: why a migration failed, until a switch succeeds. Snapshots keep it.
     """
 

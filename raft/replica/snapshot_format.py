@@ -18,6 +18,7 @@ Keys of the header:
     seed          the source of random values
     sections      [[name, version], ...]
     migration_error  only after a failed migration, until the next switch: why it failed
+    unconfirmed   only until a skip entry names them: the indexes of such failed switches
 
 A reader refuses an unknown section. Each of these is omitted if it would be empty:
 
@@ -70,6 +71,7 @@ class Header(msgspec.Struct):
     digests: dict[int, tuple[int, int]] = {}
     sections: list[tuple[str, int]] = []
     migration_error: str | msgspec.UnsetType = msgspec.UNSET
+    unconfirmed: list[int] | msgspec.UnsetType = msgspec.UNSET
 
 
 class GivenUp(Exception):

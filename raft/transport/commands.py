@@ -212,6 +212,7 @@ class Hello(Question):
     - `address`: the sender's peer address.
     - `oldest_machine`, `newest_machine`: the versions that its state machine supports; 1 if
       missing. `schema`: the fingerprint of the state machine's schema, if it has one.
+    - `abilities`: equal for two nodes whose replicated classes can read the same backups.
     - `release`: the version of txraft; 0.1.0 if missing. `engine`: the version of SQLite, if that
       is the state machine.
     - `withheld`: what the sender asks leaders not to append, separated by spaces: `upgrade` if its
@@ -255,6 +256,7 @@ class Hello(Question):
         (b"schema", _OPTIONAL_UNICODE),
         (b"release", _OPTIONAL_UNICODE),
         (b"engine", _OPTIONAL_UNICODE),
+        (b"abilities", _OPTIONAL_UNICODE),
         (b"withheld", _OPTIONAL_UNICODE),
         (b"life_count", _OPTIONAL_INTEGER),
         (b"lives", _OPTIONAL_UNICODE),
@@ -275,6 +277,7 @@ class Hello(Question):
         (b"schema", _OPTIONAL_UNICODE),
         (b"release", _OPTIONAL_UNICODE),
         (b"engine", _OPTIONAL_UNICODE),
+        (b"abilities", _OPTIONAL_UNICODE),
         (b"withheld", _OPTIONAL_UNICODE),
         (b"life_count", _OPTIONAL_INTEGER),
         (b"lives", _OPTIONAL_UNICODE),

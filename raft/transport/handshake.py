@@ -72,6 +72,8 @@ class Identity:
     """The name and version of the library that executes the state machine's commands."""
     withheld: tuple[str, ...] = ()
     """The entries that the node asks leaders not to append; see `raft.node.members.upgrades`."""
+    abilities: str = ""
+    """A fingerprint of the stored data that the code of a replicated class can read."""
 
 
 @frozen
@@ -105,6 +107,7 @@ class Handshake:
     release: str = ""
     engine: str = ""
     withheld: tuple[str, ...] = ()
+    abilities: str = ""
 
 
 def encode_handshake(identity: Identity, role: str, target: str, ask: bytes) -> bytes:
@@ -177,6 +180,7 @@ def _versions(identity: Identity) -> list[tuple[bytes, bytes]]:
         b"release": identity.release,
         b"engine": identity.engine,
         b"withheld": " ".join(identity.withheld),
+        b"abilities": identity.abilities,
     }
     pairs = [(key, text.encode()) for key, text in texts.items() if text]
     if newest == 1:
@@ -244,6 +248,7 @@ def read_handshake(box: Box) -> Handshake:
         _text(box, b"release") if b"release" in box else "",
         _text(box, b"engine") if b"engine" in box else "",
         tuple(_text(box, b"withheld").split()) if b"withheld" in box else (),
+        _text(box, b"abilities") if b"abilities" in box else "",
     )
 
 

@@ -11,6 +11,7 @@ from raft.core.configuration import Member
 from raft.errors import BadBackup, BadConfiguration, CommandError, Timeout
 from raft.formats.records import Kind
 from raft.node.members.machine_versions import MachineVersions
+from raft.node.members.upgrades import Upgrades
 from raft.node.requests.answers import nobody
 from raft.node.requests.batches import Batch
 from raft.objects import Replicated, command
@@ -154,7 +155,12 @@ class Flags(Replicated):
 def test_the_backup_of_another_class_is_refused(is_checked, tmp_path, monkeypatch):
     if not is_checked:
         monkeypatch.setattr(MachineVersions, "check_backup_schema", lambda *_: None)
+        # Only txraft 0.1 did not check, and it had schemas of format 1.
+        former = raft.IStateMachine(Till()).compatible_schema
+        monkeypatch.setattr(Upgrades, "may_switch", False)
     backup = backup_of(Flags, ["flip"], tmp_path)
+    if not is_checked:
+        monkeypatch.setattr(MachineVersions, "first_schema", lambda _: former)
     with Deployment(Till) as cluster:
         cluster.write(SELL)
         with pytest.raises(BadBackup, match="is_on is gone" if is_checked else "refused it"):

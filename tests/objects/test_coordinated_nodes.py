@@ -125,3 +125,4 @@ async def test_a_migration_can_be_tried_first_and_a_long_one_costs_no_election(c
     )
     (tmp_path / "app.py").write_text(emptied)
     assert "No switch is waiting" in raft(*replay)
+    assert "is deleted, give --from" in raft(*replay[:-1], code=1)

@@ -5,8 +5,10 @@ from __future__ import annotations
 import pytest
 from attrs import Factory, define, frozen
 
-from raft.errors import BadBackup, BadConfiguration, CommandError, Refused
+from raft.errors import BadBackup, BadConfiguration, CommandError, RaftError, Refused
+from raft.interfaces import IStateMachine
 from raft.objects import Coordinated, Replicated, Table, command, migration, query
+from raft.replica import Replica
 from raft.testing import SimCluster
 from tests.node.deployment import Deployment, roll_out, skip_the_failure
 
@@ -256,7 +258,7 @@ def test_a_release_whose_command_moves_the_data_cannot_be_left_out(hotel):
     @define
     class Moved(Moving, retired=["guests", "add", "move"]): ...
 
-    with pytest.raises(BadConfiguration, match="upgrade to the release that has it first"):
+    with pytest.raises(BadConfiguration, match="upgrade to a release in which it is not retired"):
         hotel.install("n1", Moved)
     hotel.install("n1", Hotel)
     roll_out(hotel, Moving)
@@ -264,12 +266,41 @@ def test_a_release_whose_command_moves_the_data_cannot_be_left_out(hotel):
     assert hotel.read(["everyone"]) == []
 
 
-def test_a_migration_cannot_move_data_into_a_field_that_is_retired_already(hotel):
+@pytest.mark.parametrize("field", ["people", "runs"])
+def test_a_migration_cannot_move_data_into_a_field_that_is_retired_already(hotel, field):
     @define
-    class Later(Renamed, retired=["guests", "people", "add"]): ...
+    class Later(Renamed, retired=["guests", field, "add"]): ...
 
-    with pytest.raises(BadConfiguration, match=r"split_names\(\) uses Later.people, which is ret"):
-        hotel.install("n1", Later)
+    roll_out(hotel, Later)
+    error = hotel.nodes[hotel.leader].status()["migration_error"]
+    assert f"it writes {field}, which is retired already" in error
+    assert hotel.read(["state"]) == [0, 1, []]
+
+
+def test_a_snapshot_knows_which_failed_switch_still_needs_a_skip_entry(hotel):
+    replica = hotel.nodes["n1"].replica
+    for unconfirmed in ({replica.last_applied}, set()):
+        replica.skips.unconfirmed = unconfirmed
+        meta, chunks = replica.snapshot()
+        replica.skips.unconfirmed = set()
+        other = Replica(IStateMachine(Hotel()))
+        other.skips.unconfirmed = {1}
+        other.restore(meta, iter(list(chunks)))
+        assert other.skips.unconfirmed == unconfirmed
+
+
+def test_code_without_the_body_does_not_replay_a_restore_as_refused(tmp_path):
+    with Deployment(Hotel, nodes=1) as old:
+        add(old, "Ada Lovelace")
+        old.run(old.caller.backup(tmp_path / "backup"))
+    with Deployment(Renamed, nodes=1) as hotel:
+        add(hotel, "Alan Turing")
+        hotel.run(hotel.caller.restore(tmp_path / "backup", replace=True))
+        hotel.advance(5)
+        with pytest.raises(RaftError, match=r"split_names\(\) is deleted"):
+            hotel.install("n1", Emptied)
+        hotel.install("n1", Renamed)
+        assert hotel.read(["state"]) == [1, 0, ["Lovelace"]]
 
 
 def test_a_leader_on_which_alone_a_migration_fails_does_not_undo_the_switch():
@@ -323,6 +354,11 @@ def test_a_migration_stays_declared_so_that_an_old_backup_is_not_taken_for_migra
     hotel.advance(2)
     for node in hotel.nodes.values():
         hotel.run(node.take_snapshot())
+    hotel.install("n2", Emptied)
+    hotel.advance(2)
+    hotel.run(hotel.caller.transfer_leadership("n1"))
+    with pytest.raises(BadBackup, match="n2 may be unable to read the backup"):
+        hotel.run(hotel.caller.restore(tmp_path / "backup", replace=True))
     roll_out(hotel, Emptied)
     with pytest.raises(BadBackup, match=r"split_names\(\) is deleted"):
         hotel.run(hotel.caller.restore(tmp_path / "backup", replace=True))

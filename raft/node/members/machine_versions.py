@@ -190,7 +190,7 @@ class MachineVersions:
 
         Otherwise one member could refuse the backup while the others restore it.
         """
-        replica, fitting = self.context.replica, {self.network.identity.schema}
+        replica, own, fitting = self.context.replica, self.network.identity, set()
         if (machine := replica.class_machine) is not None:
             try:
                 schema = machine.schema_in(machine_chunks(content))
@@ -205,7 +205,12 @@ class MachineVersions:
         elif replica.schemas is None:
             return
         found = self.upgrades.handshakes()
-        doubtful = [id for id, each in found.items() if each.schema not in fitting]
+        doubtful = [
+            id
+            for id, each in found.items()
+            if each.schema not in fitting
+            and (each.schema, each.abilities) != (own.schema, own.abilities)
+        ]
         if machine is not None and machine.active_schema:
             doubtful += self.context.server.configuration.ids - {self.context.id, *found}
         if doubtful:

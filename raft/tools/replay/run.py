@@ -219,8 +219,21 @@ class _Run:
         self._kept = {each.id: frozenset(each.results) for each in replica.sessions}
         if replica.schemas is not None:
             records = log.records(replica.last_applied + 1, self._source.last_index + 1)
-            with _as_a_node():
+            with self._suggesting_a_later_start(), _as_a_node():
                 replica.check_log(records, log.skips.values())
+
+    @contextmanager
+    def _suggesting_a_later_start(self) -> Iterator[None]:
+        """Note that a node need not run the old entries that the code has refused."""
+        try:
+            yield
+        except _NodeWouldStop:
+            if later := self._source.later_snapshots:
+                self.report.note(
+                    f"The node itself starts from its snapshot of entry {later[-1]}. If the code "
+                    f"for earlier entries is deleted, give --from {later[-1] + 1}."
+                )
+            raise
 
     def _stops(self) -> list[int]:
         """Return the sorted log indexes at which the replay pauses to compare its state."""
