@@ -1,4 +1,4 @@
-"""A state machine that lends five lockers; docs/howto/testing.md tests it, and breaks it."""
+"""A state machine that lends five lockers; docs/howto/testing.md tests it."""
 
 from __future__ import annotations
 

@@ -10,7 +10,8 @@ chunk and its end, and a node that applies the end has all chunks.
 
 Format, as the manual shows it:
 
-A backup travels in restore entries, whose payloads are MessagePack arrays:
+A backup travels in restore entries, whose payloads are MessagePack arrays for a chunk, an end entry
+and a give-up entry:
 
     [0, id, offset, chunk]         id: 16 random bytes
     [1, id, size, digest, meta]    SHA-256 of meta and all chunks; meta as in a backup file
