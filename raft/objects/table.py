@@ -16,10 +16,12 @@ K = TypeVar("K")
 V = TypeVar("V")
 T = TypeVar("T")
 
-LEAF_ROWS: Final = 64
+LEAF_ROWS: Final = 32
 """The most rows in a leaf. Opening a leaf touches them all, and each may be a cache miss."""
-OPEN_LEAVES: Final = 500
-"""The most leaves that are lists."""
+OPEN_LEAVES: Final = 1000
+"""In a table of up to this many leaves, all may be lists."""
+RECENT_LEAVES: Final = 16
+"""How many are lists in a larger table. These few are frozen while the CPU still caches them."""
 
 MISSING: Final[Any] = object()
 
@@ -94,7 +96,8 @@ class SortedRows:
     def _thaw(self, leaf: Leaf) -> None:
         leaf.keys, leaf.rows = list(leaf.keys), list(leaf.rows)
         self._open.append(leaf)
-        if len(self._open) > OPEN_LEAVES:
+        most = OPEN_LEAVES if len(self._leaves) <= OPEN_LEAVES else RECENT_LEAVES
+        while len(self._open) > most:
             self._open.popleft().freeze()
 
     def _split(self, number: int) -> None:

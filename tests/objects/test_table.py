@@ -17,7 +17,8 @@ from tests.objects.shop import BlockingShop, Direct, Shop
 @pytest.fixture(autouse=True)
 def small_leaves(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(table, "LEAF_ROWS", 4)
-    monkeypatch.setattr(table, "OPEN_LEAVES", 2)
+    monkeypatch.setattr(table, "OPEN_LEAVES", 4)
+    monkeypatch.setattr(table, "RECENT_LEAVES", 2)
 
 
 @pytest.mark.parametrize("seed", range(10))
