@@ -190,6 +190,7 @@ class ObjectMachine:
 
     def _check_switch_from(self, stored: Schema) -> None:
         migrations.check_versions(self.plan.name, self.plan.schema, stored)
+        class_checks.check_migrated_fields(self.plan, type(self._instance), stored)
         class_checks.check_retired(self.plan, type(self._instance), stored)
 
     def switch_obstacle(self) -> str:
@@ -232,8 +233,7 @@ class ObjectMachine:
         before, after, is_first = self.active, Schema.decode(schema), not self.active_schema
         due = [] if is_first else migrations.due(before, after)
         self._state.put_back_fields()
-        during, is_own = migrations.between(before, after), schema == self.schema
-        effects = self._migrate(due, during, is_own, context) if due else b""
+        effects = self._migrate(due, migrations.between(before, after), context) if due else b""
         self._activate_schema(after)
         with _decimals(after):
             self._state.use_schema(after, resets=is_first)
@@ -259,13 +259,11 @@ class ObjectMachine:
         self._tolerated = tuple(found)
         return " ".join(found).encode()
 
-    def _migrate(
-        self, due: list[int], during: Schema, is_own: bool, context: Context | None
-    ) -> bytes:
+    def _migrate(self, due: list[int], during: Schema, context: Context | None) -> bytes:
         """Run the one migration in `due` atomically, under the schema `during`.
 
-        `is_own` tells that the switch is to this code's schema. Returns bytes that represent the
-        changes, for the digest. Raises `MigrationFailed` if the migration raises.
+        Returns bytes that represent its changes, for the digest. Raises `MigrationFailed` if it
+        raises.
         """
         (version,), before = due, self.active
         function = self.plan.migrations[version]
@@ -277,7 +275,7 @@ class ObjectMachine:
         try:
             # A collection of millions of new objects would hold the GIL for too long.
             with collector_paused(), decimal.localcontext(DECIMALS):
-                return self._state.migrate(during, lambda: function(self._instance), is_own)
+                return self._state.migrate(during, lambda: function(self._instance))
         except Exception as error:
             self._activate_schema(before)
             if isinstance(error, MemoryError | RecursionError | OSError):

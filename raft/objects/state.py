@@ -264,12 +264,8 @@ class State:
             self._read(self._instance)
         self.put_back_fields(values)
 
-    def migrate(self, during: Schema, run: Callable[[], None], is_own: bool) -> bytes:
+    def migrate(self, during: Schema, run: Callable[[], None]) -> bytes:
         """Run a migration under the schema `during`. An error undoes it.
-
-        If `is_own` is true, the switch is to this code's schema, so a field that `during` lacks is
-        retired, and writing it raises `BadValue`. Later code may write fields of its own release,
-        and those changes are dropped.
 
         Returns bytes for the digest: the changed fields, and a checksum of each table that was
         written.
@@ -282,8 +278,6 @@ class State:
             for storage in self._tables.values():
                 storage.decode = storage.counting_decode  # type: ignore[method-assign]
             run()
-            if is_own:
-                self._refuse_inactive(written.tables)
             effects = self.commit()[1]
             tables = sorted(each.field.stored_name for each in written.tables if each.is_active)
             return effects + _encode([(name, self._tables[name].checksum()) for name in tables])
@@ -300,18 +294,6 @@ class State:
             for all_keys, all_rows in leaves.values():
                 while all_keys:
                     del all_keys[-1], all_rows[-1]
-
-    def _refuse_inactive(self, written: set[TableStorage]) -> None:
-        names = [each.field.name for each in written if not each.is_active]
-        for each, before in zip(self._scalars, self._values, strict=False):
-            is_assigned = getattr(self._instance, each.name) is not before
-            if is_assigned and each.stored_name not in self._converters:
-                names.append(each.name)
-        if names:
-            raise BadValue(
-                f"it writes {min(names)}, which is retired already; upgrade to a release that has "
-                "this field first"
-            )
 
     def commit(self, finish: Callable[[], bytes] | None = None) -> tuple[list[Key], bytes]:
         """Keep the changes of the running command; raise for a bad value.

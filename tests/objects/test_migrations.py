@@ -266,15 +266,45 @@ def test_a_release_whose_command_moves_the_data_cannot_be_left_out(hotel):
     assert hotel.read(["everyone"]) == []
 
 
-@pytest.mark.parametrize("field", ["people", "runs"])
-def test_a_migration_cannot_move_data_into_a_field_that_is_retired_already(hotel, field):
-    @define
-    class Later(Renamed, retired=["guests", field, "add"]): ...
+def count_people(hotel):
+    return len(hotel.people)
 
-    roll_out(hotel, Later)
-    error = hotel.nodes[hotel.leader].status()["migration_error"]
-    assert f"it writes {field}, which is retired already" in error
-    assert hotel.read(["state"]) == [0, 1, []]
+
+@pytest.mark.parametrize("field", ["people", "runs"])
+def test_a_migration_cannot_use_a_field_that_is_retired_already(hotel, field):
+    @define
+    class Later(Renamed, retired=["guests", field, "add"]):
+        @migration(2)
+        def split_names(self) -> None:
+            self.runs += sum(count_people(self) for _ in self.guests)
+
+    with pytest.raises(BadConfiguration, match=f"uses Later.{field}, which is retired"):
+        hotel.install("n1", Later)
+
+
+def test_a_switch_is_replayed_by_code_that_has_added_and_retired_a_field_since(hotel):
+    @define
+    class Counting(Renamed):
+        calls: int = 0
+
+        def person(self, name: str) -> Person:
+            self.calls += 1
+            return Person(*name.split())
+
+    @define
+    class NotCounting(Counting, retired=["guests", "calls"]): ...
+
+    for code in (Renamed, Counting, NotCounting):
+        roll_out(hotel, code)
+    assert (hotel.read(["state"]), hotel.failures()) == ([1, 0, ["Lovelace"]], {})
+
+
+def test_no_switch_is_appended_during_a_restore(hotel):
+    node = hotel.nodes[hotel.leader]
+    assert node.upgrades.may_switch
+    node.replica.is_restoring = True
+    assert not node.upgrades.may_switch
+    node.replica.is_restoring = False
 
 
 def test_a_snapshot_knows_which_failed_switch_still_needs_a_skip_entry(hotel):

@@ -47,7 +47,8 @@ AGREEMENT_SECONDS = 0.05
 """How often the leader checks whether a migration that failed here has failed on a majority."""
 
 _NOT_FINAL = (
-    "which would prevent a rollback to the previous release; run raft upgrade finalize first"
+    "which would prevent a rollback to the previous release; run raft upgrade finalize first, or "
+    "restart the nodes without node.upgrades"
 )
 
 Span = tuple[int, int]

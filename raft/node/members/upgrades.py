@@ -82,7 +82,7 @@ class Upgrades:
     @property
     def may_switch(self) -> bool:
         """Whether the leader may now switch to a version or schema that all members support."""
-        if self.switch_obstacle:
+        if self.context.replica.is_restoring or self.switch_obstacle:
             return False
         if self._finalizing:
             return True
