@@ -18,7 +18,8 @@ GENERATED = re.compile(r"<!-- generated:.*?<!-- end -->", re.S)
 
 CONTEXT = """
 import random
-from datetime import datetime
+from collections.abc import Iterable
+from datetime import UTC, datetime
 from decimal import Decimal
 from typing import IO, Any
 
@@ -32,10 +33,10 @@ from twisted.protocols import amp
 
 import raft
 from raft import Member, RaftClient, RaftService, Value
-from raft.blocking import BlockingCoordination
+from raft.blocking import BlockingClient, BlockingCoordination
 from raft.codec import Codec
-from raft.errors import NotApplied, RaftError
-from raft.objects import AsyncProxy, Refusal, Replicated, command
+from raft.errors import BulkWriteStopped, NotApplied, RaftError
+from raft.objects import AsyncProxy, BlockingProxy, Refusal, Replicated, command
 
 class RemoteHall(AsyncProxy, Hall): ...
 class BadPrice(Refusal): ...
