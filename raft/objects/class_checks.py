@@ -17,7 +17,6 @@ from zope.interface import providedBy
 
 from raft.errors import BadConfiguration
 from raft.interfaces import IStateMachine
-from raft.objects import migrations
 from raft.objects.methods import Method
 from raft.objects.plan import Plan
 from raft.objects.schema import Schema
@@ -113,60 +112,22 @@ def check_retired(plan: Plan, kind: type, stored: Schema) -> None:
             )
 
 
-def check_migrated_fields(plan: Plan, kind: type, stored: Schema) -> None:
-    """Raise `BadConfiguration` if the due migration uses a field that neither schema has.
-
-    Such a field was added and retired in releases that the cluster has left out. It is empty, and
-    would lose what the migration writes. This is checked before the switch and not while it runs,
-    because later code may replay a switch with a helper that uses such a field.
-    """
-    kept = stored.state.keys() | plan.schema.state.keys()
-    missing = [each.name for each in plan.fields if each.stored_name not in kept]
-    for version in migrations.due(stored, plan.schema):
-        function = plan.migrations[version]
-        used = set(_names_used(kind, function, set(), with_guarded=True))
-        for name in filter(used.__contains__, missing):
-            raise BadConfiguration(
-                f"the migration {function.__name__}() uses {plan.name}.{name}, which is retired "
-                "and not in the stored data. If the cluster has never had that field, upgrade to "
-                "a release that has it first; otherwise remove that use"
-            )
-
-
-def _names_used(
-    kind: type, function: Any, seen: set[object], with_guarded: bool, is_method: bool = True
-) -> Iterator[str]:
+def _names_used(kind: type, function: Any, seen: set[str], with_guarded: bool) -> Iterator[str]:
     """Yield the attributes of `self` that a method and its helpers use.
 
-    A helper may be a function of the method's module; any of its parameters may then be `self`.
     One that reads `active_version` is assumed to guard its uses, and counts only `with_guarded`.
     """
-    function = inspect.unwrap(function)
-    if not inspect.isfunction(function) or function in seen:
-        return
-    seen.add(function)
-    code = function.__code__
-    owners = code.co_varnames[: code.co_argcount][: 1 if is_method else None]
-    names = {name for own in owners for name in _names_in(code, own)}
-    if "active_version" in names and not with_guarded:
-        return
-    yield from names
-    for name in names:
-        member = inspect.getattr_static(kind, name, None)
-        if isinstance(member, Method):
-            yield from _names_used(kind, member.function, seen, with_guarded)
-        elif isinstance(member, property) or inspect.isfunction(member):
-            yield from _names_used(kind, getattr(member, "fget", member), seen, with_guarded)
-    for helper in map(function.__globals__.get, _all_names(code)) if with_guarded else ():
-        if inspect.isfunction(helper) and helper.__globals__ is function.__globals__:
-            yield from _names_used(kind, helper, seen, with_guarded, is_method=False)
-
-
-def _all_names(code: CodeType) -> Iterator[str]:
-    yield from code.co_names
-    for each in code.co_consts:
-        if isinstance(each, CodeType):
-            yield from _all_names(each)
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    names = set(_names_in(code, code.co_varnames[0])) if code and code.co_argcount else ()
+    for name in () if "active_version" in names and not with_guarded else names:
+        if name not in seen:
+            seen.add(name)
+            yield name
+            member = inspect.getattr_static(kind, name, None)
+            if isinstance(member, Method):
+                yield from _names_used(kind, member.function, seen, with_guarded)
+            elif isinstance(member, property) or inspect.isfunction(member):
+                yield from _names_used(kind, getattr(member, "fget", member), seen, with_guarded)
 
 
 def _names_in(code: CodeType, own: str) -> Iterator[str]:

@@ -117,10 +117,12 @@ class CoordinatedMachine(ObjectMachine):
         super()._activate_schema(active)
         self.is_coordinated = "_raft_timers" in active.state
 
-    def switch_to(self, schema: bytes, context: Context | None) -> None:
+    def switch_to(
+        self, schema: bytes, context: Context | None, absent: tuple[str, ...] = ()
+    ) -> None:
         """See `IClassMachine`."""
         was_coordinated = self.is_coordinated
-        super().switch_to(schema, context)
+        super().switch_to(schema, context, absent)
         if self.is_coordinated and not was_coordinated and context is not None:
             # Fencing tokens then start from the date, above those of any earlier cluster.
             self.coordination.revived(context)
@@ -141,6 +143,10 @@ class CoordinatedMachine(ObjectMachine):
         """See `Coordinated.start_timer`."""
         operation = self._operation_of(call)
         method = self._commands.get(operation.stored_name) if operation else None
+        if operation is not None and operation.is_command and method is None:
+            raise BadValue(
+                f"start_timer(): the command {operation.name} is retired or not in force"
+            )
         if operation is None or method is None or self.context is None:
             raise BadValue(
                 "start_timer() needs a command in force, such as self.expire, followed by its "

@@ -6,6 +6,7 @@ import pytest
 from attrs import Factory, define, frozen
 
 from raft.errors import BadBackup, BadConfiguration, CommandError, RaftError, Refused
+from raft.formats import records
 from raft.interfaces import IStateMachine
 from raft.objects import Coordinated, Replicated, Table, command, migration, query
 from raft.replica import Replica
@@ -266,20 +267,30 @@ def test_a_release_whose_command_moves_the_data_cannot_be_left_out(hotel):
     assert hotel.read(["everyone"]) == []
 
 
-def count_people(hotel):
-    return len(hotel.people)
-
-
-@pytest.mark.parametrize("field", ["people", "runs"])
-def test_a_migration_cannot_use_a_field_that_is_retired_already(hotel, field):
+@pytest.mark.parametrize("use", ["reads a table", "adds", "assigns"])
+def test_a_migration_cannot_use_a_field_that_is_retired_already(hotel, use):
     @define
-    class Later(Renamed, retired=["guests", field, "add"]):
+    class Later(Renamed, retired=["guests", "people", "runs", "add"]):
         @migration(2)
         def split_names(self) -> None:
-            self.runs += sum(count_people(self) for _ in self.guests)
+            if use == "reads a table":
+                len(self.people)
+            else:
+                self.runs = self.runs + 1 if use == "adds" else 1
 
-    with pytest.raises(BadConfiguration, match=f"uses Later.{field}, which is retired"):
-        hotel.install("n1", Later)
+    roll_out(hotel, Later)
+    error = hotel.nodes[hotel.leader].status()["migration_error"]
+    assert f"it uses {'people' if use == 'reads a table' else 'runs'}, which is retired" in error
+    assert hotel.read(["state"]) == [0, 1, []]
+    roll_out(hotel, Hotel)
+    assert (len(hotel.read(["everyone"])), hotel.failures()) == (1, {})
+
+
+def test_a_switch_with_absent_fields_stays_readable():
+    stored = bytes.fromhex("93a161c4027b7d91a472756e73")
+    assert records.encode_schema("a", b"{}", ["runs"]) == stored
+    assert records.decode_schema(stored) == ("a", b"{}")
+    assert records.decode_absent_fields(stored) == ("runs",)
 
 
 def test_a_switch_is_replayed_by_code_that_has_added_and_retired_a_field_since(hotel):
