@@ -529,10 +529,9 @@ class ObjectMachine:
 
     def is_covered(self, schema: bytes) -> bool:
         """See `IClassMachine`."""
-        found, active = Schema.decode(schema), self.active
-        if not self.active_schema or migrations.due(found, active):
-            return False
-        return found.format <= active.format and active.replays(found)
+        found = Schema.decode(schema)
+        is_current = bool(self.active_schema) and not migrations.due(found, self.active)
+        return is_current and self.active.covers(found)
 
 
 def _decimals(schema: Schema) -> AbstractContextManager[object]:

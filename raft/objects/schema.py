@@ -74,10 +74,17 @@ class Schema(Struct, frozen=True, omit_defaults=True):
 
     def shapes(self) -> Iterator[Shape]:
         """Yield all shapes in the schema."""
-        outermost = [*(each.shape for each in self.state.values()), *self.refusals.values()]
-        for each in self.commands.values():
-            outermost += each.arguments, each.result
-        return (shape for each in outermost for shape in each.walk())
+        return (shape for _, each in self._outermost() for shape in each.walk())
+
+    def _outermost(self) -> Iterator[tuple[str, Shape]]:
+        yield from ((name, each.shape) for name, each in self.state.items())
+        yield from ((f"the refusal {name}", each) for name, each in self.refusals.items())
+        for name, each in self.commands.items():
+            yield f"{name}()", each.arguments
+            yield f"the result of {name}()", each.result
+
+    def _members(self) -> set[str]:
+        return {member for path, each in self._outermost() for member in each.members(path)}
 
     def without(self, names: frozenset[str]) -> Schema:
         """Return the schema without some fields, commands and refusals."""
@@ -106,6 +113,15 @@ class Schema(Struct, frozen=True, omit_defaults=True):
     def replays(self, stored: Schema) -> bool:
         """Return whether code with this schema can replay data stored under the schema `stored`."""
         return not any(self._differences_from(stored))
+
+    def covers(self, stored: Schema) -> bool:
+        """Return whether all code that replays this schema also replays `stored`.
+
+        That is more than `replays`: once an enum has become a Literal or a member has been renamed,
+        later code may drop the former name or give it another value.
+        """
+        is_older = stored.format <= self.format
+        return is_older and self.replays(stored) and stored._members() <= self._members()
 
     def _differences_from(self, stored: Schema) -> Iterator[str]:
         return self.in_format(stored.format)._differences(stored.in_format(self.format))

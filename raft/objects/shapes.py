@@ -85,6 +85,15 @@ class Shape(Struct, frozen=True, omit_defaults=True):
         for each in (*self.items, *(field.shape for field in self.fields.values())):
             yield from each.walk()
 
+    def members(self, path: str) -> Iterator[str]:
+        """Yield a path for each member and alias of each enum inside this shape."""
+        yield from (f"{path}: member {name}" for name in self.names)
+        yield from (f"{path}: alias {name}" for name in self.aliases)
+        for at, each in enumerate(self.items):
+            yield from each.members(path if self.kind == "union" else f"{path}[{at}]")
+        for name, field in self.fields.items():
+            yield from field.shape.members(f"{path}.{name}")
+
 
 class Field(Struct, frozen=True):
     """A field of a record or an argument; `default` is its JSON value, or unset."""

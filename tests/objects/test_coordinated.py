@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+
 import pytest
 from attrs import Factory, define
 
@@ -237,6 +239,19 @@ def test_a_class_can_reserve_commands_for_admins(base):
         *("admin", "admin", "writer")
     ]
     assert getattr(IStateMachine(WithUsers()), "role_of", lambda _: "writer")(["wipe"]) == "writer"
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated at once")
+def test_the_annotations_of_role_of_are_not_evaluated():
+    names = {}
+    source = "def role_of(self, command: OnlyForTypeCheckers): return 'admin'"
+    exec(compile(source, "guarded.py", "exec", dont_inherit=True), names)
+
+    @define
+    class Guarded(Replicated):
+        role_of = names["role_of"]
+
+    assert IStateMachine(Guarded()).role_of(["wipe"]) == "admin"
 
 
 def test_only_an_admin_may_drive_timers(theatre):

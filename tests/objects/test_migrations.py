@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 import pytest
 from attrs import Factory, define, frozen
 
@@ -310,12 +312,28 @@ def test_a_switch_is_replayed_by_code_that_has_added_and_retired_a_field_since(h
     assert (hotel.read(["state"]), hotel.failures()) == ([1, 0, ["Lovelace"]], {})
 
 
-def test_no_switch_is_appended_during_a_restore(hotel):
-    node = hotel.nodes[hotel.leader]
-    assert node.upgrades.may_switch
-    node.replica.is_restoring = True
-    assert not node.upgrades.may_switch
-    node.replica.is_restoring = False
+def test_no_switch_is_appended_during_a_restore(hotel, tmp_path, monkeypatch):
+    hotel.run(hotel.caller.backup(tmp_path / "backup"))
+    roll_out(hotel, Renamed)
+    hotel.advance(30)
+    leader = hotel.nodes[hotel.leader]
+    machine, appended = leader.replica.class_machine, []
+    restoring = machine.restoring
+
+    def slowly(chunks):
+        yield from restoring(chunks)
+        # The backup's schema is active already, as while a large former state is freed.
+        for _ in range(5):
+            leader.turns.review()
+            appended.append(leader.status()["last_index"])
+            yield
+
+    monkeypatch.setattr(machine, "restoring", slowly)
+    monkeypatch.setattr(leader.replica._work, "clock", lambda: math.inf)
+    index = hotel.run(hotel.caller.restore(tmp_path / "backup", replace=True))
+    hotel.advance(3)
+    assert appended == [index] * 5
+    assert (hotel.read(["state"]), hotel.failures()) == ([1, 0, ["Lovelace"]], {})
 
 
 def test_a_snapshot_knows_which_failed_switch_still_needs_a_skip_entry(hotel):

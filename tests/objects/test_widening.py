@@ -1,83 +1,76 @@
-"""Until the switch, code with wider types gives exactly the outcomes of the former code."""
+"""A backup is restored without asking the members only if all later code can read it."""
 
 from __future__ import annotations
 
+from decimal import Decimal
+from enum import Enum
+from itertools import product
+from typing import Annotated, Literal
+
+import attrs
 import pytest
-
-from raft.codec import PLAIN
-from raft.formats import records
-from raft.interfaces import IStateMachine
-from raft.objects.schema import Schema
-from raft.replica import Replica, schemas
-from tests.objects.loading import load
-
-SOURCE = """
 from msgspec import Meta
-Kind = {kind}
-class Letter(enum.Enum):
-    A = "a"
-VALUES = [None, "a", "long", Letter.A, 1, 50, 1.5, True, 1 << 70, "\\ud800", object()]
-@frozen
-class Row:
-    part: Kind
-@define
-class Sorry(Refusal):
-    part: Kind
-@define
-class App(Coordinated):
-    rows: Table[int, Kind] = Factory(Table)
-    records: Table[int, Row] = Factory(Table)
-    keys: Table[{key}, int] = Factory(Table)
-    parts: tuple[Kind, ...] = ()
-    @command
-    def row(self, at: int) -> None: self.rows[at] = VALUES[at]
-    @command
-    def record(self, at: int) -> None: self.records[at] = Row(VALUES[at])
-    @command
-    def key(self, at: int) -> None: self.keys[VALUES[at]] = at
-    @command
-    def assign(self, at: int) -> None: self.parts = (VALUES[at],)
-    @command
-    def result(self, at: int) -> Kind: return VALUES[at]
-    @command
-    def refuse(self, at: int) -> None: raise Sorry(VALUES[at])
-    @command
-    def timer(self, at: int) -> None: self.start_timer(str(at), 9, self.ring, VALUES[at])
-    @command
-    def ring(self, part: Kind) -> None: ...
-"""
+
+from raft.errors import BadBackup
+from raft.objects import Replicated, Table, command
+from raft.objects.plan import plan_of
+from tests.node.deployment import Deployment, roll_out
+
+MEMBERS = [
+    {"A": "a"},
+    {"A": "a", "B": "b"},
+    {"A": "b", "B": "a"},
+    {"B": "a", "A": "a"},
+    {"B": "a"},
+    {"A": 1},
+    {"A": 1, "B": 2},
+    {"B": 1, "A": 2},
+]
+ENUMS = [Enum("Kind", each) for each in MEMBERS]
+LITERALS = [Literal["a"], Literal["a", "b"], Literal[1], Literal[1, 2]]
+NUMBERS = [
+    int,
+    float,
+    int | float,
+    Decimal,
+    Annotated[int, Meta(le=9)],
+    Annotated[int, Meta(le=99)],
+]
+TYPES = [*ENUMS, *LITERALS, *NUMBERS, str]
 
 
-def outcomes(module, schema):
-    replica, found = Replica(IStateMachine(module.App())), {}
-    entries = {"schema": (records.Kind.SCHEMA, schemas.switch_payload(replica.machine, schema))}
-    for name in ("row", "record", "key", "assign", "result", "refuse", "timer"):
-        for at in range(len(module.VALUES)):
-            entries[name, at] = records.Kind.COMMAND, PLAIN.encode([name, {"at": at}])
-    for index, (call, entry) in enumerate(entries.items(), 1):
-        record = records.encode(index, 1, index, *entry)
-        found[call] = replica.apply(record, 0, index, index + 1).results[0]
-    return found | {"digest": replica.digest}
+class Base(Replicated):
+    @command
+    def touch(self) -> None: ...
 
 
-@pytest.mark.parametrize("format", [1, 2])
-@pytest.mark.parametrize(
-    ("former", "wider"),
-    [
-        ("str", "str | None"),
-        ("int", "int | float"),
-        ("int", "int | None"),
-        ("None", "int | None"),
-        ("Literal['a']", "Literal['a', 'long']"),
-        ("Literal['a']", "str"),
-        ("Literal[1]", "int"),
-        ("Annotated[str, Meta(max_length=3)]", "str"),
-        ("Annotated[int, Meta(le=10)]", "Annotated[int, Meta(le=99)]"),
-    ],
-)
-def test_wider_code_accepts_and_refuses_as_the_former_code_does(former, wider, format):
-    key = "str" if "|" in wider else "Kind"
-    source = SOURCE if format == 2 else SOURCE.replace("(Coordinated)", "(Replicated)")
-    old, new = (load(source.format(kind=kind, key=key)) for kind in (former, wider))
-    schema = Schema.decode(IStateMachine(old.App()).schema).in_format(format).encode()
-    assert outcomes(new, schema) == outcomes(old, schema) != outcomes(new, b"")
+def code_with(row):
+    rows = attrs.field(type=Table[int, row], factory=Table)
+    return attrs.make_class("Store", {"rows": rows}, bases=(Base,))
+
+
+@pytest.mark.parametrize("place", [lambda row: row, lambda row: tuple[ENUMS[0], row]])
+def test_code_that_replays_a_schema_replays_all_that_it_covers(place):
+    rows = [*TYPES, *(each | None for each in TYPES)]
+    schemas = [(row, plan_of(code_with(place(row))).schema) for row in rows]
+    pairs = [pair for pair in product(schemas, schemas) if pair[1][1].covers(pair[0][1])]
+    assert len(pairs) > 2 * len(rows)
+    for ((first, backup), (second, active)), (third, code) in product(pairs, schemas):
+        assert code.replays(backup) or not code.replays(active), (first, second, third)
+
+
+def test_a_backup_is_refused_that_only_the_leaders_code_can_read(tmp_path):
+    with Deployment(code_with(ENUMS[0])) as cluster:
+        cluster.write(["touch"])
+        cluster.run(cluster.caller.backup(tmp_path / "backup"))
+        roll_out(cluster, code_with(Literal["a", "b"]))
+        cluster.advance(15)
+        for id in ("n2", "n3"):
+            cluster.run(cluster.nodes[id].take_snapshot())
+            cluster.install(id, code_with(str))
+            cluster.advance(3)
+        cluster.run(cluster.caller.transfer_leadership("n1"))
+        with pytest.raises(BadBackup, match="n2, n3 may be unable to read"):
+            cluster.run(cluster.caller.restore(tmp_path / "backup", replace=True))
+        cluster.advance(3)
+        assert cluster.failures() == {}
