@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 from pathlib import Path
 
 import click
@@ -114,7 +115,15 @@ def restore(
         print_result(as_json, message, restored_index=index, **facts(found))
         return 0
 
-    return run(cluster, work)
+    try:
+        return run(cluster, work)
+    except (click.Abort, KeyboardInterrupt) as error:
+        failure = click.ClickException(
+            "interrupted; if the upload had ended, the cluster still completes the restore, so "
+            "check its state"
+        )
+        failure.exit_code = 128 + signal.SIGINT
+        raise failure from error
 
 
 def describe_backup(found: Backup) -> str:

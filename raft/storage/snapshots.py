@@ -56,8 +56,8 @@ MOST_META_BYTES = 1 << 24
 _NAME = re.compile(r"snapshot-(\d{20})-(\d{20})\.snap")
 _TEMPORARY = re.compile(_NAME.pattern + r"\.[0-9a-f]+\.tmp")
 REMEDY = (
-    "the server falls back to the snapshot before it if the log reaches that far; otherwise "
-    "remove this server and add it again with an empty directory"
+    "the node falls back to the snapshot before it if the log reaches that far; otherwise, if a "
+    "majority of the voters runs without it, remove it and add it again with an empty directory"
 )
 
 

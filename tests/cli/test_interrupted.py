@@ -10,6 +10,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.node.deployment import SELL, Till, backup_of
+
 pytestmark = pytest.mark.integration
 
 
@@ -38,6 +40,20 @@ def test_a_command_that_waits_ends_in_one_line(
         printed, told = running.communicate(timeout=20)
         connection.close()
     assert (running.returncode, printed, told) == (130, b"", b"raft: interrupted\n")
+
+
+def test_an_interrupted_restore_says_that_it_may_complete(silent, tmp_path):
+    address = f"127.0.0.1:{silent.getsockname()[1]}"
+    program = "import sys; from raft.cli.main import main; main(sys.argv[1:])"
+    command = [sys.executable, "-c", program, "restore", backup_of(Till, SELL, tmp_path)]
+    with subprocess.Popen([*command, "-e", address], stderr=subprocess.PIPE) as running:
+        connection, _ = silent.accept()
+        assert connection.recv(1)
+        running.terminate()
+        _, message = running.communicate(timeout=20)
+        connection.close()
+    assert running.returncode == 130
+    assert b"the cluster still completes the restore" in message
 
 
 IN_THE_REACTOR = """

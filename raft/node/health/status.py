@@ -537,8 +537,8 @@ def leaderless_reason(context: NodeContext, is_removed: bool, awaited: Sequence[
     if awaited:
         return (
             f"it is waiting for {', '.join(awaited)} before it bootstraps the cluster, because "
-            "the data may be there: start each such node, or remove it from [[members]] in all "
-            "files"
+            "the data may be there: start each such node. If the cluster has run before, let this "
+            "node join again; only in a new one may you remove a node from [[members]]"
         )
     voters = sorted(configuration.voters | configuration.outgoing)
     near = [voter for voter in voters if voter == context.id or context.network.is_connected(voter)]

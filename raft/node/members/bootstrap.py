@@ -113,9 +113,9 @@ class BootstrapWatch:
         if awaited := self.awaited:
             _log.warn(
                 "{id} is waiting for {awaited} before it bootstraps the cluster, because a "
-                "missing node may have data that this node has lost. Start it. If it will never "
-                "start, remove it from [[members]] in the files of all other nodes, and restart "
-                "them.",
+                "missing node may have data that this node has lost. Start it. If the cluster has "
+                "run before, let this node join again. Only if the cluster is new and that node "
+                "will never start, remove it from [[members]] in all files, and restart the nodes.",
                 id=self.context.id,
                 awaited=" and ".join(awaited),
             )

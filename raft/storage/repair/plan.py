@@ -249,6 +249,7 @@ def _unrepairable(directory: str, found: Salvaged, reason: str) -> StorageDamage
     return StorageDamaged(
         path,
         offset,
-        f"the log cannot be repaired: {reason}; restore the data directory, or remove this node "
-        "from the cluster and add it again with an empty directory",
+        f"the log cannot be repaired: {reason}; if a majority of the voters runs without this "
+        "node, remove it and add it again with an empty directory; otherwise keep the directory, "
+        "and recover another node or restore a backup into a new cluster",
     )

@@ -286,7 +286,14 @@ def _would_elect(chosen: Survey, survivors: Sequence[Survey]) -> bool:
     """Return whether the survivors could elect a leader if they were simply started.
 
     A node that lost part of its log does not campaign, and votes only for logs that have that part.
+    One whose directory was wiped has another incarnation, and does not vote.
     """
+    known = {each.id: each.incarnation for each in chosen.configuration.members}
+    survivors = [
+        each
+        for each in survivors
+        if known.get(each.identity.server_id) in ("", each.identity.incarnation)
+    ]
     whole = [each.reached for each in survivors if not each.is_repairing]
     voters = {
         each.identity.server_id for each in survivors if each.lost <= max(whole, default=(0, 0))

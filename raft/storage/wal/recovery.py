@@ -45,8 +45,8 @@ from raft.storage.wal.writer import LogWriter
 
 _HEADER = Struct("<IIQQQB")
 REMEDY = (
-    "an acknowledged part of the log may be lost: restore the data directory, or remove this "
-    "server from the cluster and add it again with an empty directory"
+    "an acknowledged part of the log may be lost: if a majority of the voters runs without this "
+    "node, remove it and add it again with an empty directory; otherwise keep the directory"
 )
 
 
