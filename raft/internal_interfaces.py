@@ -50,17 +50,8 @@ class IClassMachine(ISchemaStateMachine):
     def migrates_to(schema: bytes) -> bool:
         """Return whether the switch from the active schema to `schema` has a migration."""
 
-    def absent_fields() -> tuple[str, ...]:
-        """Return the retired fields that the data lacks, if the next switch has a migration.
-
-        The cluster may have left out the release that had them, so the migration must not use them.
-        The leader writes them into the entry, because later code would find other ones.
-        """
-
-    def switch_to(schema: bytes, context: Context | None, absent: tuple[str, ...] = ()) -> None:
-        """Switch like `switch_schema`, and run the migration with the context of the entry.
-
-        The migration fails if it uses one of the fields in `absent`.
+    def switch_to(schema: bytes, context: Context | None) -> None:
+        """Switch like `switch_schema`, and run the migrations with the context of the entry.
 
         Raises:
             MigrationFailed: a migration raised an exception, and the state is unchanged.

@@ -118,12 +118,14 @@ def restore(
     try:
         return run(cluster, work)
     except (click.Abort, KeyboardInterrupt) as error:
-        failure = click.ClickException(
+        raise _Interrupted(
             "interrupted; if the upload had ended, the cluster still completes the restore, so "
             "check its state"
-        )
-        failure.exit_code = 128 + signal.SIGINT
-        raise failure from error
+        ) from error
+
+
+class _Interrupted(click.ClickException):
+    exit_code = 128 + signal.SIGINT
 
 
 def describe_backup(found: Backup) -> str:

@@ -24,6 +24,7 @@ SHOWN: Final = 200
 _COMMAND: Final = (
     "This command is permanently lost on every node. A client that retries it gets an error."
 )
+_TIMER: Final = "This timer is paused until you run raft timers resume, or cancel it."
 _SWITCH: Final = (
     "The version switch does not happen. The leader tries it again once every node has been "
     "restarted after the skip, so correct the code first. A switch with a migration waits for raft "
@@ -158,7 +159,7 @@ def describe_plan(plan: SkipPlan) -> list[str]:
     what = f"{_words(entry.get('kind'))} of {entry.get('size_bytes', '?')} bytes"
     lines = [
         f"Entry {plan.index} of term {entry.get('term')} is a {what}: {shown}",
-        CONSEQUENCES[str(entry.get("kind"))],
+        _TIMER if shown.startswith('["$timer",') else CONSEQUENCES[str(entry.get("kind"))],
     ]
     if silent := plan.silent():
         lines.append(

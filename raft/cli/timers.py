@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
@@ -30,7 +31,8 @@ def timers() -> None:
 def _connect(cluster: Cluster) -> Iterator[BlockingClient]:
     with cluster.connect() as client:
         try:
-            client.read(["$timers", True, 1])
+            # This asks for the timers after the last name, because one may be too large to send.
+            client.read(["$timers", True, 1, chr(sys.maxunicode)])
         except (CommandError, CommandFailed):
             raise click.ClickException(
                 "this needs a cluster that runs a Coordinated class"

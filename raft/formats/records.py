@@ -30,8 +30,8 @@ Kinds, with their payloads; a name in brackets is a MessagePack array:
     8  restore         a backup that is being restored; see `raft.replica.restoration`
     9  recovery        [cluster id, old cluster id, seconds since 1970, command, old configuration]
     10 skip            [index of the entry that is not executed]
-    11 schema          [fingerprint of the schema that it replaces, the new schema], and for a
-                       migration perhaps a third item: the retired fields that it must not use
+    11 schema          [fingerprint of the schema that it replaces, the new schema];
+                       a third item is ignored
     12 quota           [bytes past which the state machine refuses to grow]
 
 Kinds from 128 on are local to one node's log, and are never replicated.
@@ -405,22 +405,12 @@ def decode_quota(payload: bytes) -> int:
 class _SchemaForm(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     replaced: str
     schema: bytes
-    absent: tuple[str, ...] = ()
+    ignored: tuple[str, ...] = ()
 
 
-def encode_schema(replaced: str, schema: bytes, absent: Sequence[str] = ()) -> bytes:
-    """Return the payload of a SCHEMA entry: the old schema's fingerprint, and the new schema.
-
-    `absent` are the fields that the migration of this switch must not use; it is left out if empty.
-    """
-    return msgspec.msgpack.encode([replaced, schema, absent] if absent else [replaced, schema])
-
-
-def _schema_form(payload: bytes) -> _SchemaForm:
-    try:
-        return msgspec.msgpack.decode(payload, type=_SchemaForm)
-    except UNREADABLE as error:
-        raise BadRecord(0, f"the schema cannot be decoded: {error}") from error
+def encode_schema(replaced: str, schema: bytes) -> bytes:
+    """Return the payload of a SCHEMA entry: the old schema's fingerprint, and the new schema."""
+    return msgspec.msgpack.encode([replaced, schema])
 
 
 def decode_schema(payload: bytes) -> tuple[str, bytes]:
@@ -428,13 +418,11 @@ def decode_schema(payload: bytes) -> tuple[str, bytes]:
 
     Raises `BadRecord` if the payload is malformed.
     """
-    form = _schema_form(payload)
+    try:
+        form = msgspec.msgpack.decode(payload, type=_SchemaForm)
+    except UNREADABLE as error:
+        raise BadRecord(0, f"the schema cannot be decoded: {error}") from error
     return form.replaced, form.schema
-
-
-def decode_absent_fields(payload: bytes) -> tuple[str, ...]:
-    """Return the `absent` of a SCHEMA entry; raise `BadRecord` if the payload is malformed."""
-    return _schema_form(payload).absent
 
 
 def encode_skip(index: int) -> bytes:

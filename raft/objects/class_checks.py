@@ -17,6 +17,7 @@ from zope.interface import providedBy
 
 from raft.errors import BadConfiguration
 from raft.interfaces import IStateMachine
+from raft.objects import migrations
 from raft.objects.methods import Method
 from raft.objects.plan import Plan
 from raft.objects.schema import Schema
@@ -41,6 +42,12 @@ def check_instance(plan: Plan, instance: Any) -> None:
             raise BadConfiguration(
                 f"{plan.name} declares {interface.__name__}, which a node does not use in a "
                 "replicated class; remove it, or write a state machine by hand"
+            )
+    for field in plan.fields:
+        if not hasattr(instance, field.name):
+            raise BadConfiguration(
+                f"{plan.name}.__init__ does not set the field {field.name}; let it call "
+                "self.__attrs_init__(), or remove it"
             )
     for name, value in getattr(instance, "__dict__", {}).items():
         if isinstance(value, _DATA) and looks_like_state(plan, type(instance), name):
@@ -109,6 +116,23 @@ def check_retired(plan: Plan, kind: type, stored: Schema) -> None:
                 f"the switch would erase {plan.name}.{name}, and the retired command "
                 f"{each.name} still uses it. Delete that command; if it has to move the data "
                 "first, upgrade to a release in which it is not retired"
+            )
+
+
+def check_retired_fields(plan: Plan, stored: Schema) -> None:
+    """Raise `BadConfiguration` if a migration is due, and `stored` never knew a retired field.
+
+    That field was added and retired in releases that the cluster has left out. The switch would
+    erase what the migration writes to it.
+    """
+    unknown = {*plan.schema.retired} - {*stored.state, *stored.retired}
+    for each in plan.fields if migrations.due(stored, plan.schema) else ():
+        if each.stored_name in unknown:
+            cause = "did not have it" if stored.format > 1 else "has left no record of it"
+            raise BadConfiguration(
+                f"{plan.name}.{each.name} is retired, and the release that wrote the data {cause}, "
+                "so the migration could lose what it writes there. First upgrade to an earlier "
+                "release that has this field, or delete the field if no migration uses it"
             )
 
 

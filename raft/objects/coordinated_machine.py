@@ -34,7 +34,7 @@ from raft.objects.methods import Method
 from raft.objects.plan import Operation, StateField
 from raft.objects.schema import Schema
 from raft.objects.shapes import from_plain, projected
-from raft.objects.timers import SKIPPED, Timers
+from raft.objects.timers import Timers
 from raft.objects.values import BadValue, plain_of
 from raft.replica.error_facts import class_name
 from raft.replica.outcomes import LOCAL_ERRORS, where
@@ -104,7 +104,8 @@ class CoordinatedMachine(ObjectMachine):
         self.timers = Timers(instance)
         members: list[Operation | StateField] = [*self.plan.operations.values(), *self.plan.fields]
         for each in members:
-            if each.name in RESERVED or each.stored_name in RESERVED & _VERBS:
+            is_verb = isinstance(each, Operation) and each.stored_name in RESERVED & _VERBS
+            if each.name in RESERVED or is_verb:
                 raise BadConfiguration(
                     f"{self.plan.name}.{each.name}: a Coordinated class needs this name itself; "
                     "choose another one"
@@ -117,13 +118,19 @@ class CoordinatedMachine(ObjectMachine):
         super()._activate_schema(active)
         self.is_coordinated = "_raft_timers" in active.state
 
-    def switch_to(
-        self, schema: bytes, context: Context | None, absent: tuple[str, ...] = ()
-    ) -> None:
+    @property
+    def _has_coordination(self) -> bool:
+        """Whether every member has it. Before the first schema, some may run a `Replicated`."""
+        return bool(self.active_schema) and self.is_coordinated
+
+    def switch_to(self, schema: bytes, context: Context | None) -> None:
         """See `IClassMachine`."""
-        was_coordinated = self.is_coordinated
-        super().switch_to(schema, context, absent)
-        if self.is_coordinated and not was_coordinated and context is not None:
+        was_coordinated = self._has_coordination
+        # Only a restore or a recovery gives a cluster without a schema a history.
+        is_new_cluster = not (self.active_schema or self.changes.history)
+        super().switch_to(schema, context)
+        begins = self.is_coordinated and not (was_coordinated or is_new_cluster)
+        if begins and context is not None:
             # Fencing tokens then start from the date, above those of any earlier cluster.
             self.coordination.revived(context)
             # Only a tick ends that step, and no command should be refused until the leader's.
@@ -161,7 +168,7 @@ class CoordinatedMachine(ObjectMachine):
             text = f"start_timer(): the arguments do not fit {operation.name}({types})"
             raise BadValue(text) from error
         due = self.context.time + checks.seconds("seconds", seconds)
-        self.timers.start(_name(name), due, _canonical([operation.stored_name, arguments]))
+        self.timers.start(_name(name), due, [operation.stored_name, arguments])
 
     def _operation_of(self, call: Any) -> Operation | None:
         """Return the operation if `call` is exactly what `self.name` gives, or else None."""
@@ -269,7 +276,7 @@ class CoordinatedMachine(ObjectMachine):
             case [str(verb), str(name)] if verb == TIMER:
                 self._operations = []
                 if self.is_coordinated and self.timers.due_command(name, context.time):
-                    self._atomically(context, self.timers.failed, name, SKIPPED, context.time)
+                    self._atomically(context, self.timers.pause, name, context.time)
                 return True
         return False
 
@@ -292,7 +299,7 @@ class CoordinatedMachine(ObjectMachine):
     def revived(self, context: Context) -> None:
         """See `IRevivedStateMachine`."""
         super().revived(context)
-        if self.is_coordinated:
+        if self._has_coordination:
             self.coordination.revived(context)
 
     # Ticks.
@@ -316,7 +323,7 @@ class CoordinatedMachine(ObjectMachine):
 
     def postpone_timers(self, seconds: float, context: Context) -> None:
         """See `ITimerMachine`."""
-        if self.is_coordinated:
+        if self._has_coordination:
             self._operations = []
             self._atomically(context, self.timers.postpone, seconds)
 
@@ -363,7 +370,7 @@ class CoordinatedMachine(ObjectMachine):
         slices = one_by_one(chunks)
         yield from super().restoring(slices)
         # A snapshot from before the first schema may be of a class without coordination.
-        if (first := next(slices, b"")) or (self.active_schema and self.is_coordinated):
+        if (first := next(slices, b"")) or self._has_coordination:
             yield from self.coordination.restoring(chain([first], slices))
         else:
             yield from self.coordination.restoring(_Coordination().snapshot())

@@ -9,7 +9,6 @@ from __future__ import annotations
 import decimal
 from collections.abc import Callable, Collection, Iterator
 from contextlib import AbstractContextManager, suppress
-from functools import partial
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -191,6 +190,7 @@ class ObjectMachine:
 
     def _check_switch_from(self, stored: Schema) -> None:
         migrations.check_versions(self.plan.name, self.plan.schema, stored)
+        class_checks.check_retired_fields(self.plan, stored)
         class_checks.check_retired(self.plan, type(self._instance), stored)
 
     def switch_obstacle(self) -> str:
@@ -224,25 +224,16 @@ class ObjectMachine:
         """See `IClassMachine`."""
         return bool(self.active_schema and migrations.due(self.active, Schema.decode(schema)))
 
-    def absent_fields(self) -> tuple[str, ...]:
-        """See `IClassMachine`."""
-        kept = self.active.state.keys() | self.plan.schema.state.keys()
-        absent = self.plan.abilities.state.keys() - kept
-        return tuple(sorted(absent)) if self.migrates_to(self.schema) else ()
-
     def switch_schema(self, schema: bytes) -> None:
         """See `ISchemaStateMachine`."""
         self.switch_to(schema, None)
 
-    def switch_to(
-        self, schema: bytes, context: Context | None, absent: tuple[str, ...] = ()
-    ) -> None:
+    def switch_to(self, schema: bytes, context: Context | None) -> None:
         """See `IClassMachine`."""
         before, after, is_first = self.active, Schema.decode(schema), not self.active_schema
         due = [] if is_first else migrations.due(before, after)
         self._state.put_back_fields()
-        during = migrations.between(before, after)
-        effects = self._migrate(due, during, absent, context) if due else b""
+        effects = self._migrate(due, migrations.between(before, after), context) if due else b""
         self._activate_schema(after)
         with _decimals(after):
             self._state.use_schema(after, resets=is_first)
@@ -268,9 +259,7 @@ class ObjectMachine:
         self._tolerated = tuple(found)
         return " ".join(found).encode()
 
-    def _migrate(
-        self, due: list[int], during: Schema, absent: tuple[str, ...], context: Context | None
-    ) -> bytes:
+    def _migrate(self, due: list[int], during: Schema, context: Context | None) -> bytes:
         """Run the one migration in `due` atomically, under the schema `during`.
 
         Returns bytes that represent its changes, for the digest. Raises `MigrationFailed` if it
@@ -278,8 +267,6 @@ class ObjectMachine:
         """
         (version,), before = due, self.active
         function = self.plan.migrations[version]
-        hidden = [each.name for each in self.plan.fields if each.stored_name in absent]
-        run = partial(migrations.run_without, hidden, function, self._instance)
         # It sees the `active_version` of its own release, also if that one is left out.
         during = msgspec.structs.replace(during, version=version)
         self._drop_cached_properties()
@@ -288,7 +275,7 @@ class ObjectMachine:
         try:
             # A collection of millions of new objects would hold the GIL for too long.
             with collector_paused(), decimal.localcontext(DECIMALS):
-                return self._state.migrate(during, run)
+                return self._state.migrate(during, lambda: function(self._instance))
         except Exception as error:
             self._activate_schema(before)
             if isinstance(error, MemoryError | RecursionError | OSError):

@@ -115,27 +115,6 @@ def between(before: Schema, after: Schema) -> Schema:
     return replace(after, state=before.state | after.state)
 
 
-def run_without(names: list[str], function: Callable[[Any], None], instance: Any) -> None:
-    """Run a migration while the fields `names` are deleted; raise `BadValue` if it uses one."""
-    values = {name: getattr(instance, name) for name in names}
-    for name in names:
-        object.__delattr__(instance, name)
-    try:
-        function(instance)
-        used = [name for name in names if hasattr(instance, name)]
-    except AttributeError as error:
-        if not (used := [name for name in names if f"'{name}'" in str(error)]):
-            raise
-    finally:
-        for name, value in values.items():
-            object.__setattr__(instance, name, value)
-    if used:
-        raise BadValue(
-            f"it uses {used[0]}, which is retired and not in the data. If the data has never had "
-            "that field, upgrade to a release that has it first; otherwise remove that use"
-        )
-
-
 def failure_text(function: Any, error: Exception) -> str:
     """Return a message that names a failed migration, its exception's class and the line.
 

@@ -29,7 +29,8 @@ class Signature(Struct, frozen=True):
 class Schema(Struct, frozen=True, omit_defaults=True):
     """All that decides how a log replays, except for the bodies of the methods.
 
-    `migrations` are the versions for which the class has one.
+    `migrations` are the versions for which the class has one. `retired` are the fields that its
+    code still has, although they are not in `state`.
     """
 
     format: int
@@ -38,6 +39,7 @@ class Schema(Struct, frozen=True, omit_defaults=True):
     commands: dict[str, Signature]
     refusals: dict[str, Shape]
     migrations: tuple[int, ...] = ()
+    retired: tuple[str, ...] = ()
 
     def encode(self) -> bytes:
         """Return the schema as JSON with sorted keys, so that equal schemas give equal bytes."""
@@ -96,6 +98,7 @@ class Schema(Struct, frozen=True, omit_defaults=True):
             {name: each for name, each in commands.items() if name not in names},
             {name: each for name, each in refusals.items() if name not in names},
             self.migrations,
+            tuple(sorted(state.keys() & names)),
         )
 
     def check_replays(self, stored: Schema, class_name: str) -> None:

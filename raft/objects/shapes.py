@@ -46,6 +46,8 @@ BYTES: Final = (bytes,)
 to_plain: Final = partial(msgspec.to_builtins, builtin_types=BYTES)
 from_plain: Final = partial(msgspec.convert, builtin_types=BYTES)
 
+_json: Final = msgspec.json.Encoder(order="sorted").encode
+
 NOT_FINITE: Final = ("$inf", "$-inf", "$nan")
 """The strings that represent, in a stored default, the floats that JSON lacks."""
 
@@ -87,8 +89,8 @@ class Shape(Struct, frozen=True, omit_defaults=True):
 
     def members(self, path: str) -> Iterator[str]:
         """Yield a path for each member and alias of each enum inside this shape."""
-        yield from (f"{path}: member {name}" for name in self.names)
-        yield from (f"{path}: alias {name}" for name in self.aliases)
+        yield from (f"{path}: member {each}" for each in self.names.items())
+        yield from (f"{path}: alias {each}" for each in self.aliases.items())
         for at, each in enumerate(self.items):
             yield from each.members(path if self.kind == "union" else f"{path}[{at}]")
         for name, field in self.fields.items():
@@ -316,17 +318,27 @@ def _union_differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
     A union may gain members, unless one of them would read stored numbers differently.
     """
     before = stored.items if stored.kind == "union" else (stored,)
-    kinds = {each.kind for each in before}
+    kinds = {each.kind for each in before if not _is_text(each)}
     # A number that was converted to the former type would now keep its own.
     takes_over = {"float": {"int", "enum"}, "Decimal": {"int", "float", "enum"}}
     gained = {each.kind for each in own.items if each.kind not in kinds and not _is_text(each)}
-    if any(gained & takes_over.get(kind, set()) for kind in kinds):
+    # msgspec applies the limits of one member to all members for the same type of number.
+    numbers = [_number_type(each) for each in own.items]
+    limited = (_number_type(each) for each in own.items if each.limits and each not in before)
+    is_narrowed = any(kind and numbers.count(kind) > 1 for kind in limited)
+    if is_narrowed or any(gained & takes_over.get(kind, set()) for kind in kinds):
         yield f"{path} was {stored}, and is {own}, which would read stored numbers differently"
         return
     for each in before:
         alike = [one for one in own.items if one.kind == each.kind or _is_literal_of(each, one)]
         found = [list(differences(each, one, path)) for one in alike]
         yield from min(found, key=len, default=[f"{path} was {stored}, and is {own}"])
+
+
+def _number_type(shape: Shape) -> str:
+    if shape.kind == "enum":
+        return "" if _is_text(shape) else "int"
+    return shape.kind if shape.kind in ("int", "float") else ""
 
 
 def _is_text(shape: Shape) -> bool:
@@ -369,7 +381,9 @@ def field_differences(stored: Field, own: Field, path: str) -> Iterator[str]:
     yield from found
     if not found and stored.default is not UNSET:
         default = own.default if own.default is UNSET else projected(own.default, stored.shape)
-        if default != stored.default:
+        # A wider type may tell 0 from 0.0 and False.
+        is_retyped = default is not UNSET and own.shape != stored.shape
+        if default != stored.default or (is_retyped and _json(default) != _json(stored.default)):
             now = "none" if default is UNSET else repr(default)
             yield f"{path} had the default {stored.default!r}, and has {now}"
 

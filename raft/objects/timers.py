@@ -28,11 +28,31 @@ import msgspec
 
 from raft.errors import CommandError
 from raft.objects.table import Table
+from raft.objects.values import encode_as_given, encode_sorted
 
 MOST_TIMERS: Final = 2_000_000
 RETRY_SECONDS: Final = 60.0
 SKIPPED: Final = "Skipped"
 """The error of a timer whose entry was skipped. It is paused until an operator resumes it."""
+
+
+def _encoded(command: list[Any]) -> bytes:
+    """Encode a command with sorted keys, because a dict that was made from a set has any order."""
+    try:
+        return encode_sorted(command)
+    except TypeError:
+        # msgspec sorts only keys that are strings.
+        return encode_as_given(_sorted(command))
+
+
+def _sorted(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: _sorted(value[key]) for key in sorted(value, key=_order)}
+    return list(map(_sorted, value)) if isinstance(value, list | tuple) else value
+
+
+def _order(key: Any) -> tuple[str, Any]:
+    return type(key).__name__, tuple(map(_order, key)) if isinstance(key, tuple) else key
 
 
 class Timers:
@@ -50,7 +70,8 @@ class Timers:
 
     def postpone(self, seconds: float) -> None:
         """Postpone all timers, in constant time."""
-        self._instance._raft_offset += seconds
+        # The application's class may forbid assignments.
+        object.__setattr__(self._instance, "_raft_offset", self._offset + seconds)
 
     @property
     def counts(self) -> tuple[int, int]:
@@ -74,11 +95,14 @@ class Timers:
             return None
         return msgspec.msgpack.decode(found[1])
 
-    def start(self, name: str, due: float, command: bytes) -> None:
-        """Add or replace a timer that runs the encoded `command` at the cluster time `due`.
+    def start(self, name: str, due: float, command: list[Any]) -> None:
+        """Add or replace a timer that runs the plain `command` at the cluster time `due`.
 
         Raises `CommandError` if a new timer would exceed `MOST_TIMERS`.
         """
+        self._store(name, due, _encoded(command))
+
+    def _store(self, name: str, due: float, command: bytes) -> None:
         if not self.cancel(name) and len(self._timers) >= MOST_TIMERS:
             raise CommandError("full", "timers of the class")
         due -= self._offset
@@ -95,21 +119,21 @@ class Timers:
         return True
 
     def failed(self, name: str, error: str, time: float) -> None:
-        """Count a failure of a timer's command, and schedule a retry.
-
-        If the command was skipped, the timer is paused instead.
-        """
+        """Count a failure of a timer's command, and schedule a retry."""
         count, due = self._failing.get(name, (0, ""))[0] + 1, time + RETRY_SECONDS
-        self.start(name, due, self._timers[name][1])
+        self._store(name, due, self._timers[name][1])
         self._failing[name] = count, error
-        if error == SKIPPED:
-            del self._agenda[self._timers[name][0], name]
+
+    def pause(self, name: str, time: float) -> None:
+        """Count the skip of a timer's entry as a failure, after which there is no retry."""
+        self.failed(name, SKIPPED, time)
+        del self._agenda[self._timers[name][0], name]
 
     def resume(self, name: str, time: float) -> bool:
         """Make a failing or paused timer due at once, and return whether it was such a timer."""
         if name not in self._failing:
             return False
-        self.start(name, time, self._timers[name][1])
+        self._store(name, time, self._timers[name][1])
         return True
 
     def listed(self, after: str | None, only_failing: bool) -> Iterator[list[Any]]:
@@ -120,7 +144,7 @@ class Timers:
                     self._timers[name],
                     self._failing.get(name, (0, "")),
                 )
-                is_paused = error == SKIPPED
+                is_paused = (due, name) not in self._agenda
                 yield [
                     name,
                     None if is_paused else due + self._offset,

@@ -186,6 +186,9 @@ class _Builder:
         members = [self.of(each, path) for each in info.types]
         exact = {kind: member for kinds, member in members for kind in kinds}
         expected = " or ".join(kind.__name__ for kind in exact)
+        # A union may gain a float or a Decimal, which must not take the numbers of earlier members.
+        members.sort(key=lambda each: (Decimal in each[0], float in each[0]))
+        without_decimal = members[:-1] if float in exact and Decimal in exact else members
 
         def flatten(value: Any) -> Any:
             if (member := exact.get(type(value))) is not None:
@@ -193,7 +196,7 @@ class _Builder:
             for kinds, member in members:
                 if isinstance(value, kinds):
                     return member(value)
-            for _, member in members:
+            for _, member in without_decimal if isinstance(value, int) else members:
                 try:
                     if (converted := member(value)) is not value:
                         return converted
@@ -283,7 +286,7 @@ def plain_of(value: object, path: str, depth: int) -> Any:
             f"put the fields of {type(value).__name__} that you need into a list or a dict"
         )
     if not isinstance(value, tuple | list | dict):
-        return to_plain(value)
+        return bytes(value) if isinstance(value, bytearray | memoryview) else to_plain(value)
     if depth < 1:
         raise BadValue(f"{path}: its lists and dicts nest too deeply; pass it as a string")
     if not isinstance(value, dict):

@@ -10,14 +10,7 @@ from collections.abc import Collection, Iterable
 from hashlib import sha256
 
 from raft.errors import BadConfiguration, StateMachineFailed
-from raft.formats.records import (
-    BadRecord,
-    Kind,
-    Record,
-    decode_absent_fields,
-    decode_schema,
-    encode_schema,
-)
+from raft.formats.records import BadRecord, Kind, Record, decode_schema, encode_schema
 from raft.interfaces import Context, ISchemaStateMachine
 from raft.internal_interfaces import IClassMachine, MigrationFailed
 from raft.replica.outcomes import skip_remedy, where
@@ -30,9 +23,7 @@ def fingerprint(schema: bytes) -> str:
 
 def switch_payload(machine: ISchemaStateMachine, schema: bytes = b"") -> bytes:
     """Return the payload of an entry that activates `schema`, by default the machine's own."""
-    is_own_class = not schema and IClassMachine.providedBy(machine)
-    absent = IClassMachine(machine).absent_fields() if is_own_class else ()
-    return encode_schema(fingerprint(machine.active_schema), schema or machine.schema, absent)
+    return encode_schema(fingerprint(machine.active_schema), schema or machine.schema)
 
 
 def migrates(machine: IClassMachine | None, payload: bytes) -> bool:
@@ -64,7 +55,7 @@ def switch(machine: ISchemaStateMachine | None, payload: bytes, context: Context
             return False
         machine.check_schema(schema)
         if IClassMachine.providedBy(machine):
-            IClassMachine(machine).switch_to(schema, context, decode_absent_fields(payload))
+            IClassMachine(machine).switch_to(schema, context)
         else:
             machine.switch_schema(schema)
     except MigrationFailed:

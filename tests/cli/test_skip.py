@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 
 from raft.cli import main, skip
 from raft.cli.cluster_options import Cluster
+from raft.cli.skip import SkipPlan, describe_plan
 from raft.errors import NotFound, Timeout
 
 A, B, C = (f"tcp:127.0.0.1:{8000 + number}" for number in (1, 2, 3))
@@ -140,3 +141,8 @@ def test_long_commands_are_shown_in_part(asked: Asked, capsys: pytest.CaptureFix
     assert line.startswith("Entry 57 of term 3 is a command in a session of 21 bytes: ")
     assert line.endswith("x...")
     assert len(line) < 300
+
+
+def test_the_skip_of_a_timer_says_how_to_resume_it():
+    entry = {"index": 7, "kind": "command", "command": ["$timer", "expiry"]}
+    assert "raft timers resume" in describe_plan(SkipPlan(entry, ()))[1]

@@ -11,6 +11,7 @@ from raft.errors import BadBackup, BadConfiguration, CommandError, RaftError, Re
 from raft.formats import records
 from raft.interfaces import IStateMachine
 from raft.objects import Coordinated, Replicated, Table, command, migration, query
+from raft.objects.schema import Schema
 from raft.replica import Replica
 from raft.testing import SimCluster
 from tests.node.deployment import Deployment, roll_out, skip_the_failure
@@ -269,30 +270,47 @@ def test_a_release_whose_command_moves_the_data_cannot_be_left_out(hotel):
     assert hotel.read(["everyone"]) == []
 
 
-@pytest.mark.parametrize("use", ["reads a table", "adds", "assigns"])
-def test_a_migration_cannot_use_a_field_that_is_retired_already(hotel, use):
+def test_no_migration_runs_beside_a_retired_field_that_the_cluster_never_had(hotel, tmp_path):
     @define
-    class Later(Renamed, retired=["guests", "people", "runs", "add"]):
-        @migration(2)
-        def split_names(self) -> None:
-            if use == "reads a table":
-                len(self.people)
-            else:
-                self.runs = self.runs + 1 if use == "adds" else 1
+    class Later(Renamed, retired=["guests", "people", "add"]): ...
 
+    hotel.run(hotel.caller.backup(tmp_path / "backup"))
+    with pytest.raises(BadConfiguration, match=r"Later\.people is retired, and the release"):
+        hotel.install("n1", Later)
+    hotel.install("n1", Hotel)
+    roll_out(hotel, Renamed)
     roll_out(hotel, Later)
-    error = hotel.nodes[hotel.leader].status()["migration_error"]
-    assert f"it uses {'people' if use == 'reads a table' else 'runs'}, which is retired" in error
-    assert hotel.read(["state"]) == [0, 1, []]
-    roll_out(hotel, Hotel)
-    assert (len(hotel.read(["everyone"])), hotel.failures()) == (1, {})
+    with pytest.raises(BadBackup, match=r"Later\.people is retired, and the release"):
+        hotel.run(hotel.caller.restore(tmp_path / "backup", replace=True))
+    assert (hotel.read(["state"]), hotel.failures()) == ([1, 0, []], {})
 
 
-def test_a_switch_with_absent_fields_stays_readable():
-    stored = bytes.fromhex("93a161c4027b7d91a472756e73")
-    assert records.encode_schema("a", b"{}", ["runs"]) == stored
-    assert records.decode_schema(stored) == ("a", b"{}")
-    assert records.decode_absent_fields(stored) == ("runs",)
+def test_a_field_that_was_retired_before_a_migration_may_stay_and_come_back(hotel):
+    @define
+    class Retiring(Hotel, retired=["calls"]):
+        calls: int = 0
+
+    @define
+    class Migrating(Renamed, retired=["guests", "calls"]):
+        calls: int = 0
+
+    @define
+    class Counting(Migrating, retired=["guests"]):
+        def person(self, name: str) -> Person:
+            self.calls += 1
+            return Person(*name.split())
+
+    for code in (Retiring, Migrating, Counting):
+        roll_out(hotel, code)
+    assert (hotel.read(["state"]), hotel.failures()) == ([1, 0, ["Lovelace"]], {})
+
+
+def test_schemas_with_retired_fields_stay_readable():
+    entry = bytes.fromhex("93a161c4027b7d91a472756e73")
+    assert records.decode_schema(entry) == ("a", b"{}")
+    stored = b'{"commands":{},"format":2,"refusals":{},"retired":["runs"],"state":{},"version":1}'
+    assert Schema.decode(stored).retired == ("runs",)
+    assert Schema.decode(stored).encode() == stored
 
 
 def test_a_switch_is_replayed_by_code_that_has_added_and_retired_a_field_since(hotel):

@@ -243,7 +243,8 @@ def test_what_is_retired_is_replayed_then_refused_and_can_then_be_deleted() -> N
     assert node.instance.last is None
     later = Direct(load(RETIRED).Hall())
     later.machine.restore(iter([node.snapshot()]))
-    assert (list(later.instance.seats), later.machine.schema) == (["A1"], node.machine.schema)
+    assert list(later.instance.seats) == ["A1"]
+    assert later.machine.schema == node.machine.schema.replace(b',"retired":["last"]', b"")
 
 
 def test_additions_roll_out_node_by_node() -> None:

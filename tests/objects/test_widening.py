@@ -1,4 +1,4 @@
-"""A backup is restored without asking the members only if all later code can read it."""
+"""Wider types: which values they store before the switch, and which backups they can read."""
 
 from __future__ import annotations
 
@@ -14,6 +14,8 @@ from msgspec import Meta
 from raft.errors import BadBackup
 from raft.objects import Replicated, Table, command
 from raft.objects.plan import plan_of
+from raft.objects.shapes import differences, field_differences, field_of, shape_of
+from raft.objects.values import Converter, Use
 from tests.node.deployment import Deployment, roll_out
 
 MEMBERS = [
@@ -36,7 +38,8 @@ NUMBERS = [
     Annotated[int, Meta(le=9)],
     Annotated[int, Meta(le=99)],
 ]
-TYPES = [*ENUMS, *LITERALS, *NUMBERS, str]
+MIXED = [float | Literal["a"], float | Literal["a", 1], ENUMS[0] | ENUMS[5], ENUMS[0] | Literal[1]]
+TYPES = [*ENUMS, *LITERALS, *NUMBERS, *MIXED, str]
 
 
 class Base(Replicated):
@@ -74,3 +77,33 @@ def test_a_backup_is_refused_that_only_the_leaders_code_can_read(tmp_path):
             cluster.run(cluster.caller.restore(tmp_path / "backup", replace=True))
         cluster.advance(3)
         assert cluster.failures() == {}
+
+
+@pytest.mark.parametrize(
+    ("narrow", "wide", "value"),
+    [(float, Decimal | float, 0), (ENUMS[5], float | ENUMS[5], 1), (int, float | int, ENUMS[5].A)],
+)
+def test_a_wider_type_stores_a_value_as_the_former_one_did(narrow, wide, value):
+    before, after = (shape_of(each, "row") for each in (narrow, wide))
+    old = Converter(narrow, "row", Use.STORED, before, before)
+    new = Converter(wide, "row", Use.STORED, after, before)
+    assert new.checked(value)[1] == old.checked(value)[1]
+
+
+@pytest.mark.parametrize(("wide", "default"), [(int | float, 0.0), (int | bool, False)])
+def test_a_default_keeps_its_type(wide, default):
+    stored, shape = field_of(shape_of(int, "n"), 0, "n"), shape_of(wide, "n")
+    assert list(field_differences(stored, field_of(shape, 0, "n"), "n")) == []
+    assert list(field_differences(stored, field_of(shape, default, "n"), "n")) == [
+        f"n had the default 0, and has {default}"
+    ]
+
+
+def test_a_result_that_no_float_holds_does_not_become_a_decimal():
+    before, after, value = shape_of(float, "n"), shape_of(float | Decimal, "n"), (1 << 53) + 1
+    assert Converter(float | Decimal, "n", Use.RESULT, after, before).checked(value)[0] == value
+
+
+def test_a_union_cannot_gain_limits_for_its_numbers():
+    wide = shape_of(int | Annotated[int, Meta(le=9)], "n")
+    assert "numbers differently" in next(differences(shape_of(int, "n"), wide, "n"))

@@ -97,8 +97,7 @@ class ReplayingReplica(Replica):
             raise BadConfiguration(obstacle)
         self._enter(self.last_applied + 1, self.last_applied_term, *[self.last_time_us] * 2)
         try:
-            machine = self.class_machine
-            machine.switch_to(machine.schema, self._context, machine.absent_fields())
+            self.class_machine.switch_to(self.class_machine.schema, self._context)
         except MigrationFailed as error:
             raise StateMachineFailed(
                 f"the switch to this code's schema would not happen: {error}"

@@ -1,0 +1,123 @@
+"""Timers and jobs keep their values, and unusual classes and backups stop no node."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+from attrs import Factory, define
+
+from raft.errors import BadConfiguration
+from raft.interfaces import IStateMachine
+from raft.objects import BlockingProxy, Coordinated, Replicated, Table, command, query
+from tests.node.deployment import Deployment, roll_out
+
+LIKE_A_NAN = (203, -1, -8, 0, 0, 0, 0, 0, 0)
+"""In MessagePack these numbers contain the bytes of a negative NaN."""
+
+
+class Skipped(Exception): ...
+
+
+@define(on_setattr=attrs.setters.frozen)
+class Relay(Coordinated):
+    received: Table[str, tuple[int, ...]] = Factory(Table)
+
+    @command
+    def start(self) -> None:
+        self.start_timer("numbers", 1, self.receive, LIKE_A_NAN, {1: 0, -1: 0}, {"b": 0, "aa": 0})
+        self.start_timer("failing", 1, self.fail)
+        self.enqueue("frames", [bytearray(b"a"), memoryview(b"b")])
+
+    @command
+    def receive(self, numbers: tuple[int, ...], some: dict[int, int], more: dict[str, int]) -> None:
+        self.received.update(numbers=numbers, keys=(*some, *map(len, more)))
+
+    @command
+    def fail(self) -> None:
+        raise Skipped
+
+    @query
+    def find(self, name: str) -> tuple[int, ...]:
+        return self.received[name]
+
+
+class RemoteRelay(BlockingProxy, Relay): ...
+
+
+@pytest.fixture
+def relay():
+    with Deployment(Relay) as cluster:
+        cluster.write(["start"])
+        yield cluster
+
+
+def test_a_timer_gets_its_arguments_with_sorted_keys(relay):
+    assert RemoteRelay(relay).find("numbers") == LIKE_A_NAN
+    assert RemoteRelay(relay).find("keys") == (-1, 1, 2, 1)
+
+
+def test_a_job_keeps_any_bytes(relay):
+    assert list(relay.blocking_coordination().queue("frames").get().value) == [b"a", b"b"]
+
+
+def test_no_exception_pauses_a_timer(relay):
+    relay.advance(61)
+    ((_, due, _, failures, error),) = relay.read(["$timers", True, 5])
+    assert (due is None, failures, error) == (False, 2, "Skipped")
+
+
+def test_a_class_that_forbids_assignments_is_restored(relay, tmp_path):
+    relay.run(relay.caller.backup(tmp_path / "backup"))
+    relay.run(relay.caller.restore(tmp_path / "backup", replace=True))
+    relay.advance(2)
+    assert relay.failures() == {}
+
+
+def counter(base, version):
+    @define
+    class Counter(base, version=version):
+        count: int = 0
+
+        @command
+        def add(self) -> int:
+            self.count += 1
+            return self.count
+
+    return Counter
+
+
+@pytest.mark.parametrize("writes_first", [True, False])
+def test_a_cluster_becomes_coordinated_after_restoring_an_empty_backup(writes_first, tmp_path):
+    with Deployment(counter(Replicated, 1)) as cluster:
+        cluster.run(cluster.caller.backup(tmp_path / "backup"))
+        cluster.write(["add"])
+        cluster.run(cluster.caller.restore(tmp_path / "backup", replace=True))
+        cluster.caller = cluster.client()
+        if writes_first:
+            cluster.write(["add"])
+        cluster.advance(15)
+        cluster.run(cluster.nodes["n1"].take_snapshot())
+        roll_out(cluster, counter(Coordinated, 2))
+        assert cluster.write(["add"]) == 1 + writes_first
+        with cluster.blocking_coordination().lock("import") as hold:
+            assert hold.token > 1 << 32
+        cluster.advance(15)
+        states = {b"".join(each.replica.machine.snapshot()) for each in cluster.nodes.values()}
+        assert (len(states), cluster.failures()) == (1, {})
+
+
+def test_a_field_with_a_reserved_name_can_be_renamed():
+    @define
+    class Renamed(Coordinated, renamed={"quotas": "limits"}):
+        quotas: int = 0
+
+    assert b'"limits"' in IStateMachine(Renamed()).schema
+
+
+def test_an_init_that_leaves_out_a_field_is_refused():
+    @define(init=False)
+    class Incomplete(Coordinated):
+        def __init__(self) -> None: ...
+
+    with pytest.raises(BadConfiguration, match="__attrs_init__"):
+        IStateMachine(Incomplete())
