@@ -43,6 +43,7 @@ from raft.formats.encryption import ENCRYPTED, ChunkCipher, NotAuthentic
 from raft.formats.records import BadRecord, decode_configuration, encode_configuration
 from raft.interfaces import ISnapshotWriter, SnapshotMeta
 from raft.storage.files import NO_DESCRIPTOR, Files, failure, keys_of, read_all, sync, write_all
+from raft.storage.remedy import REPLACE_NODE
 
 FORMAT_VERSION = 1
 MAGIC = b"RAFTSNP\n"
@@ -56,8 +57,8 @@ MOST_META_BYTES = 1 << 24
 _NAME = re.compile(r"snapshot-(\d{20})-(\d{20})\.snap")
 _TEMPORARY = re.compile(_NAME.pattern + r"\.[0-9a-f]+\.tmp")
 REMEDY = (
-    "the node falls back to the snapshot before it if the log reaches that far; otherwise, if a "
-    "majority of the voters runs without it, remove it and add it again with an empty directory"
+    "the node falls back to the snapshot before it if the log reaches that far; failing that, "
+    f"{REPLACE_NODE}"
 )
 
 

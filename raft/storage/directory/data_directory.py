@@ -46,6 +46,7 @@ from raft.storage.directory.checkpoint import read_checkpoint, write_checkpoint
 from raft.storage.directory.divergence import Divergence, read_divergence, write_divergence
 from raft.storage.directory.starts import PeerStartHistories, begin_life, read_peers, write_peers
 from raft.storage.files import Files, RealFiles, failure, read_all, replace_file
+from raft.storage.remedy import REPLACE_NODE
 
 _log = Logger(namespace="raft.storage")
 
@@ -515,6 +516,6 @@ def _damaged(path: str, reason: str) -> StorageDamaged:
     return StorageDamaged(
         path,
         0,
-        f"the identity is unusable: {reason}; restore it from a backup of this same directory, or "
-        "remove this node and add it again with an empty directory",
+        f"the identity is unusable: {reason}; restore it from a backup of this same directory; or, "
+        f"{REPLACE_NODE}",
     )

@@ -31,6 +31,7 @@ from raft.errors import BadConfiguration, StorageDamaged
 from raft.formats.start_history import KEPT, NAME_CHARACTERS, StartHistory
 from raft.storage.directory.reserved_space import replace_in_reserved_space
 from raft.storage.files import Files, failure, read_all
+from raft.storage.remedy import REPLACE_NODE
 
 START_HISTORY_NAME = "lives"
 PEER_START_HISTORY_NAME = "peer-lives"
@@ -215,8 +216,7 @@ def _damaged(path: str, reason: str) -> StorageDamaged:
     return StorageDamaged(
         path,
         0,
-        f"the start history is unusable: {reason}; remove this node and add it again with an "
-        "empty directory",
+        f"the start history is unusable: {reason}; {REPLACE_NODE}",
     )
 
 

@@ -45,6 +45,7 @@ from raft.core.outputs import HardState
 from raft.errors import BadConfiguration, StorageDamaged
 from raft.runtime.defaults import SEGMENT_SIZE_BYTES
 from raft.storage.files import Files, read_all, replace_file
+from raft.storage.remedy import REPLACE_NODE
 from raft.storage.wal.recovery import Recovery
 from raft.storage.wal.writer import MarkSave
 
@@ -170,8 +171,7 @@ def _damaged(path: str, reason: str) -> StorageDamaged:
     return StorageDamaged(
         path,
         0,
-        f"the record of a repair is unusable: {reason}; remove this node from the cluster and add "
-        "it again with an empty directory",
+        f"the record of a repair is unusable: {reason}; {REPLACE_NODE}",
     )
 
 

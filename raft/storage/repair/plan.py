@@ -24,6 +24,7 @@ from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.directory.starts import read_peers
 from raft.storage.files import Files, failure
 from raft.storage.readonly import ReadOnlyFiles
+from raft.storage.remedy import REPLACE_NODE
 from raft.storage.repair.execution import DONE, FETCHING, MOVING, Repair, begin, end, finish
 from raft.storage.repair.salvage import Salvaged, salvage
 from raft.storage.snapshots import SnapshotFiles
@@ -249,7 +250,5 @@ def _unrepairable(directory: str, found: Salvaged, reason: str) -> StorageDamage
     return StorageDamaged(
         path,
         offset,
-        f"the log cannot be repaired: {reason}; if a majority of the voters runs without this "
-        "node, remove it and add it again with an empty directory; otherwise keep the directory, "
-        "and recover another node or restore a backup into a new cluster",
+        f"the log cannot be repaired: {reason}; {REPLACE_NODE}",
     )

@@ -10,6 +10,7 @@ from raft.errors import InvariantViolated, StorageDamaged
 from raft.formats.encryption import ADDED_BYTES, NotAuthentic
 from raft.formats.records import HEADER, HEADER_BYTES, LARGE_BYTES, is_intact
 from raft.storage.files import Files, read_all
+from raft.storage.remedy import REPLACE_NODE
 from raft.storage.wal import frames
 from raft.storage.wal.index import SegmentIndex, Span
 from raft.storage.wal.segments import Segment, close_fd, open_fd
@@ -224,6 +225,5 @@ class EntryReader:
         return StorageDamaged(
             segment.path,
             offset,
-            "the data has changed since it was written; check the disk, then remove this node "
-            "and add it again with an empty directory",
+            f"the data has changed since it was written, so check the disk; {REPLACE_NODE}",
         )

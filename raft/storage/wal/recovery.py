@@ -36,6 +36,7 @@ from raft.formats.records import (
     note_skip,
 )
 from raft.storage.files import Files, keys_of, read_all, sync, write_all
+from raft.storage.remedy import REPLACE_NODE
 from raft.storage.wal import frames, segments
 from raft.storage.wal.frames import Frame
 from raft.storage.wal.index import SegmentIndex
@@ -44,10 +45,7 @@ from raft.storage.wal.segments import HEADER_BLOCK_BYTES, Segment
 from raft.storage.wal.writer import LogWriter
 
 _HEADER = Struct("<IIQQQB")
-REMEDY = (
-    "an acknowledged part of the log may be lost: if a majority of the voters runs without this "
-    "node, remove it and add it again with an empty directory; otherwise keep the directory"
-)
+REMEDY = f"an acknowledged part of the log may be lost: {REPLACE_NODE}"
 
 
 @define(eq=False)

@@ -40,6 +40,7 @@ from zlib_ng.zlib_ng import crc32
 from raft.errors import BadConfiguration, StorageDamaged
 from raft.formats.encryption import ENCRYPTED, NOTE_BYTES, FileCipher, NotAuthentic
 from raft.storage.files import Files, keys_of, sync, write_all
+from raft.storage.remedy import REPLACE_NODE
 
 FORMAT_VERSION = 1
 MAGIC = b"RAFTLOG\n"
@@ -112,12 +113,11 @@ def decode_header(content: bytes, path: str, number: int, incarnation: int, size
             segment or data directory.
         BadConfiguration: it was written by a newer version of this library.
     """
-    remedy = "restore the file, or remove this node and add it again with an empty directory"
     if len(content) < HEADER.size:
-        raise StorageDamaged(path, 0, f"the segment is cut short within its header; {remedy}")
+        raise StorageDamaged(path, 0, f"the segment is cut short within its header; {REPLACE_NODE}")
     magic, version, checksum, segment_id, found_number, owner, least = HEADER.unpack_from(content)
     if magic != MAGIC or crc32(content[16 : HEADER.size], crc32(content[:12])) != checksum:
-        raise StorageDamaged(path, 0, f"the segment's header is damaged; {remedy}")
+        raise StorageDamaged(path, 0, f"the segment's header is damaged; {REPLACE_NODE}")
     if version & ~ENCRYPTED > FORMAT_VERSION:
         raise BadConfiguration(
             f"{path} has log format {version & ~ENCRYPTED}, but this release supports only up to "
@@ -129,16 +129,16 @@ def decode_header(content: bytes, path: str, number: int, incarnation: int, size
             0,
             (
                 f"the file's name says segment {number}, but its header says {found_number}; "
-                f"{remedy}"
+                f"{REPLACE_NODE}"
             ),
         )
     if incarnation and owner and owner != incarnation:
         raise StorageDamaged(
-            path, 0, f"the segment belongs to another data directory ({owner:016x}); {remedy}"
+            path, 0, f"the segment belongs to another data directory ({owner:016x}); {REPLACE_NODE}"
         )
     if size_bytes < least:
         raise StorageDamaged(
-            path, size_bytes, f"the segment is cut short: it had {least} bytes; {remedy}"
+            path, size_bytes, f"the segment is cut short: it had {least} bytes; {REPLACE_NODE}"
         )
     return int(segment_id)
 
