@@ -171,6 +171,7 @@ def test_a_blocking_proxy_waits_for_a_change_that_a_timer_makes(either):
 @pytest.mark.parametrize("style", ["blocking", "asyncio"])
 def test_a_proxy_waits_in_the_time_of_the_cluster_after_a_restore(cluster, style, tmp_path):
     client, path = cluster.client(), str(tmp_path / "backup")
+    BlockingHall(cluster).flood(1)
     cluster.run(client.backup(path))
     # After the restore, the leader's next tick makes the queues ready.
     ready_at = cluster.nodes[cluster.leader].ticks._not_before = cluster.seconds + 3
