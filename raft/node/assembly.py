@@ -185,6 +185,14 @@ def _identity(node: Components, directory: DataDirectory) -> Identity:
     )
 
 
+def _is_joining(recovered: Recovered, directory: DataDirectory) -> bool:
+    """Return whether the last stored configuration lacks this node's data directory."""
+    known = [recovered.snapshot.configuration] if recovered.snapshot else []
+    known += [each for _, each in recovered.configurations]
+    member = known[-1].member(directory.identity.server_id) if known else None
+    return member is None or member.incarnation not in ("", directory.identity.incarnation)
+
+
 def _recover(node: Components, directory: DataDirectory) -> Recovered:
     recovered, repair = recover(node.storage, directory, node.settings.repair)
     node.log_repair = LogRepair(node.reactor, directory, repair)
@@ -196,7 +204,8 @@ def _recover(node: Components, directory: DataDirectory) -> Recovered:
     if node.settings.hold or directory.divergence() is not None:
         return recovered
     records = stored_records(node.storage, recovered, node.replica.last_applied + 1)
-    run("check_schema", node.replica.check_log, records, recovered.skips.values())
+    is_joining = _is_joining(recovered, directory)
+    run("check_schema", node.replica.check_log, records, recovered.skips.values(), is_joining)
     node.changed_replay = replay_to_checkpoint(
         node.replica, node.machine_calls, node.storage, recovered, directory.checkpoint()
     )

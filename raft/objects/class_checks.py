@@ -128,11 +128,11 @@ def check_retired_fields(plan: Plan, stored: Schema) -> None:
     unknown = {*plan.schema.retired} - {*stored.state, *stored.retired}
     for each in plan.fields if migrations.due(stored, plan.schema) else ():
         if each.stored_name in unknown:
-            cause = "did not have it" if stored.format > 1 else "has left no record of it"
             raise BadConfiguration(
-                f"{plan.name}.{each.name} is retired, and the release that wrote the data {cause}, "
-                "so the migration could lose what it writes there. First upgrade to an earlier "
-                "release that has this field, or delete the field if no migration uses it"
+                f"{plan.name}.{each.name} is retired, and the release that wrote the data left no "
+                "record of it, so the migration could lose what it writes there. First switch to "
+                "a release that has this field and does not need this migration, or that does not "
+                "retire the field; or delete the field if no migration uses it"
             )
 
 

@@ -130,6 +130,7 @@ class Schema(Struct, frozen=True, omit_defaults=True):
         return self.in_format(stored.format)._differences(stored.in_format(self.format))
 
     def _differences(self, stored: Schema) -> Iterator[str]:
+        is_exact = stored.format > 1
         if stored.version > self.version:
             yield f"its version was {stored.version}, and is {self.version}"
         for version in sorted({*stored.migrations} - {*self.migrations}):
@@ -137,7 +138,7 @@ class Schema(Struct, frozen=True, omit_defaults=True):
             yield f"the migration to version {version} is gone (its body may become a `raise`)"
         for name, field in stored.state.items():
             if name in self.state:
-                yield from field_differences(field, self.state[name], name)
+                yield from field_differences(field, self.state[name], name, is_exact)
             elif name == "_raft_timers":
                 yield "its base class was Coordinated, and must stay so"
             elif not name.startswith("_raft_"):
@@ -146,10 +147,12 @@ class Schema(Struct, frozen=True, omit_defaults=True):
             if (own := self.commands.get(name)) is None:
                 yield f"the command {name} is gone"
             else:
-                yield from differences(signature.arguments, own.arguments, f"{name}()")
-                yield from differences(signature.result, own.result, f"the result of {name}()")
+                yield from differences(signature.arguments, own.arguments, f"{name}()", is_exact)
+                yield from differences(
+                    signature.result, own.result, f"the result of {name}()", is_exact
+                )
         for name, shape in stored.refusals.items():
             if name not in self.refusals:
                 yield f"the refusal {name} is gone"
             else:
-                yield from differences(shape, self.refusals[name], name)
+                yield from differences(shape, self.refusals[name], name, is_exact)

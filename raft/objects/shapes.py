@@ -285,10 +285,13 @@ def spelled_out(plain: Any, prefix: str = "") -> Any:
     return f"{prefix}{plain}" if isinstance(plain, float) and not math.isfinite(plain) else plain
 
 
-def differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
-    """Yield the incompatibilities that keep code with the shape `own` from replaying `stored`."""
+def differences(stored: Shape, own: Shape, path: str, is_exact: bool = True) -> Iterator[str]:
+    """Yield the incompatibilities that keep code with the shape `own` from replaying `stored`.
+
+    Unless `is_exact`, a default may change from 0 to 0.0 in any type, as schema format 1 allowed.
+    """
     if own.kind == "union":
-        yield from _union_differences(stored, own, path)
+        yield from _union_differences(stored, own, path, is_exact)
         return
     if _is_literal_of(stored, own):
         return
@@ -301,10 +304,10 @@ def differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
             yield f"{path} has lost the value {value!r}"
     yield from _member_differences(stored, own, path)
     for before, now in zip(stored.items, own.items, strict=True):
-        yield from differences(before, now, path)
+        yield from differences(before, now, path, is_exact)
     for name, field in stored.fields.items():
         if name in own.fields:
-            yield from field_differences(field, own.fields[name], f"{path}.{name}")
+            yield from field_differences(field, own.fields[name], f"{path}.{name}", is_exact)
         else:
             yield f"{path}.{name} is gone"
     for name, field in own.fields.items():
@@ -312,7 +315,7 @@ def differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
             yield f"{path}.{name} is new and has no default"
 
 
-def _union_differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
+def _union_differences(stored: Shape, own: Shape, path: str, is_exact: bool) -> Iterator[str]:
     """Yield the reasons why code with the union type `own` cannot replay values of `stored`.
 
     A union may gain members, unless one of them would read stored numbers differently.
@@ -331,7 +334,7 @@ def _union_differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
         return
     for each in before:
         alike = [one for one in own.items if one.kind == each.kind or _is_literal_of(each, one)]
-        found = [list(differences(each, one, path)) for one in alike]
+        found = [list(differences(each, one, path, is_exact)) for one in alike]
         yield from min(found, key=len, default=[f"{path} was {stored}, and is {own}"])
 
 
@@ -342,7 +345,7 @@ def _number_type(shape: Shape) -> str:
 
 
 def _is_text(shape: Shape) -> bool:
-    return shape.kind == "enum" and all(isinstance(each, str) for each in shape.values)
+    return shape.kind == "enum" and not any(isinstance(each, int) for each in shape.values)
 
 
 def _is_literal_of(stored: Shape, own: Shape) -> bool:
@@ -375,17 +378,28 @@ def _member_differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
             yield f"{path}: the member {name} is gone (to rename it, keep {name} as an alias)"
 
 
-def field_differences(stored: Field, own: Field, path: str) -> Iterator[str]:
+def field_differences(stored: Field, own: Field, path: str, is_exact: bool = True) -> Iterator[str]:
     """Yield the incompatibilities between two fields' types, or else between their defaults."""
-    found = list(differences(stored.shape, own.shape, path))
+    found = list(differences(stored.shape, own.shape, path, is_exact))
     yield from found
     if not found and stored.default is not UNSET:
         default = own.default if own.default is UNSET else projected(own.default, stored.shape)
-        # A wider type may tell 0 from 0.0 and False.
-        is_retyped = default is not UNSET and own.shape != stored.shape
-        if default != stored.default or (is_retyped and _json(default) != _json(stored.default)):
+        if default != stored.default or (is_exact and _is_retyped(stored, own)):
             now = "none" if default is UNSET else repr(default)
             yield f"{path} had the default {stored.default!r}, and has {now}"
+
+
+def _is_retyped(stored: Field, own: Field) -> bool:
+    """Return whether two equal defaults are read as different types, such as 0 and 0.0."""
+    try:
+        before, now = (
+            msgspec.json.decode(_json(each.default), type=strict_type(each.shape))
+            for each in (stored, own)
+        )
+    except PLAIN_ERRORS:
+        # The default has an infinite float or a NaN, which is stored as a string.
+        return False
+    return _json(projected(to_plain(now), stored.shape)) != _json(before)
 
 
 def projected(value: Any, shape: Shape) -> Any:

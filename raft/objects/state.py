@@ -267,6 +267,8 @@ class State:
     def migrate(self, during: Schema, run: Callable[[], None]) -> bytes:
         """Run a migration under the schema `during`. An error undoes it.
 
+        It fails if it writes to a table that is retired already, because those rows would be lost.
+
         Returns bytes for the digest: the changed fields, and a checksum of each table that was
         written.
         """
@@ -278,6 +280,7 @@ class State:
             for storage in self._tables.values():
                 storage.decode = storage.counting_decode  # type: ignore[method-assign]
             run()
+            self._refuse_retired(written.tables, during)
             effects = self.commit()[1]
             tables = sorted(each.field.stored_name for each in written.tables if each.is_active)
             return effects + _encode([(name, self._tables[name].checksum()) for name in tables])
@@ -294,6 +297,17 @@ class State:
             for all_keys, all_rows in leaves.values():
                 while all_keys:
                     del all_keys[-1], all_rows[-1]
+
+    def _refuse_retired(self, written: set[TableStorage], during: Schema) -> None:
+        # Later code that replays the switch may have further tables, or use a retired one again.
+        retired = ({*during.retired} & {*self._plan.schema.retired}) - during.state.keys()
+        for name in sorted(
+            each.field.name for each in written if each.field.stored_name in retired
+        ):
+            raise BadValue(
+                f"it writes to {name}, which is retired; remove that write, or install a release "
+                "in which the table is not retired"
+            )
 
     def commit(self, finish: Callable[[], bytes] | None = None) -> tuple[list[Key], bytes]:
         """Keep the changes of the running command; raise for a bad value.

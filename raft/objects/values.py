@@ -157,7 +157,7 @@ class _Builder:
             if isinstance(value, tuple | list):
                 return list(map(item, value))
             if isinstance(value, set | frozenset) and self._use is Use.ARGUMENT:
-                return sorted(map(item, value), key=content_of)
+                return sorted(map(item, value), key=lambda each: encode_sorted(to_plain(each)))
             return self._unexpected(value, "a sequence", path)
 
         return flatten
@@ -177,7 +177,10 @@ class _Builder:
 
         def flatten(value: Any) -> Any:
             if isinstance(value, dict):
-                return {key: item(each) for key, each in value.items()}
+                return {
+                    _normal_datetime(key, path) if type(key) is datetime else key: item(each)
+                    for key, each in value.items()
+                }
             return self._unexpected(value, "a dict", path)
 
         return flatten

@@ -663,16 +663,19 @@ class Replica:
         # The hot paths advance `last_applied` only at the end of a run of commands.
         return max(self._context.index, self.last_applied, self._slice_first)
 
-    def check_log(self, records: Iterable[Record], skipped: Collection[int]) -> None:
+    def check_log(
+        self, records: Iterable[Record], skipped: Collection[int], is_joining: bool = False
+    ) -> None:
         """Raise `BadConfiguration` if the log's schemas show that this code cannot replay it.
 
         `records` are the stored entries after `last_applied`, and `skipped` are the indexes that
-        the log skips.
+        the log skips. The log of a node that `is_joining` may end long before the cluster's, so it
+        does not show from which schema the next switch begins.
         """
         if self.schemas is not None:
             last = schemas.check_log(self.schemas, records, skipped)
             if self.class_machine is not None:
-                self.class_machine.check_start(last)
+                self.class_machine.check_start(b"" if is_joining else last)
 
     def end_slice(self) -> None:
         """Make `apply` return after the current entry. Another thread may call this."""

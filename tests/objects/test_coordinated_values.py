@@ -106,6 +106,22 @@ def test_a_cluster_becomes_coordinated_after_restoring_an_empty_backup(writes_fi
         assert (len(states), cluster.failures()) == (1, {})
 
 
+@pytest.mark.parametrize("base", [Replicated, Coordinated])
+def test_writes_right_behind_the_restore_of_an_empty_backup_stay(base, tmp_path):
+    with Deployment(counter(base, 1)) as cluster:
+        cluster.run(cluster.caller.backup(tmp_path / "backup"))
+        cluster.write(["add"])
+        node, counts = cluster.nodes[cluster.leader], []
+        restored = cluster.caller.restore(tmp_path / "backup", replace=True)
+        while not node.replica.revived_index:
+            node.write(["add"]).addCallback(counts.append)
+            cluster.advance(0.0002)
+        cluster.run(restored)
+        cluster.advance(1)
+        assert counts[-1] < max(counts)
+        assert cluster.run(cluster.client().write(["add"])) == counts[-1] + 1
+
+
 def test_a_field_with_a_reserved_name_can_be_renamed():
     @define
     class Renamed(Coordinated, renamed={"quotas": "limits"}):

@@ -7,12 +7,14 @@ import math
 import pytest
 from attrs import Factory, define, frozen
 
+from raft import Member
 from raft.errors import BadBackup, BadConfiguration, CommandError, RaftError, Refused
 from raft.formats import records
 from raft.interfaces import IStateMachine
 from raft.objects import Coordinated, Replicated, Table, command, migration, query
 from raft.objects.schema import Schema
 from raft.replica import Replica
+from raft.storage.memory import MemoryStorage
 from raft.testing import SimCluster
 from tests.node.deployment import Deployment, roll_out, skip_the_failure
 
@@ -303,6 +305,44 @@ def test_a_field_that_was_retired_before_a_migration_may_stay_and_come_back(hote
     for code in (Retiring, Migrating, Counting):
         roll_out(hotel, code)
     assert (hotel.read(["state"]), hotel.failures()) == ([1, 0, ["Lovelace"]], {})
+
+
+def test_a_migration_cannot_move_rows_into_a_retired_table(hotel):
+    @define
+    class Retiring(Hotel, retired=["people"]):
+        people: Table[int, Person] = Factory(Table)
+
+    @define
+    class Mistaken(Renamed, retired=["guests", "people"]): ...
+
+    roll_out(hotel, Retiring)
+    roll_out(hotel, Mistaken)
+    error = hotel.nodes[hotel.leader].status()["migration_error"]
+    assert "it writes to people, which is retired" in error
+    roll_out(hotel, Renamed)
+    hotel.run(hotel.caller.finalize_upgrade())
+    restart_all(hotel)
+    assert (hotel.read(["state"]), hotel.failures()) == ([1, 0, ["Lovelace"]], {})
+
+
+def test_a_joining_node_restarts_with_a_part_of_the_history(hotel):
+    for _ in range(12):
+        hotel.write(["add", {"name": "Ada " + "x" * 500_000, "age": 36}])
+    roll_out(hotel, Renamed)
+    roll_out(hotel, Abbreviated)
+    hotel._disks["n4"], hotel._settings["first_members"] = MemoryStorage(), ()
+    hotel.restart("n4")
+    newcomer = Member("n4", "", "tcp:127.0.0.1:7004", "tcp:127.0.0.1:7104")
+    joined = hotel.caller.set_configuration([newcomer], 50)
+    while hotel.nodes["n4"].status()["last_index"] < 6:
+        hotel.advance(0.0001)
+    hotel.cut_off("n4")
+    hotel.advance(0.1)
+    assert hotel.nodes["n4"].status()["last_index"] < 17
+    hotel.install("n4")
+    hotel.heal()
+    hotel.run(joined)
+    assert hotel.failures() == {}
 
 
 def test_schemas_with_retired_fields_stay_readable():

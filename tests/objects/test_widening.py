@@ -15,7 +15,7 @@ from raft.errors import BadBackup
 from raft.objects import Replicated, Table, command
 from raft.objects.plan import plan_of
 from raft.objects.shapes import differences, field_differences, field_of, shape_of
-from raft.objects.values import Converter, Use
+from raft.objects.values import Converter, Use, flattener
 from tests.node.deployment import Deployment, roll_out
 
 MEMBERS = [
@@ -107,3 +107,25 @@ def test_a_result_that_no_float_holds_does_not_become_a_decimal():
 def test_a_union_cannot_gain_limits_for_its_numbers():
     wide = shape_of(int | Annotated[int, Meta(le=9)], "n")
     assert "numbers differently" in next(differences(shape_of(int, "n"), wide, "n"))
+
+
+def test_a_default_may_be_spelled_differently_where_the_type_reads_it_alike():
+    stored = field_of(shape_of(float, "n"), 0, "n")
+    assert not list(field_differences(stored, field_of(shape_of(float | None, "n"), 0.0, "n"), "n"))
+    before, after = (field_of(shape_of(int | float, "n"), each, "n") for each in (0, 0.0))
+    assert list(field_differences(before, after, "n"))
+    assert not list(field_differences(before, after, "n", is_exact=False))
+
+
+def test_a_literal_beside_a_float_may_gain_none():
+    before, after = (shape_of(float | each, "n") for each in (Literal["a"], Literal["a", None]))  # noqa: PYI061
+    assert not list(differences(before, after, "n"))
+
+
+def test_the_order_of_a_set_of_records_does_not_depend_on_their_fields():
+    orders = []
+    for names in ("ab", "ba"):
+        row = attrs.make_class("Row", {each: attrs.field(type=int) for each in names}, frozen=True)
+        flatten = flattener(tuple[row, ...], "rows", Use.ARGUMENT)
+        orders.append(flatten({row(a=1, b=2), row(a=2, b=1)}))
+    assert orders[0] == orders[1]

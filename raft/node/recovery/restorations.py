@@ -32,12 +32,12 @@ from raft.errors import (
     cause_of,
 )
 from raft.formats.backup_file import BackupMeta, BackupReader, chunks, decode_meta, verify
-from raft.formats.records import Kind, decode
+from raft.formats.records import Kind, decode, encode_schema
 from raft.node.context import NodeContext, Serving
 from raft.node.log.node_log import NodeLog
 from raft.node.members.machine_versions import MachineVersions
 from raft.node.recovery.backups import Backups
-from raft.node.requests.answers import Outcome, error_of
+from raft.node.requests.answers import Outcome, error_of, nobody
 from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.refusals import refusal
@@ -139,7 +139,7 @@ class Restorations:
         await self._check_members(current, timeout_seconds)
         step = End(id, size_bytes, digest, current.meta_bytes)
         try:
-            outcome = await self._propose(current, step, timeout_seconds)
+            outcome = await self._propose(current, step, timeout_seconds, self._missing_schema())
         except (BadBackup, RestoreAbandoned):
             self._end(current)
             raise
@@ -152,6 +152,19 @@ class Restorations:
             index=current.meta.index,
         )
         return int(self.codec.decode_result(outcome[1]))  # type: ignore[arg-type]
+
+    def _missing_schema(self) -> bytes:
+        """Return the schema to set right after a class's backup that has none, or else b"".
+
+        Such a backup is from before the first command. Commands behind it would otherwise run
+        without a schema, and the next first schema would erase what they wrote.
+        """
+        replica = self.context.replica
+        content = replica.restorations.content(replica.last_applied + 1)
+        machine = replica.class_machine
+        if machine is None or machine.schema_in(machine_chunks(content)):
+            return b""
+        return machine.active_schema or self.versions.first_schema() or machine.schema
 
     async def _check_members(self, current: Current, timeout_seconds: float) -> None:
         """Abort the restore and raise `BadBackup` if a member may be unable to complete it."""
@@ -219,11 +232,18 @@ class Restorations:
             self._forget()
         return self._current
 
-    async def _propose(self, current: Current, step: Step, timeout_seconds: float) -> Outcome:
+    async def _propose(
+        self, current: Current, step: Step, timeout_seconds: float, first_schema: bytes = b""
+    ) -> Outcome:
         current.is_busy = True
         self._wait(current)
         try:
-            outcome = await self._append(step, timeout_seconds)
+            applied = self._append(step, timeout_seconds)
+            if first_schema:
+                # It has no effect if the restore fails, because a schema is then active.
+                payload, now = encode_schema("", first_schema), self.context.clock()
+                self.pending.write(Batch([payload], now + timeout_seconds, nobody, Kind.SCHEMA))
+            outcome = await applied
         finally:
             current.is_busy = False
         if outcome[0]:
