@@ -556,9 +556,9 @@ class LogLost(NodeFailed):
         else:
             what += "but the log holds a different entry at that index"
         super().__init__(
-            f"{what}: remove this node from the cluster and let it join again with empty "
-            "directories, including the state machine's; or restore the data directory that "
-            "belongs to the state machine's state"
+            f"{what}: if a majority of the voters runs without this node, remove it from the "
+            "cluster and let it join again with empty directories, including the state machine's; "
+            "otherwise keep both, or restore the data directory that belongs to that state"
         )
 
 

@@ -19,12 +19,16 @@ LONGEST_SECONDS = 5.0
 
 @frozen
 class Row:
-    """One node's status, or the error that prevented fetching it."""
+    """One node's status, or the error that prevented fetching it.
+
+    `splits` are the problems of that kind that a node reports whose status is not accepted.
+    """
 
     address: str
     id: str = ""
     status: dict[str, Any] | None = None
     error: str = ""
+    splits: tuple[dict[str, Any], ...] = ()
 
     @property
     def leads(self) -> bool:
@@ -117,7 +121,8 @@ def of_one_cluster(rows: list[Row], found: FoundCluster) -> Iterator[Row]:
             found.meet(theirs, (said.get("recovered") or {}).get("time", 0))
             yield row
         except RaftError as error:
-            yield Row(row.address, "", None, cause_of(error))
+            splits = tuple(each for each in said.get("problems", ()) if each["kind"] == "split")
+            yield Row(row.address, "", None, cause_of(error), splits)
 
 
 def members_of(row: Row) -> dict[str, str]:

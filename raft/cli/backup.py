@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import click
@@ -115,17 +117,24 @@ def restore(
         print_result(as_json, message, restored_index=index, **facts(found))
         return 0
 
-    try:
+    with warning_if_interrupted():
         return run(cluster, work)
+
+
+class _Interrupted(click.ClickException):
+    exit_code = 128 + signal.SIGINT
+
+
+@contextmanager
+def warning_if_interrupted() -> Iterator[None]:
+    """Tell an operator who interrupts a restore that it may complete nevertheless."""
+    try:
+        yield
     except (click.Abort, KeyboardInterrupt) as error:
         raise _Interrupted(
             "interrupted; if the upload had ended, the cluster still completes the restore, so "
             "check its state"
         ) from error
-
-
-class _Interrupted(click.ClickException):
-    exit_code = 128 + signal.SIGINT
 
 
 def describe_backup(found: Backup) -> str:

@@ -125,7 +125,7 @@ def problems_in(rows: Sequence[Row]) -> list[dict[str, Any]]:
     """
     reporting = [row for row in rows if "problems" in (row.status or {})]
     reporting.sort(key=lambda row: (not row.leads, row.id not in members_of(row)))
-    found: dict[tuple[str, str], dict[str, Any]] = {}
+    found = {(each["kind"], each["node"]): each for row in rows for each in row.splits}
     for row in reporting:
         for each in (row.status or {})["problems"]:
             if row is reporting[0] or each["node"] == row.id:

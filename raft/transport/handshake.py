@@ -299,8 +299,9 @@ def _left_behind(ours: str, theirs: str) -> str:
     `ours` and `theirs` are their cluster ids, which differ only in the suffix that a recovery adds.
     """
     remedy = (
-        "on the node that was left behind, empty the data directory, remove [[members]] from its "
-        "file, start it, and let it join again (raft join)"
+        "if both sides have had a leader since, back up both first; then, on the node that was "
+        "left behind, empty the data directory, remove [[members]] from its file, start it, and "
+        "let it join again (raft join)"
     )
     if "+" not in theirs:
         return f"its cluster {theirs} was recovered as {ours} without it: {remedy}"

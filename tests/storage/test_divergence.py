@@ -52,7 +52,7 @@ def test_what_a_later_release_adds_is_passed_over(tmp_path: Path) -> None:
 def test_a_mark_that_cannot_be_read_stays_one(tmp_path: Path, content: bytes) -> None:
     """Better not served than wrong: whoever reads it is told what to do."""
     (tmp_path / DIVERGED_NAME).write_bytes(content)
-    with pytest.raises(StorageDamaged, match="join again with an empty directory") as found:
+    with pytest.raises(StorageDamaged, match="add it again with an empty directory") as found:
         read_divergence(RealFiles(), str(tmp_path))
     assert found.value.path == str(tmp_path / DIVERGED_NAME)
 

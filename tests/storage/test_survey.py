@@ -517,6 +517,11 @@ def test_a_wiped_directory_does_not_count_towards_a_majority(three: dict[str, st
     assert plan(a, [evolve(c, identity=evolve(c.identity, incarnation="f" * 16))]).survey == a
 
 
+def test_a_diverged_survivor_does_not_count_towards_a_majority(three: dict[str, str]) -> None:
+    a, c = room.survey(three["a"]), room.survey(three["c"])
+    assert plan(a, [evolve(c, divergence=object())]).survey == a
+
+
 @pytest.mark.parametrize("rotten", [repair.REPAIR_NAME, DIVERGED_NAME, survivor.PENDING_NAME])
 def test_a_survey_promises_no_repair_where_the_server_does_not_come_so_far(
     tmp_path: Path, rotten: str, capsys: pytest.CaptureFixture[str]

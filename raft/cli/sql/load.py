@@ -19,6 +19,7 @@ import click
 
 from raft.blocking import BlockingClient
 from raft.cli import consent
+from raft.cli.backup import warning_if_interrupted
 from raft.cli.cluster_options import Cluster, cluster_options, interruptible, wait_option
 from raft.cli.json_output import print_result
 from raft.cli.progress import progress
@@ -230,7 +231,8 @@ def _send(cluster: Cluster, backup: Path, size_bytes: int, replace: bool, second
                     _require_empty(second)
 
         try:
-            return client.restore(str(backup), seconds, replace=True, progress=sent)
+            with warning_if_interrupted():
+                return client.restore(str(backup), seconds, replace=True, progress=sent)
         except BadBackup as error:
             raise not_loaded(": ".join(error.args)) from error
         except (NotApplied, Timeout, OutcomeUnknown) as error:

@@ -168,7 +168,8 @@ class BootstrapWatch:
         """
         if not self.is_open or not self.context.identity.cluster_id:
             return
-        if not self._is_logged:
+        # A node that was started empty and without first members is already waiting to join.
+        if not self._is_logged and self.context.server.configuration.members:
             self._is_logged = True
             _log.warn(
                 "{id} has only its initial configuration, but {peer} knows that the cluster has "

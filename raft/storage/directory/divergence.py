@@ -27,6 +27,7 @@ from attrs import frozen
 
 from raft.errors import StorageDamaged
 from raft.storage.files import Files, failure, read_all, replace_file
+from raft.storage.remedy import REPLACE_NODE
 
 DIVERGED_NAME = "diverged"
 MOST_BYTES = 65536
@@ -117,7 +118,7 @@ def read_divergence(files: Files, path: str) -> Divergence | None:
             name,
             0,
             f"this file records that the node's state has diverged, but cannot be read: {error}; "
-            "remove the node from the cluster and let it join again with an empty directory",
+            f"{REPLACE_NODE}",
         ) from error
     return Divergence(
         index=form.index,

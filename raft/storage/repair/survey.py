@@ -286,13 +286,14 @@ def _would_elect(chosen: Survey, survivors: Sequence[Survey]) -> bool:
     """Return whether the survivors could elect a leader if they were simply started.
 
     A node that lost part of its log does not campaign, and votes only for logs that have that part.
-    One whose directory was wiped has another incarnation, and does not vote.
+    One that has diverged does not vote, nor one whose directory was wiped.
     """
     known = {each.id: each.incarnation for each in chosen.configuration.members}
     survivors = [
         each
         for each in survivors
         if known.get(each.identity.server_id) in ("", each.identity.incarnation)
+        if each.divergence is None
     ]
     whole = [each.reached for each in survivors if not each.is_repairing]
     voters = {

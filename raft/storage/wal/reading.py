@@ -8,7 +8,7 @@ from attrs import define, field
 
 from raft.errors import InvariantViolated, StorageDamaged
 from raft.formats.encryption import ADDED_BYTES, NotAuthentic
-from raft.formats.records import HEADER, HEADER_BYTES, LARGE_BYTES, is_intact
+from raft.formats.records import HEADER, HEADER_BYTES, is_intact
 from raft.storage.files import Files, read_all
 from raft.storage.remedy import REPLACE_NODE
 from raft.storage.wal import frames
@@ -198,7 +198,7 @@ class EntryReader:
                     break
                 at = window.need(offset, size)
                 chunks.append(window.content[at : at + size])
-                if length >= LARGE_BYTES and not is_intact(chunks[-1]):
+                if not is_intact(chunks[-1]):
                     raise self._damaged(cursor.segment, offset)
                 size_bytes += size
                 index += 1
