@@ -11,6 +11,7 @@ from raft import Member
 from raft.errors import BadBackup, BadConfiguration, CommandError, RaftError, Refused
 from raft.formats import records
 from raft.interfaces import IStateMachine
+from raft.node.bounds import Bounds
 from raft.objects import Coordinated, Replicated, Table, command, migration, query
 from raft.objects.schema import Schema
 from raft.replica import Replica
@@ -325,24 +326,23 @@ def test_a_migration_cannot_move_rows_into_a_retired_table(hotel):
     assert (hotel.read(["state"]), hotel.failures()) == ([1, 0, ["Lovelace"]], {})
 
 
-def test_a_joining_node_restarts_with_a_part_of_the_history(hotel):
-    for _ in range(12):
-        hotel.write(["add", {"name": "Ada " + "x" * 500_000, "age": 36}])
-    roll_out(hotel, Renamed)
-    roll_out(hotel, Abbreviated)
-    hotel._disks["n4"], hotel._settings["first_members"] = MemoryStorage(), ()
-    hotel.restart("n4")
-    newcomer = Member("n4", "", "tcp:127.0.0.1:7004", "tcp:127.0.0.1:7104")
-    joined = hotel.caller.set_configuration([newcomer], 50)
-    while hotel.nodes["n4"].status()["last_index"] < 6:
-        hotel.advance(0.0001)
-    hotel.cut_off("n4")
-    hotel.advance(0.1)
-    assert hotel.nodes["n4"].status()["last_index"] < 17
-    hotel.install("n4")
-    hotel.heal()
-    hotel.run(joined)
-    assert hotel.failures() == {}
+def test_a_joining_node_restarts_with_a_part_of_the_history():
+    with Deployment(Hotel, bounds=Bounds(trailing_entries=0)) as hotel:
+        add(hotel, "Ada Lovelace")
+        for node in hotel.nodes.values():
+            hotel.run(node.take_snapshot())
+        roll_out(hotel, Renamed)
+        roll_out(hotel, Abbreviated)
+        hotel._disks["n4"], hotel._settings["first_members"] = MemoryStorage(), ()
+        hotel.restart("n4")
+        newcomer = Member("n4", "", "tcp:127.0.0.1:7004", "tcp:127.0.0.1:7104")
+        joined = hotel.caller.set_configuration([newcomer], 50)
+        while not hotel.nodes["n4"].replica.last_applied:
+            hotel.advance(0.0001)
+        assert hotel.nodes["n4"].replica.class_machine.active.version == 1
+        hotel.install("n4")
+        hotel.run(joined)
+        assert hotel.failures() == {}
 
 
 def test_schemas_with_retired_fields_stay_readable():

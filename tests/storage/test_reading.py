@@ -159,6 +159,13 @@ def test_bytes_that_changed_since_are_noticed(writer, what, offset):
     assert (refused.value.path, refused.value.offset) == (writer.segment.path, at)
 
 
+def test_a_small_entry_whose_payload_changed_is_noticed(writer):
+    content, frame = place_of(writer, 5)
+    content[frame + HEAD_BYTES + HEADER_BYTES + 1] ^= 0x40
+    with pytest.raises(StorageDamaged, match="has changed since it was written"):
+        writer.reader.read(1, 11, 1 << 20)
+
+
 def test_a_file_that_lost_its_end_is_noticed(writer):
     """sc-F2: under a reader: within a frame's header, within a record's, within the payload."""
     content, frame = place_of(writer, 5)
