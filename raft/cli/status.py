@@ -120,15 +120,15 @@ def problems_in(rows: Sequence[Row]) -> list[dict[str, Any]]:
     """Return the cluster's problems, merged from the statuses in `rows` without duplicates.
 
     All problems are taken from the leader, or from another member if no leader reported any list.
-    Every other node adds only those about itself. The list is then corrected for which nodes
-    answered this command.
+    Every other node adds only those about itself, and a split. The list is then corrected for which
+    nodes answered this command.
     """
     reporting = [row for row in rows if "problems" in (row.status or {})]
     reporting.sort(key=lambda row: (not row.leads, row.id not in members_of(row)))
     found = {(each["kind"], each["node"]): each for row in rows for each in row.splits}
     for row in reporting:
         for each in (row.status or {})["problems"]:
-            if row is reporting[0] or each["node"] == row.id:
+            if row is reporting[0] or each["node"] == row.id or each["kind"] == "split":
                 found.setdefault((each["kind"], each["node"]), each)
     answered = {row.id for row in rows if row.status}
     errors = {row.id: row.error for row in rows if row.id and not row.status}

@@ -17,6 +17,7 @@ from msgspec import UNSET
 from raft.errors import BadCommand, CommandError
 from raft.objects.shapes import PLAIN_ERRORS, Record, Shape, from_plain, to_plain
 from raft.objects.values import (
+    Flatten,
     Use,
     changed_by_post_init,
     content_of,
@@ -70,6 +71,7 @@ class CallEncoder:
         self._signature, self._struct = signature, arguments.struct
         hints = arguments.struct.__annotations__
         self._full = {name: flattener(hint, name, Use.ARGUMENT) for name, hint in hints.items()}
+        self._of_timer = {name: flattener(hint, name, Use.TIMER) for name, hint in hints.items()}
         self._final = {name: final_type(hint) for name, hint in hints.items()}
         self._short = {
             name: flattener(hints[name], name, Use.ARGUMENT, drops_defaults=True)
@@ -101,8 +103,9 @@ class CallEncoder:
         return Call([self._stored_name, plain], others)
 
     def arguments(self, args: tuple[object, ...], named: Mapping[str, object]) -> dict[str, Any]:
-        """Return the plain form of all given arguments; raise `BadCommand` for a bad one."""
-        return self._checked(dict(zip(self._full, args, strict=False), **named), args, named)
+        """Return the plain form of a timer's arguments; raise `BadCommand` for a bad one."""
+        given = dict(zip(self._full, args, strict=False), **named)
+        return self._checked(given, args, named, self._of_timer)
 
     def shortest_request(self, named: Mapping[str, object]) -> list[Any]:
         """Return the request for the arguments `named`, leaving out a command's defaults.
@@ -118,9 +121,13 @@ class CallEncoder:
         return [self._stored_name, plain]
 
     def _checked(
-        self, given: Mapping[str, object], args: tuple[object, ...], named: Mapping[str, object]
+        self,
+        given: Mapping[str, object],
+        args: tuple[object, ...],
+        named: Mapping[str, object],
+        flatteners: Mapping[str, Flatten] | None = None,
     ) -> dict[str, Any]:
-        full, final, flat = self._full, self._final, {}
+        full, final, flat = flatteners or self._full, self._final, {}
         try:
             if len(given) != len(args) + len(named) or (named and not named.keys() <= full.keys()):
                 self._signature.bind(*args, **named)

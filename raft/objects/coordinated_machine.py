@@ -165,7 +165,9 @@ class CoordinatedMachine(ObjectMachine):
                 from_plain(arguments, method.strict)
         except (BadCommand, ValidationError) as error:
             types = ", ".join(f"{at}: {each.shape}" for at, each in method.arguments.fields.items())
-            text = f"start_timer(): the arguments do not fit {operation.name}({types})"
+            text = (
+                f"start_timer(): the arguments do not fit {operation.name}({types}), or hold a set"
+            )
             raise BadValue(text) from error
         due = self.context.time + checks.seconds("seconds", seconds)
         self.timers.start(_name(name), due, [operation.stored_name, arguments])

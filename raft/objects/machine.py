@@ -29,7 +29,7 @@ from raft.objects.methods import Refusal
 from raft.objects.plan import Operation, cached_names, plan_of
 from raft.objects.schema import Schema, Signature
 from raft.objects.shapes import BYTES, PLAIN_ERRORS, Shape, from_plain, strict_type, to_plain
-from raft.objects.state import FORMAT, NO_ROW, Content, State
+from raft.objects.state import FORMAT, NO_ROW, Content, State, default_content
 from raft.objects.table import MISSING
 from raft.objects.values import DECIMALS, BadValue, Converter, Use, runs_code
 
@@ -183,7 +183,7 @@ class ObjectMachine:
         head = _head(slices)
         stored = Schema.decode(head.schema) if head.schema else self.plan.schema
         self._check_switch_from(stored)
-        if any(runs_code(each.types[-1]) for each in self.plan.fields):
+        if head.schema and any(runs_code(each.types[-1]) for each in self.plan.fields):
             content = yield from self._state.reading(stored, slices, keeps=False)
             if problem := head.new_problem(content):
                 raise self._unreadable_error(problem)
@@ -481,7 +481,8 @@ class ObjectMachine:
         """See `IGradualStateMachine`; raise `BadConfiguration` for a state that does not fit."""
         slices: Iterator[list[Any]] = unpacked(chunks)
         head = _head(slices)
-        stored = Schema.decode(head.schema) if head.schema else self.plan.schema
+        # Only txraft 0.1 has applied commands without a schema, so those replay in its format.
+        stored = Schema.decode(head.schema or self.compatible_schema or self.schema)
         try:
             self._check_replays(stored)
         except BadConfiguration as error:
@@ -490,7 +491,10 @@ class ObjectMachine:
             if self.active_schema and is_checked:
                 raise NewerState(str(error)) from error
             raise
-        content = yield from self._state.reading(stored, slices)
+        if head.schema:
+            content = yield from self._state.reading(stored, slices)
+        else:
+            content = default_content(slices, self.active.state if self.active_schema else None)
         # Members may differ in their validators, so these must not decide whether a restore works.
         problem = head.new_problem(content)
         with _decimals(stored):

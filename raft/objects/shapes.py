@@ -20,6 +20,7 @@ from msgspec import UNSET, Struct
 from msgspec import inspect as types
 
 from raft.errors import BadConfiguration
+from raft.objects.unions import check_unions
 
 _SCALARS: Final[dict[str, tuple[type, Any]]] = {
     "None": (types.NoneType, None),
@@ -149,6 +150,7 @@ def shape_of(annotation: object, path: str, is_stored: bool = False) -> Shape:
         BadConfiguration: it is not supported; the text begins with `path`, and has the remedy.
     """
     try:
+        check_unions(annotation)
         info = types.type_info(annotation)
         msgspec.msgpack.Decoder(annotation)
     except (TypeError, NameError) as error:
@@ -288,7 +290,7 @@ def spelled_out(plain: Any, prefix: str = "") -> Any:
 def differences(stored: Shape, own: Shape, path: str, is_exact: bool = True) -> Iterator[str]:
     """Yield the incompatibilities that keep code with the shape `own` from replaying `stored`.
 
-    Unless `is_exact`, a default may change from 0 to 0.0 in any type, as schema format 1 allowed.
+    Unless `is_exact`, a default may change from 0 to 0.0, as schema format 1 allowed.
     """
     if own.kind == "union":
         yield from _union_differences(stored, own, path, is_exact)
@@ -384,22 +386,11 @@ def field_differences(stored: Field, own: Field, path: str, is_exact: bool = Tru
     yield from found
     if not found and stored.default is not UNSET:
         default = own.default if own.default is UNSET else projected(own.default, stored.shape)
-        if default != stored.default or (is_exact and _is_retyped(stored, own)):
+        # Python takes 0, 0.0 and False for equal, but a method may not.
+        tells = is_exact or (stored.shape.kind, own.shape.kind) == ("int", "union")
+        if default != stored.default or (tells and _json(default) != _json(stored.default)):
             now = "none" if default is UNSET else repr(default)
             yield f"{path} had the default {stored.default!r}, and has {now}"
-
-
-def _is_retyped(stored: Field, own: Field) -> bool:
-    """Return whether two equal defaults are read as different types, such as 0 and 0.0."""
-    try:
-        before, now = (
-            msgspec.json.decode(_json(each.default), type=strict_type(each.shape))
-            for each in (stored, own)
-        )
-    except PLAIN_ERRORS:
-        # The default has an infinite float or a NaN, which is stored as a string.
-        return False
-    return _json(projected(to_plain(now), stored.shape)) != _json(before)
 
 
 def projected(value: Any, shape: Shape) -> Any:

@@ -72,6 +72,7 @@ class Use(enum.Enum):
 
     STORED = "It must come back equal, or with the same plain form."
     ARGUMENT = "It may also be in its plain form, such as a string for a UUID."
+    TIMER = "Like an argument, but no set, whose order would depend on each node's classes."
     RESULT = "It may also be of a subclass, which is cut to the annotated class."
     ANSWER = "The result of a query, which only one node computes, may also be a set."
 
@@ -157,7 +158,7 @@ class _Builder:
             if isinstance(value, tuple | list):
                 return list(map(item, value))
             if isinstance(value, set | frozenset) and self._use is Use.ARGUMENT:
-                return sorted(map(item, value), key=lambda each: encode_sorted(to_plain(each)))
+                return sorted(map(item, value), key=content_of)
             return self._unexpected(value, "a sequence", path)
 
         return flatten

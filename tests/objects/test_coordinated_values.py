@@ -8,6 +8,7 @@ from attrs import Factory, define
 
 from raft.errors import BadConfiguration
 from raft.interfaces import IStateMachine
+from raft.node.recovery.restorations import Restorations
 from raft.objects import BlockingProxy, Coordinated, Replicated, Table, command, query
 from tests.node.deployment import Deployment, roll_out
 
@@ -120,6 +121,42 @@ def test_writes_right_behind_the_restore_of_an_empty_backup_stay(base, tmp_path)
         cluster.advance(1)
         assert counts[-1] < max(counts)
         assert cluster.run(cluster.client().write(["add"])) == counts[-1] + 1
+
+
+def test_a_new_leader_sets_the_schema_that_a_restore_in_its_log_lacks(tmp_path, monkeypatch):
+    # The former leader fails after the restore's last entry, and before the schema behind it.
+    monkeypatch.setattr(Restorations, "_missing_schema", lambda _: b"")
+    with Deployment(counter(Replicated, 1)) as cluster:
+        cluster.run(cluster.caller.backup(tmp_path / "backup"))
+        cluster.write(["add"])
+        former = cluster.leader
+        operator, followers = cluster.client(), [id for id in cluster.nodes if id != former]
+        operator.restore(tmp_path / "backup", replace=True).addErrback(lambda _: None)
+        cluster.until(lambda: cluster.nodes[former].replica.restorations.current)
+        end = cluster.nodes[former].replica.last_applied + 1
+        cluster.until(
+            lambda: all(cluster.nodes[id].status()["last_index"] >= end for id in followers)
+        )
+        cluster.crash(former)
+        cluster.run(operator.close())
+        cluster.until(lambda: cluster.leader)
+        node = cluster.nodes[cluster.leader]
+        assert not node.replica.revived_index
+        assert [cluster.run(node.write(["add"])) for _ in range(2)] == [1, 2]
+
+
+def test_an_empty_backup_is_replayed_by_code_that_retires_its_fields(tmp_path):
+    @define
+    class Retiring(counter(Replicated, 1), retired=["count"]): ...
+
+    with Deployment(counter(Replicated, 1)) as cluster:
+        cluster.run(cluster.caller.backup(tmp_path / "backup"))
+        cluster.write(["add"])
+        cluster.run(cluster.caller.restore(tmp_path / "backup", replace=True))
+        cluster.advance(15)
+        roll_out(cluster, Retiring)
+        assert cluster.failures() == {}
+        assert all(each.replica.revived_index for each in cluster.nodes.values())
 
 
 def test_a_field_with_a_reserved_name_can_be_renamed():

@@ -11,11 +11,11 @@ import attrs
 import pytest
 from msgspec import Meta
 
-from raft.errors import BadBackup
+from raft.errors import BadBackup, BadConfiguration
 from raft.objects import Replicated, Table, command
 from raft.objects.plan import plan_of
 from raft.objects.shapes import differences, field_differences, field_of, shape_of
-from raft.objects.values import Converter, Use, flattener
+from raft.objects.values import BadValue, Converter, Use, flattener
 from tests.node.deployment import Deployment, roll_out
 
 MEMBERS = [
@@ -109,12 +109,25 @@ def test_a_union_cannot_gain_limits_for_its_numbers():
     assert "numbers differently" in next(differences(shape_of(int, "n"), wide, "n"))
 
 
-def test_a_default_may_be_spelled_differently_where_the_type_reads_it_alike():
-    stored = field_of(shape_of(float, "n"), 0, "n")
-    assert not list(field_differences(stored, field_of(shape_of(float | None, "n"), 0.0, "n"), "n"))
-    before, after = (field_of(shape_of(int | float, "n"), each, "n") for each in (0, 0.0))
+def test_a_default_may_be_spelled_differently_only_in_schema_format_1():
+    before, after = (field_of(shape_of(float, "n"), each, "n") for each in (0, 0.0))
     assert list(field_differences(before, after, "n"))
     assert not list(field_differences(before, after, "n", is_exact=False))
+    before, after = (
+        field_of(shape_of(int, "n"), 0, "n"),
+        field_of(shape_of(int | float, "n"), 0.0, "n"),
+    )
+    assert list(field_differences(before, after, "n", is_exact=False))
+
+
+def test_a_default_may_have_numbers_as_keys():
+    field = field_of(shape_of(dict[int, int], "n"), {10: 5}, "n")
+    assert not list(field_differences(field, field, "n"))
+
+
+def test_a_union_on_which_msgspec_would_crash_is_refused():
+    with pytest.raises(BadConfiguration, match="drop the limits"):
+        shape_of(Annotated[int, Meta(ge=0)] | tuple[int, int], "n")
 
 
 def test_a_literal_beside_a_float_may_gain_none():
@@ -122,10 +135,6 @@ def test_a_literal_beside_a_float_may_gain_none():
     assert not list(differences(before, after, "n"))
 
 
-def test_the_order_of_a_set_of_records_does_not_depend_on_their_fields():
-    orders = []
-    for names in ("ab", "ba"):
-        row = attrs.make_class("Row", {each: attrs.field(type=int) for each in names}, frozen=True)
-        flatten = flattener(tuple[row, ...], "rows", Use.ARGUMENT)
-        orders.append(flatten({row(a=1, b=2), row(a=2, b=1)}))
-    assert orders[0] == orders[1]
+def test_a_timer_takes_no_set():
+    with pytest.raises(BadValue, match="sort it"):
+        flattener(tuple[int, ...], "numbers", Use.TIMER)({1, 2})

@@ -23,7 +23,7 @@ from raft.errors import (
     RaftError,
     StorageFull,
 )
-from raft.formats.records import NO_OP_PAYLOAD, Kind
+from raft.formats.records import NO_OP_PAYLOAD, Kind, encode_schema
 from raft.interfaces import ISchemaStateMachine
 from raft.node.context import NodeContext
 from raft.node.requests.answers import Answers, nobody
@@ -35,7 +35,6 @@ from raft.node.requests.reads import ReadBatch, Reads
 from raft.node.requests.refusals import refusal
 from raft.node.requests.session_order import SessionOrder
 from raft.node.requests.writes import Writes
-from raft.replica.schemas import switch_payload
 from raft.transport.overload import is_too_much
 
 _COMMAND_KINDS = (Kind.COMMAND, Kind.SESSION_COMMAND)
@@ -206,7 +205,7 @@ class PendingRequests:
             self._refuse(queued, Overloaded("the leader's state machine is too far behind the log"))
             return []
         machine = context.replica.schemas
-        if leads and machine is not None and not machine.active_schema:
+        if leads and machine is not None and (not machine.active_schema or self._is_unsure(queued)):
             queued = self._after_first_schema(machine, queued)
         events: list[ev.Event] = []
         for group in groups_of(queued):
@@ -215,17 +214,30 @@ class PendingRequests:
             events.append(ev.Propose(number, group.count, group.size_bytes))
         return events
 
+    def _is_unsure(self, queued: list[Batch]) -> bool:
+        """Return whether commands might run without a schema, although one is active now.
+
+        A new leader's unapplied entries may end with the restore of a backup that has no schema.
+        Commands of sessions are safe, because a restore ends all sessions.
+        """
+        replica = self.context.replica
+        is_new = replica.last_applied_term != self.context.server.current_term
+        return is_new and any(batch.kind == Kind.COMMAND for batch in queued)
+
     def _after_first_schema(self, machine: ISchemaStateMachine, queued: list[Batch]) -> list[Batch]:
         """Return `queued` with an entry in front that sets the cluster's first schema, if needed.
 
-        If the members do not agree on a schema, the commands are refused and left out instead.
+        If the members do not agree on a schema, the commands are refused and left out instead. The
+        entry has no effect if a schema is active when it is applied.
         """
         term = self.context.server.current_term
         first = next((batch for batch in queued if batch.kind in _COMMAND_KINDS), None)
         if first is None or self._schema_term == term:
             return queued
         try:
-            payload = switch_payload(machine, self.first_schema())
+            payload = encode_schema(
+                "", machine.active_schema or self.first_schema() or machine.schema
+            )
         except NotAppended as error:
             self._refuse([batch for batch in queued if batch.kind in _COMMAND_KINDS], error)
             return [batch for batch in queued if batch.kind not in _COMMAND_KINDS]
