@@ -109,7 +109,7 @@ def _print_stale_endpoints(rows: Sequence[Row], context: str) -> None:
     """Point out endpoints of the context that belong to no member, as after a replacement."""
     members = next((members_of(row) for row in rows if row.leads), None)
     strays = [readable(row.address) for row in rows if not row.id]
-    if context and members and strays:
+    if context and members and strays and not any(row.splits for row in rows):
         say(
             f"No member has the address {' or '.join(strays)}; "
             f"correct the context {context} with `raft context set`."

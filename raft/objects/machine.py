@@ -29,7 +29,7 @@ from raft.objects.methods import Refusal
 from raft.objects.plan import Operation, cached_names, plan_of
 from raft.objects.schema import Schema, Signature
 from raft.objects.shapes import BYTES, PLAIN_ERRORS, Shape, from_plain, strict_type, to_plain
-from raft.objects.state import FORMAT, NO_ROW, Content, State, default_content
+from raft.objects.state import END, FORMAT, NO_ROW, Content, State
 from raft.objects.table import MISSING
 from raft.objects.values import DECIMALS, BadValue, Converter, Use, runs_code
 
@@ -481,8 +481,10 @@ class ObjectMachine:
         """See `IGradualStateMachine`; raise `BadConfiguration` for a state that does not fit."""
         slices: Iterator[list[Any]] = unpacked(chunks)
         head = _head(slices)
-        # Only txraft 0.1 has applied commands without a schema, so those replay in its format.
-        stored = Schema.decode(head.schema or self.compatible_schema or self.schema)
+        stored = Schema.decode(head.schema) if head.schema else self.plan.schema
+        if not head.schema and self.active.format == 1:
+            # txraft 0.1 applied commands right behind such a restore, and they must replay alike.
+            stored = self.active
         try:
             self._check_replays(stored)
         except BadConfiguration as error:
@@ -491,10 +493,8 @@ class ObjectMachine:
             if self.active_schema and is_checked:
                 raise NewerState(str(error)) from error
             raise
-        if head.schema:
-            content = yield from self._state.reading(stored, slices)
-        else:
-            content = default_content(slices, self.active.state if self.active_schema else None)
+        slices = slices if head.schema else self._current_fields(slices, stored)
+        content = yield from self._state.reading(stored, slices)
         # Members may differ in their validators, so these must not decide whether a restore works.
         problem = head.new_problem(content)
         with _decimals(stored):
@@ -513,6 +513,18 @@ class ObjectMachine:
         self.changes.reset(head.revision, head.history)
         for rows in former:
             yield from rows.dropping()
+
+    def _current_fields(self, slices: Iterator[list[Any]], stored: Schema) -> Iterator[list[Any]]:
+        """Yield the slices of a snapshot without a schema, except those of fields retired since.
+
+        Raises ValueError for a field that the active schema lacks, which all members find alike.
+        """
+        for each in slices:
+            name = each[0]
+            if self.active_schema and name != END and name not in self.active.state:
+                raise ValueError(f"the snapshot has the unknown field {name}")
+            if name == END or name in stored.state:
+                yield each
 
     def schema_in(self, chunks: Iterator[bytes]) -> bytes:
         """See `IClassMachine`."""

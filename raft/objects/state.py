@@ -15,7 +15,7 @@ has the schema's JSON.
 from __future__ import annotations
 
 import decimal
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter, is_not
 from typing import Any, Final
 
@@ -473,20 +473,6 @@ class Content:
     tables: dict[str, SortedRows]
     scalars: dict[str, tuple[Converter, bytes]] = Factory(dict)
     problems: dict[str, str] = Factory(dict)
-
-
-def default_content(slices: Iterator[list[Any]], fields: Collection[str] | None) -> Content:
-    """Pass over a snapshot from before the first command, and return an empty `Content`.
-
-    It holds only the defaults of some release, which the running code may be unable to read. Raises
-    ValueError if it is truncated, or if it has a field beyond `fields` and so is of another class.
-    """
-    for name, *_ in slices:
-        if name == END:
-            return Content({})
-        if fields is not None and name not in fields:
-            raise ValueError(f"the snapshot has the unknown field {name}")
-    raise ValueError("the snapshot is cut off")
 
 
 def _problem(field: StateField, converter: Converter, values: Iterable[bytes]) -> str:

@@ -175,11 +175,12 @@ class _Builder:
 
     def _dict(self, info: Any, path: str) -> Flatten:
         item = self.of(info.value_type, path)[1]
+        exact = datetime if self._use is Use.TIMER else None
 
         def flatten(value: Any) -> Any:
             if isinstance(value, dict):
                 return {
-                    _normal_datetime(key, path) if type(key) is datetime else key: item(each)
+                    _normal_datetime(key, path) if type(key) is exact else key: item(each)
                     for key, each in value.items()
                 }
             return self._unexpected(value, "a dict", path)
