@@ -517,11 +517,12 @@ class ObjectMachine:
     def _current_fields(self, slices: Iterator[list[Any]], stored: Schema) -> Iterator[list[Any]]:
         """Yield the slices of a snapshot without a schema, except those of fields retired since.
 
-        Raises ValueError for a field that the active schema lacks, which all members find alike.
+        Raises ValueError for a field that the code lacks, or that was retired already.
         """
+        then = self.active if self.active_schema else self.plan.abilities
+        known = {END, *self.plan.schema.state, *then.state}
         for each in slices:
-            name = each[0]
-            if self.active_schema and name != END and name not in self.active.state:
+            if (name := each[0]) not in known:
                 raise ValueError(f"the snapshot has the unknown field {name}")
             if name == END or name in stored.state:
                 yield each

@@ -21,6 +21,7 @@ import msgspec
 from msgspec import inspect as types
 
 from raft.canonical import NAN
+from raft.codec import DEPTH_LIMIT
 from raft.objects.shapes import (
     BYTES,
     PLAIN_ERRORS,
@@ -116,6 +117,9 @@ class _Builder:
         It is refused if it is to be stored, or if it is a set outside a query's result. Otherwise
         the decoder decides later.
         """
+        if self._use is Use.TIMER:
+            # A record may be given as a dict, which may hold a set.
+            plain_of(value, path, DEPTH_LIMIT)
         is_set = isinstance(value, set | frozenset)
         if self._use is Use.STORED or (is_set and self._use is not Use.ANSWER):
             remedy = "; a set has another order on each node, so sort it" if is_set else ""

@@ -360,7 +360,7 @@ def _split(id: str, recovered: str) -> Problem:
         f"It was force-recovered while {id} and a majority kept running. Each side may have "
         "accepted writes that the other lacks.",
         ("Stop the clients, and take a backup of each side:", "raft backup FILE -e ADDRESS"),
-        ("Keep one side, and let the others join it again: docs/howto/lost-majority.md.", ""),
+        ("Keep one side, and let the others join it again: docs/howto/troubleshooting.md.", ""),
     )
 
 

@@ -159,6 +159,19 @@ def test_an_empty_backup_is_replayed_by_code_that_retires_its_fields(tmp_path):
         assert all(each.replica.revived_index for each in cluster.nodes.values())
 
 
+def test_a_snapshot_without_a_schema_is_refused_only_for_a_field_that_the_code_lacks():
+    @define
+    class Larger(counter(Replicated, 1)):
+        added: int = 0
+
+    content, upgraded = b"".join(IStateMachine(Larger()).snapshot()), IStateMachine(Larger())
+    smaller = IStateMachine(counter(Replicated, 1)())
+    upgraded.switch_schema(smaller.schema)
+    upgraded.restore(iter([content]))
+    with pytest.raises(ValueError, match="unknown field added"):
+        smaller.restore(iter([content]))
+
+
 def test_a_field_with_a_reserved_name_can_be_renamed():
     @define
     class Renamed(Coordinated, renamed={"quotas": "limits"}):

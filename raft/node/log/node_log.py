@@ -7,10 +7,8 @@ from collections.abc import Callable
 from functools import partial
 
 from attrs import define
-from twisted.logger import Logger
 
 from raft.core import outputs as out
-from raft.errors import StorageDamaged
 from raft.formats.records import Record, decode
 from raft.interfaces import Recovered
 from raft.node.context import NodeContext
@@ -18,43 +16,10 @@ from raft.node.log.cached_records import RecordCache
 from raft.node.log.record_encoding import RecordEncoding
 from raft.node.log.saves import Saves
 
-_log = Logger()
-
 _RANGES = (out.Proposed, out.Replicated)
 
 Commands = Callable[[int], tuple[list[bytes], int]]
 """Given a proposal's request number, returns its commands and the kind of their entries."""
-
-
-@define(eq=False)
-class _Disk:
-    """Reads entries from storage. Damage stops the node, unless the cluster needs it."""
-
-    context: NodeContext
-    _is_logged: bool = False
-
-    def read(self, start: int, end: int, limit_bytes: int) -> tuple[int, bytes]:
-        """See `IStorage.read`. On a node that is needed, a damaged applied entry is unavailable."""
-        try:
-            return self.context.storage.read(start, end, limit_bytes)
-        except StorageDamaged as error:
-            if start > self.context.replica.last_applied or self._is_dispensable():
-                raise
-            if not self._is_logged:
-                self._is_logged = True
-                _log.critical(
-                    "The log is damaged in {path}, so other nodes cannot catch up from this one. "
-                    "It keeps serving, because the other voters that it reaches are no majority, "
-                    "but it may be unable to start again. Run raft backup now; then let another "
-                    "voter lead (raft transfer), or restore the backup into a new cluster",
-                    path=error.path,
-                )
-            raise KeyError(start) from error
-
-    def _is_dispensable(self) -> bool:
-        context, configuration = self.context, self.context.server.configuration
-        others = configuration.ids - {context.id}
-        return configuration.majority({id for id in others if context.network.is_connected(id)})
 
 
 @define(eq=False)
@@ -77,7 +42,7 @@ class NodeLog:
     @classmethod
     def recovered(cls, context: NodeContext, found: Recovered) -> NodeLog:
         """Return the log of a node that resumes from `found`, its recovered storage."""
-        cache = RecordCache(context.settings.bounds.cache_bytes, _Disk(context).read)
+        cache = RecordCache(context.settings.bounds.cache_bytes, context.storage.read)
         cache.restart_after(context.server.log.last_index)
         context.replica.restorations.read = cache.slice
         time_us = max(found.last_time_us, found.snapshot.time_us if found.snapshot else 0)

@@ -6,12 +6,16 @@ from collections import deque
 from collections.abc import Callable, Iterable
 
 from attrs import Factory, define, evolve
+from twisted.logger import Logger
 
 from raft.core import messages as ms
 from raft.core import outputs as out
 from raft.core.roles import Leader
+from raft.errors import StorageDamaged
 from raft.node.context import NodeContext
 from raft.node.log.node_log import NodeLog
+
+_log = Logger()
 
 MOST_HELD = 4096
 """The maximum number of messages that wait for an fsync. The oldest are dropped, which is safe."""
@@ -27,6 +31,7 @@ class Sending:
     """Returns how many bytes of a snapshot have been received from the given peer."""
     held: deque[out.Send] = Factory(lambda: deque(maxlen=MOST_HELD))
     """Messages that must not be sent before a save is durable."""
+    _has_logged_damage: bool = False
 
     def carry_out(self, sends: Iterable[out.Send]) -> None:
         """Send the held messages whose save is now durable, then send or hold each of `sends`.
@@ -60,7 +65,7 @@ class Sending:
         network.flush()
 
     def _read(self, start: int, end: int) -> bytes | None:
-        """Return the records of the entries [start, end), or None if the log no longer has them."""
+        """Return the records of the entries [start, end), or None if they are gone or damaged."""
         chunks: list[bytes] = []
         reached = start
         try:
@@ -68,5 +73,17 @@ class Sending:
                 reached, chunk = self.log.cache.slice(reached, end, 1 << 30)
                 chunks.append(chunk)
         except KeyError:
+            return None
+        except StorageDamaged as error:
+            # Stopping could lose the only intact state, or the majority. Applying does stop.
+            if not self._has_logged_damage:
+                self._has_logged_damage = True
+                _log.critical(
+                    "The log is damaged in {path}, so a node that needs those entries cannot catch "
+                    "up. This node continues, but may be unable to start again. While writes work, "
+                    "run raft backup. Then let another voter lead (raft transfer), or restore the "
+                    "backup into a new cluster",
+                    path=error.path,
+                )
             return None
         return chunks[0] if len(chunks) == 1 else b"".join(chunks)
