@@ -183,7 +183,12 @@ class ObjectMachine:
         head = _head(slices)
         stored = Schema.decode(head.schema) if head.schema else self.plan.schema
         self._check_switch_from(stored)
-        if head.schema and any(runs_code(each.types[-1]) for each in self.plan.fields):
+        if not head.schema:
+            # No schema has vouched for it, and later code might accept what the log has refused.
+            content = yield from self._state.reading(stored, self._current_fields(slices, stored))
+            for converter, value in content.scalars.values():
+                converter.decode(value)
+        elif any(runs_code(each.types[-1]) for each in self.plan.fields):
             content = yield from self._state.reading(stored, slices, keeps=False)
             if problem := head.new_problem(content):
                 raise self._unreadable_error(problem)

@@ -6,7 +6,7 @@ import attrs
 import pytest
 from attrs import Factory, define
 
-from raft.errors import BadConfiguration
+from raft.errors import BadBackup, BadConfiguration
 from raft.interfaces import IStateMachine
 from raft.node.recovery.restorations import Restorations
 from raft.objects import BlockingProxy, Coordinated, Replicated, Table, command, query
@@ -170,6 +170,25 @@ def test_a_snapshot_without_a_schema_is_refused_only_for_a_field_that_the_code_l
     upgraded.restore(iter([content]))
     with pytest.raises(ValueError, match="unknown field added"):
         smaller.restore(iter([content]))
+
+
+def test_a_refused_backup_without_a_schema_stays_refused_under_a_wider_type(tmp_path):
+    @define
+    class Wider(counter(Replicated, 1)):
+        count: int | None = 0
+
+    @define
+    class Draft(Wider):
+        count: int | None = None
+
+    with Deployment(Draft, nodes=1) as draft:
+        draft.run(draft.caller.backup(tmp_path / "backup"))
+    with Deployment(counter(Replicated, 1), nodes=1) as cluster:
+        cluster.write(["add"])
+        with pytest.raises(BadBackup):
+            cluster.run(cluster.caller.restore(tmp_path / "backup", replace=True))
+        roll_out(cluster, Wider)
+        assert cluster.write(["add"]) == 2
 
 
 def test_a_field_with_a_reserved_name_can_be_renamed():
