@@ -387,7 +387,9 @@ def field_differences(stored: Field, own: Field, path: str, is_exact: bool = Tru
     if not found and stored.default is not UNSET:
         default = own.default if own.default is UNSET else projected(own.default, stored.shape)
         # Python takes 0, 0.0 and False for equal, but a method may not.
-        tells = is_exact or (stored.shape.kind, own.shape.kind) == ("int", "union")
+        tells = is_exact or all(
+            each.kind not in ("float", "Decimal") for each in stored.shape.walk()
+        )
         if default != stored.default or (tells and _json(default) != _json(stored.default)):
             now = "none" if default is UNSET else repr(default)
             yield f"{path} had the default {stored.default!r}, and has {now}"

@@ -120,6 +120,12 @@ def test_a_default_may_be_spelled_differently_only_in_schema_format_1():
     assert list(field_differences(before, after, "n", is_exact=False))
 
 
+def test_a_union_of_schema_format_1_that_gains_a_float_keeps_its_default():
+    before = field_of(shape_of(int | None, "n"), 0, "n")
+    after = field_of(shape_of(int | float | None, "n"), 0.0, "n")
+    assert list(field_differences(before, after, "n", is_exact=False))
+
+
 def test_a_default_may_have_numbers_as_keys():
     field = field_of(shape_of(dict[int, int], "n"), {10: 5}, "n")
     assert not list(field_differences(field, field, "n"))
