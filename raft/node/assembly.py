@@ -57,7 +57,7 @@ from raft.replica.checksums import IChecksummedStateMachine
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.directory.starts import PeerStartHistories
 from raft.storage.repair.plan import recover
-from raft.transport.handshake import Handshake, Identity
+from raft.transport.handshake import SKIPPED_LIMIT, Handshake, Identity
 from raft.transport.peer.interfaces import IHandshakePolicy, IPeerEvents
 from raft.transport.peer.network import PeerNetwork
 from raft.transport.server.listener import ClientListener
@@ -311,7 +311,8 @@ def _build_health_checks(node: Components) -> None:
         tls,
     )
     has_expired = bool if tls is None else tls.has_expired
-    outages = Outages(context, node.pending, node.self_check.reports, client_port, has_expired)
+    reports = node.self_check.reports
+    outages = Outages(context, node.pending, reports, client_port, has_expired, node.turn.log)
     node.self_check.outages = outages
     node.unfit_leader = UnfitLeader(
         context, outages.own_fault, outages.can_lead, node.transfer_leadership
@@ -352,7 +353,7 @@ class HandshakePolicy:
 
     def describe(self, identity: Identity) -> Identity:
         """See `IHandshakePolicy`."""
-        server = self.node.context.server
+        server, skips = self.node.context.server, self.node.turn.log.encoding.skips
         return evolve(
             identity,
             term=durable_term(server),
@@ -360,11 +361,15 @@ class HandshakePolicy:
             member_index=self.node.members.own_index,
             is_new=self.node.founding.is_open,
             withheld=tuple(sorted(self.node.upgrades.own_withheld(), reverse=True)[:16]),
+            skipped=tuple(skips.targets(self.node.replica, server.log)[-SKIPPED_LIMIT:]),
         )
 
     def rejection(self, handshake: Handshake) -> str | None:
         """See `IHandshakePolicy`."""
-        return self.node.members.check_handshake(handshake)
+        reason = self.node.members.check_handshake(handshake)
+        if reason is None:
+            self.node.turn.log.encoding.skips.heard(handshake.skipped)
+        return reason
 
     def excluded_index(self, handshake: Handshake) -> int:
         """See `IHandshakePolicy`."""

@@ -218,6 +218,9 @@ class Hello(Question):
     - `withheld`: what the sender asks leaders not to append, separated by spaces: `upgrade` if its
       upgrades are manual; `switch`, or the CRC-32 of a tick's first word, if it has skipped such an
       entry since it started.
+    - `skipped`: the last 32 entries that the sender's log skips, separated by spaces. Each is
+      `index:term`, with the latest term that the skip entry may have, or 0 if it is not appended
+      yet. A node waits before such an entry while the skip entry may still arrive.
     - `life_count`, `lives`: how often the sender has been started from its data directory, and the
       random ids of the last 16 starts, newest first and separated by spaces.
     - `term`: the sender's latest durable term.
@@ -258,6 +261,7 @@ class Hello(Question):
         (b"engine", _OPTIONAL_UNICODE),
         (b"abilities", _OPTIONAL_UNICODE),
         (b"withheld", _OPTIONAL_UNICODE),
+        (b"skipped", _OPTIONAL_UNICODE),
         (b"life_count", _OPTIONAL_INTEGER),
         (b"lives", _OPTIONAL_UNICODE),
         (b"term", _OPTIONAL_INTEGER),
@@ -279,6 +283,7 @@ class Hello(Question):
         (b"engine", _OPTIONAL_UNICODE),
         (b"abilities", _OPTIONAL_UNICODE),
         (b"withheld", _OPTIONAL_UNICODE),
+        (b"skipped", _OPTIONAL_UNICODE),
         (b"life_count", _OPTIONAL_INTEGER),
         (b"lives", _OPTIONAL_UNICODE),
         (b"excluded_index", _OPTIONAL_INTEGER),

@@ -25,6 +25,8 @@ NAME_BYTES: Final = 255
 TERM_DIGITS: Final = 19
 ADDRESS_BYTES: Final = 512
 """The longest address in a handshake, in UTF-8 bytes."""
+SKIPPED_LIMIT: Final = 32
+"""The maximum number of skipped entries that a handshake names."""
 
 
 @frozen
@@ -74,6 +76,8 @@ class Identity:
     """The entries that the node asks leaders not to append; see `raft.node.members.upgrades`."""
     abilities: str = ""
     """A fingerprint of the stored data that the code of a replicated class can read."""
+    skipped: tuple[tuple[int, int], ...] = ()
+    """The latest skipped entries, each with a term; see `raft.node.log.skip_entries`."""
 
 
 @frozen
@@ -108,6 +112,7 @@ class Handshake:
     engine: str = ""
     withheld: tuple[str, ...] = ()
     abilities: str = ""
+    skipped: tuple[tuple[int, int], ...] = ()
 
 
 def encode_handshake(identity: Identity, role: str, target: str, ask: bytes) -> bytes:
@@ -181,6 +186,7 @@ def _versions(identity: Identity) -> list[tuple[bytes, bytes]]:
         b"engine": identity.engine,
         b"withheld": " ".join(identity.withheld),
         b"abilities": identity.abilities,
+        b"skipped": " ".join(f"{index}:{term}" for index, term in identity.skipped),
     }
     pairs = [(key, text.encode()) for key, text in texts.items() if text]
     if newest == 1:
@@ -249,7 +255,16 @@ def read_handshake(box: Box) -> Handshake:
         _text(box, b"engine") if b"engine" in box else "",
         tuple(_text(box, b"withheld").split()) if b"withheld" in box else (),
         _text(box, b"abilities") if b"abilities" in box else "",
+        _read_skipped(box),
     )
+
+
+def _read_skipped(box: Box) -> tuple[tuple[int, int], ...]:
+    def number(text: bytes) -> int:
+        return _number({b"skipped": text}, b"skipped", TERM_DIGITS)
+
+    pairs = (each.partition(b":") for each in box.get(b"skipped", b"").split()[:SKIPPED_LIMIT])
+    return tuple((number(index), number(term or b"0")) for index, _, term in pairs)
 
 
 def _read_start_history(box: Box) -> StartHistory:
