@@ -468,6 +468,11 @@ def start_process(
         if limits is not None:
             limits()
 
+    environment = dict(os.environ)
+    if paths := environment.get("PYTHONPATH"):
+        # The child has another working directory.
+        absolute = (str(Path(each).absolute()) for each in paths.split(os.pathsep))
+        environment["PYTHONPATH"] = os.pathsep.join(absolute)
     with log_path.open("ab") as log, warnings.catch_warnings():
         # Python 3.12 and later warn about forking with threads, but `prepare` takes no locks.
         warnings.simplefilter("ignore", DeprecationWarning)
@@ -477,6 +482,7 @@ def start_process(
             stdout=log,
             stderr=subprocess.STDOUT,
             cwd=log_path.parent,
+            env=environment,
             # A new session keeps a Ctrl-C in the terminal from reaching the child.
             start_new_session=True,
             preexec_fn=prepare,

@@ -167,6 +167,15 @@ def test_nodes_that_differ_are_found_and_all_is_kept(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+def test_a_sound_machine_of_an_application_passes(tmp_path, monkeypatch):
+    (tmp_path / "forgetful.py").write_text(FORGETFUL.format(fault="True"))
+    monkeypatch.chdir(tmp_path)
+    options = "--minutes 0.05 --faults transfer --commands forgetful:draw --directory . --config"
+    ended = chaos(*options.split(), str(config(tmp_path, "forgetful:Forgetful")), path=Path())
+    assert (ended.returncode, "all is well" in ended.stdout) == (0, True), ended
+
+
+@pytest.mark.slow
 @pytest.mark.deadline(60)
 @pytest_twisted.ensureDeferred
 async def test_nothing_outlives_an_interrupted_run(tmp_path: Path) -> None:

@@ -82,6 +82,8 @@ class InProcessCluster:
             for n in range(1, nodes + 1)
         )
         self._hosts: dict[Party, SimulatedHost] = {}
+        self._killed: list[SimulatedHost] = []
+        """The hosts of crashed nodes, whose peers learn of that only when a partition ends."""
         self._disks = {member.id: MemoryStorage() for member in self._members}
         self._directories: dict[str, DataDirectory] = {}
         self._path = make_scratch("raft-in-process-")
@@ -225,7 +227,7 @@ class InProcessCluster:
         with self._network.mutex:
             self._host(party).kill()
         if isinstance(party, str):
-            del self._hosts[party]
+            self._killed.append(self._hosts.pop(party))
             self._disks[party] = self._disks[party].crash()
             self.nodes.pop(party).replica.close()
             self._directories[party].release()
@@ -276,6 +278,8 @@ class InProcessCluster:
             for host in self._hosts.values():
                 host.resume()
                 host.reconnect()
+            while self._killed:
+                self._killed.pop().reconnect()
 
     def _host(self, party: Party) -> SimulatedHost:
         if party not in self._hosts:

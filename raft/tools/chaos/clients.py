@@ -251,7 +251,13 @@ def drawn(draw: Callable[[random.Random], Value]) -> Step:
     """Return a step that writes a command from `draw`. A command's own error counts as "ok"."""
 
     async def commands(worker: ChaosClient) -> None:
-        await worker.ask(worker.client.write(draw(worker.rng), CALL_SECONDS), True)
+        try:
+            command = draw(worker.rng)
+        except Exception as error:
+            worker.notes.violations.append(f"the function of --commands raised {error!r}")
+            worker.goes_on = False
+        else:
+            await worker.ask(worker.client.write(command, CALL_SECONDS), True)
 
     return commands
 

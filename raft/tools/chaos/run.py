@@ -175,7 +175,7 @@ class Run:
                 self.stage.violated(text)
             if not self.outcome.outcomes["ok"]:
                 self.stage.violated("no client operation succeeded")
-            if not self.outcome.violations:
+            if not self.outcome.violations and self.plan.draw is None:
                 await self._check_kept_keys()
         finally:
             await self.end()
