@@ -55,6 +55,7 @@ KINDS: Final = {
     "disputed": ("critical", "The nodes' data differ, and no majority agrees"),
     "changed-replay": ("critical", "The state of {id} changed when it was restarted"),
     "disk-full": ("critical", "The disk of {id} is full"),
+    "damaged-log": ("critical", "The log of {id} is damaged"),
     "quota-full": ("critical", "The state has reached its quota"),
     "held": ("critical", "{id} applies no entries: it runs with --hold"),
     "expired": ("critical", "The certificate of {id} has expired"),
@@ -98,6 +99,8 @@ def problems(status: Facts) -> list[Problem]:
         is_gone = member["state"] in GONE
         if member.get("low_memory") and not is_gone:
             found.append(_low_memory(member["id"]))
+        if member.get("log_damaged") and not is_gone:
+            found.append(_damaged_log(status, member["id"]))
         found += _of_gone(status, member) if is_gone else _of_running(status, member)
     return sorted(found, key=lambda each: list(KINDS).index(each["kind"]))
 
@@ -206,6 +209,16 @@ def _low_memory(id: str) -> Problem:
         "It is close to its memory limit, at which the operating system kills the process.",
         ("Give it more memory and restart it, or make the state smaller.", ""),
     )
+
+
+def _damaged_log(status: Facts, id: str) -> Problem:
+    effect = "It cannot send some of its entries to other nodes, and may be unable to start again."
+    if id != status["leader"]:
+        say = f"When the other voters are up to date, check its disk, and start {NEW_NODE}"
+        return _problem("damaged-log", id, effect, (say, _replaced(status, id)))
+    wait = "Keep it running, and start any stopped voter; one that has those entries takes over."
+    save = "If none can but writes work, stop the clients, and restore a backup into a new cluster:"
+    return _problem("damaged-log", id, effect, (wait, ""), (save, "raft backup FILE"))
 
 
 def _problem(kind: str, id: str, effect: str, *remedy: tuple[str, str]) -> Problem:

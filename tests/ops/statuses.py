@@ -37,6 +37,7 @@ TROUBLES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "diverged": ({"voters_up": 2}, {"state": "set-aside", "diverged_index": 7}),
     "disputed": ({"disputed": [["a"], ["b"]], "disputed_index": 7}, {}),
     "disk-full": ({}, {"storage_full": True}),
+    "damaged-log": ({}, {"log_damaged": True}),
     "quota-full": ({"state_bytes": 99 << 20, "quota_bytes": 100 << 20}, {}),
     "held": ({"machine_held": True}, {}),
     "expired": ({"tls": TLS | {"expires_seconds": -1}}, {}),

@@ -216,14 +216,18 @@ async def test_a_status_costs_the_same_however_large_log_and_state_are(node: Raf
 
 
 async def test_metrics_are_what_prometheus_reads(node: RaftService) -> None:
-    answer = await fetch(node, "/metrics")
+    before, answer = node.status(), await fetch(node, "/metrics")
     assert answer.headers["content-type"].startswith("text/plain; version=")
-    told, status = samples(answer), node.status()
-    assert told["raft_term", ""] == status["term"]
-    assert told["raft_commit_index", ""] == status["commit_index"]
-    assert told["raft_last_applied_index", ""] == status["last_applied"]
-    assert told["raft_entries_total", ""] == status["entry_count"]
-    assert told["raft_syncs_total", ""] == status["sync_count"]
+    told, after = samples(answer), node.status()
+    # The leader may append an entry of its own at any time.
+    for metric, key in [
+        ("raft_term", "term"),
+        ("raft_commit_index", "commit_index"),
+        ("raft_last_applied_index", "last_applied"),
+        ("raft_entries_total", "entry_count"),
+        ("raft_syncs_total", "sync_count"),
+    ]:
+        assert 0 < before[key] <= told[metric, ""] <= after[key], metric
     assert told["raft_leader_changes_total", ""] == 1
     assert told["raft_role", "leader"] == 1
     assert told["raft_role", "follower"] == 0

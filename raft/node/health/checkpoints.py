@@ -53,12 +53,17 @@ def replay_to_checkpoint(
     for named in recovered.skips.values():
         if first <= named <= last:
             replica.skips.expect(named)
-    while replica.last_applied < last:
+    # A restore calls `snapshot`, which in a hand-written state machine may need a running reactor.
+    restorations = replica.restorations
+    restorations.is_held = replica.class_machine is None
+    while replica.last_applied < last and not restorations.is_waiting:
         _, records = storage.read(replica.last_applied + 1, last + 1, READ_BYTES)
         offset = 0
-        while offset < len(records):
+        while offset < len(records) and not restorations.is_waiting:
             offset = calls.run("apply", replica.apply, records, offset).offset
     replica.skips.withheld.clear()
+    if restorations.is_waiting:
+        return None
     if (own := replica.checkpoint()) is None or not own.contradicts(stored):
         return None
     cause = (
@@ -113,12 +118,16 @@ class CheckpointWriter:
 
         If the replica has no checkpoint to offer, this only postpones `due`.
         """
-        if (checkpoint := self.context.replica.checkpoint()) is None:
+        if (checkpoint := self._current()) is None:
             self.due = now + PERIOD_SECONDS
             return
         self._paid_until = max(self._paid_until, now - BURST * PERIOD_SECONDS) + PERIOD_SECONDS
         self.due, self.written_index = float("inf"), checkpoint.last_index
         self.in_thread(self.directory.write_checkpoint, checkpoint, False).addBoth(self._written)
+
+    def _current(self) -> Checkpoint | None:
+        # With `hold` the log is not replayed, so the stored checkpoint is the later one.
+        return None if self.context.settings.hold else self.context.replica.checkpoint()
 
     def _written(self, result: object) -> None:
         self.due, context = self._paid_until, self.context
@@ -135,7 +144,7 @@ class CheckpointWriter:
 
     def finish(self) -> None:
         """Write the final checkpoint durably. It blocks, and no other write may be running."""
-        if (checkpoint := self.context.replica.checkpoint()) is not None:
+        if (checkpoint := self._current()) is not None:
             try:
                 self.directory.write_checkpoint(checkpoint, True)
             except OSError as error:

@@ -17,6 +17,7 @@ from raft.formats.records import Kind, encode_sessions
 from raft.node.context import NodeContext
 from raft.node.health.client_port import ClientPortCheck
 from raft.node.health.reports import Outage, Reports
+from raft.node.log.node_log import NodeLog
 from raft.node.requests.answers import nobody
 from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
@@ -35,6 +36,7 @@ class Outages:
     reports: Reports
     client_port: ClientPortCheck
     has_expired: Callable[[], bool]
+    log: NodeLog
     _write_seconds: float = 0.0
     """How long this leader's most recent writes took."""
 
@@ -56,13 +58,15 @@ class Outages:
     def own_fault(self) -> str:
         """Return why this node could not serve clients as their leader, or "" if it could.
 
-        The possible reasons are a full disk, the setting `hold`, an expired certificate, and a
-        client port that cannot be reached.
+        The possible reasons are a full disk, the setting `hold`, a damaged log, an expired
+        certificate, and a client port that cannot be reached.
         """
         if self.context.storage.full:
             return "its disk is full"
         if self.context.settings.hold:
             return "it runs with --hold"
+        if self.log.is_damaged:
+            return "its log is damaged"
         return self._closed_port(only_conclusive=True)
 
     def _closed_port(self, only_conclusive: bool = False) -> str:
@@ -80,6 +84,8 @@ class Outages:
 
     def can_lead(self, id: str) -> bool:
         """Return whether member `id` could serve clients. Without a report, assume that it can."""
+        if self.log.is_damaged and self.context.server.match_index(id) + 1 < self.log.damaged_end:
+            return False
         if (report := self.reports.newest.get(id)) is None:
             return True
         is_well = not (
@@ -127,7 +133,10 @@ class Outages:
         waited = now - (leader.elected_at if is_new else since)
         is_late = waited >= context.settings.timeout_seconds
         if is_late and server.commit_index > context.replica.last_applied:
-            return Outage("slow", f"the leader, {id}, has not applied the committed entries")
+            cause = "has not applied the committed entries"
+            if context.replica.restorations.is_waiting:
+                cause = "is finishing a snapshot before it restores a backup"
+            return Outage("slow", f"the leader, {id}, {cause}")
         if cause := self._refusal_of_writes():
             return Outage("members", cause, reads_work=not is_new)
         if is_late:

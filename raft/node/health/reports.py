@@ -57,6 +57,7 @@ class Condition(msgspec.Struct, frozen=True):
     slow_call: SlowCall | None = None
     low_memory: bool = False
     quota_bytes: int | None = None
+    log_damaged: bool = False
 
 
 class RowsReport(msgspec.Struct, frozen=True):

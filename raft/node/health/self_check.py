@@ -165,6 +165,7 @@ class SelfCheck:
             *(reports.network.counters.connected, reports.away()),
             self.slow_calls.last and self.slow_calls.recent,
             self.rows and self.rows.report(),
+            self._turn.log.has_damaged_file,
             *(outages.current(), outages.has_expired(), outages.client_port.failure),
         )
         is_new = seen != self._seen or unsaved > 0 or stalled > LATE_SECONDS
@@ -232,4 +233,5 @@ class SelfCheck:
             slow_call=self.slow_calls.recent,
             low_memory=self.memory.is_low,
             quota_bytes=self.memory.own_quota,
+            log_damaged=self._turn.log.has_damaged_file,
         )

@@ -101,7 +101,7 @@ KEYS: Final[Mapping[str, str]] = {
     "`diverged_index`, `sync_seconds` and `stall_seconds` (medians of 10 s), `slow`, `log_bytes`, "
     "`snapshot_index`, `snapshot_bytes`, `snapshot_error`, `uptime_seconds`, `storage_full`, "
     "`machine_held`, `slow_call` (one that is running, or that ended in the last minute), "
-    "`low_memory`, `quota_bytes` (the quota that the member wants).",
+    "`low_memory`, `log_damaged`, `quota_bytes` (the quota that the member wants).",
     "machine_held": "Whether the node was started with `--hold`, and applies nothing.",
     "skipped": "The entries that were skipped.",
     "paused": "What the leader has stopped appending after a skip: `switch`, `ticks`, or nothing.",

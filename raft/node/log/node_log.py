@@ -5,16 +5,21 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 
 from attrs import define
+from twisted.logger import Logger
 
 from raft.core import outputs as out
+from raft.errors import StorageDamaged
 from raft.formats.records import Record, decode
 from raft.interfaces import Recovered
 from raft.node.context import NodeContext
 from raft.node.log.cached_records import RecordCache
 from raft.node.log.record_encoding import RecordEncoding
 from raft.node.log.saves import Saves
+
+_log = Logger()
 
 _RANGES = (out.Proposed, out.Replicated)
 
@@ -36,6 +41,10 @@ class NodeLog:
     cache: RecordCache
     encoding: RecordEncoding
     saves: Saves
+    damaged_end: int = 0
+    """The end of the last range of entries that could not be read, or 0."""
+    damaged_path: str = ""
+    """The file of those entries."""
     _oldest: tuple[int, int] = (0, 0)
     """The index of the log's first entry, and that entry's cluster time in microseconds."""
 
@@ -50,13 +59,39 @@ class NodeLog:
         encoding.skips.named.update(found.skips)
         return cls(context, cache, encoding, Saves(context))
 
+    @property
+    def is_damaged(self) -> bool:
+        """Whether the log still has entries that were found damaged."""
+        return self.damaged_end > self.context.server.log.first_index
+
+    @property
+    def has_damaged_file(self) -> bool:
+        """Whether a start would meet damage. A segment outlives the compaction of its entries."""
+        return self.is_damaged or bool(self.damaged_path and Path(self.damaged_path).exists())
+
+    def found_damage(self, error: StorageDamaged, end: int) -> None:
+        """Record that entries below `end` could not be read, and log it the first time."""
+        if error.path != self.damaged_path:
+            _log.critical(
+                "The log is damaged in {path}, so a node that needs those entries cannot catch "
+                "up from this one. This node continues, and transfers the leadership if "
+                "another voter has them. Do not restart it before you have read the remedy in "
+                "raft status",
+                path=error.path,
+            )
+        self.damaged_end, self.damaged_path = max(self.damaged_end, end), error.path
+
     def record(self, index: int) -> Record:
         """Return the record of entry `index`.
 
         Raises:
             KeyError: the entry has been compacted, or is neither cached nor saved.
         """
-        _, records = self.cache.slice(index, index + 1, 1)
+        try:
+            _, records = self.cache.slice(index, index + 1, 1)
+        except StorageDamaged as error:
+            self.found_damage(error, index + 1)
+            raise
         return next(decode(records))
 
     def truncate(self, start: int) -> None:
@@ -96,7 +131,7 @@ class NodeLog:
         if self._oldest[0] != log.first_index:
             try:
                 self._oldest = log.first_index, self.record(log.first_index).time_us
-            except KeyError:
-                # The entry is not saved yet, so it was appended just now.
+            except (KeyError, StorageDamaged):
+                # The entry was appended just now and is not saved yet, or its age is unknown.
                 return 0.0
         return max(0, now_us - self._oldest[1]) / 1_000_000

@@ -6,7 +6,6 @@ from collections import deque
 from collections.abc import Callable, Iterable
 
 from attrs import Factory, define, evolve
-from twisted.logger import Logger
 
 from raft.core import messages as ms
 from raft.core import outputs as out
@@ -14,8 +13,6 @@ from raft.core.roles import Leader
 from raft.errors import StorageDamaged
 from raft.node.context import NodeContext
 from raft.node.log.node_log import NodeLog
-
-_log = Logger()
 
 MOST_HELD = 4096
 """The maximum number of messages that wait for an fsync. The oldest are dropped, which is safe."""
@@ -31,7 +28,6 @@ class Sending:
     """Returns how many bytes of a snapshot have been received from the given peer."""
     held: deque[out.Send] = Factory(lambda: deque(maxlen=MOST_HELD))
     """Messages that must not be sent before a save is durable."""
-    _has_logged_damage: bool = False
 
     def carry_out(self, sends: Iterable[out.Send]) -> None:
         """Send the held messages whose save is now durable, then send or hold each of `sends`.
@@ -76,14 +72,6 @@ class Sending:
             return None
         except StorageDamaged as error:
             # Stopping could lose the only intact state, or the majority. Applying does stop.
-            if not self._has_logged_damage:
-                self._has_logged_damage = True
-                _log.critical(
-                    "The log is damaged in {path}, so a node that needs those entries cannot catch "
-                    "up. This node continues, but may be unable to start again. While writes work, "
-                    "run raft backup. Then let another voter lead (raft transfer), or restore the "
-                    "backup into a new cluster",
-                    path=error.path,
-                )
+            self.log.found_damage(error, end)
             return None
         return chunks[0] if len(chunks) == 1 else b"".join(chunks)
