@@ -99,12 +99,14 @@ class IStateMachine(Interface):
         """Return the current state as chunks of bytes of at most 1 MiB each.
 
         The call must be cheap. The chunks are consumed later, a few at a time, while `apply`
-        continues to be called, and they must not reflect later commands.
+        continues to be called, and they must not reflect later commands. The first chunk of a
+        generator is made at once. A node finishes or abandons an open snapshot before a restore.
 
         If the returned object has a `close` method, it is called at the end, even if no chunk was
         consumed. If it has a `give_up` method, that is called when the snapshot is abandoned. The
         remaining chunks are then still consumed but discarded, so that each can do a part of the
-        cleanup.
+        cleanup. Such an object also holds the former state during the restore of a backup, so its
+        cleanup must not write into the restored state.
         """
 
     def restore(chunks: Iterator[bytes]) -> None:
@@ -577,7 +579,9 @@ class ReadTerms:
         if age is not None and (not _is_number(age) or not age >= 0 or age == math.inf):
             raise BadCommand(f"max_age is {age!r}; give seconds, 0 or more")
         if (word == "bounded") != (age is not None):
-            raise BadCommand("max_age and consistency 'bounded' go together; give both or neither")
+            raise BadCommand(
+                "max_age (--max-age) and consistency 'bounded' go together; give both or neither"
+            )
 
     @property
     def is_local(self) -> bool:

@@ -60,6 +60,9 @@ class IClassMachine(ISchemaStateMachine):
     def schema_in(chunks: Iterator[bytes]) -> bytes:
         """Return the schema in a snapshot's first chunks; raise ValueError if there is none."""
 
+    def assume_format_1() -> None:
+        """Run commands as txraft 0.1 did, if its snapshot was restored and has no schema."""
+
     def is_covered(schema: bytes) -> bool:
         """Return whether all code that can run `active_schema` can read a state of `schema`."""
 

@@ -17,7 +17,7 @@ class Bounds:
     Attributes:
         queued_bytes: the limit for commands that wait for the next turn, and separately for
             unanswered queries.
-        unapplied_bytes: the limit for entries that the state machine has not applied. Above it, the
+        unapplied_bytes: the limit for committed entries that are not applied yet. Above it, the
             node accepts no further entries.
         forwarded_bytes: the limit for writes that wait for a connection to the leader.
         early_bytes: the limit for commands that wait for lower sequence numbers, over all sessions.

@@ -96,7 +96,7 @@ from raft.replica.runs import SESSION_COMMAND_AT, Records, run_at, session_run_a
 from raft.replica.sessions import Session, Sessions
 from raft.replica.skips import SECTION as _SKIPS_SECTION
 from raft.replica.skips import SKIPPABLE, SWITCH, Skips, verb_of
-from raft.replica.snapshot_format import Content, Header, unwrap, wrap
+from raft.replica.snapshot_format import Content, Header, begun, copied, unwrap, wrap
 from raft.replica.versions import SECTION as _VERSION_SECTION
 from raft.replica.versions import Versions
 from raft.replica.work import Work
@@ -139,7 +139,7 @@ LONG: Final[Result] = ("LONG", b"")
 """A placeholder for an answer that must come from a read view. It is never sent to a client."""
 
 
-def _giving_up(view: Iterator[bytes] | None) -> Steps[None]:
+def _giving_up(view: Iterable[bytes] | None) -> Steps[None]:
     """Let the state machine free an old snapshot in steps, if the snapshot has `give_up`."""
     if view is not None and (give_up := getattr(view, "give_up", None)) is not None:
         give_up()
@@ -428,7 +428,7 @@ class Replica:
             header.digests[EFFECTS_FORMAT] = digest.local_effects, digest.local_origin
         header.migration_error = self.skips.migration_error[:1000] or UNSET
         header.unconfirmed = sorted(self.skips.unconfirmed) or UNSET
-        chunks = self.machine.snapshot()
+        chunks = begun(self.machine.snapshot())
         sections: list[Iterator[bytes]] = []
         if not self.sessions.is_untouched:
             header.sections.append(_SESSIONS_SECTION)
@@ -487,6 +487,8 @@ class Replica:
         self.configuration = meta.configuration
         self.configuration_index = meta.configuration_index
         self._resume_digest(meta.index, content.header)
+        if self.class_machine is not None and EFFECTS_FORMAT not in content.header.digests:
+            self.class_machine.assume_format_1()
         self._context.seed = content.header.seed
         if self._notes is not None:
             self._commit(self._notes)
@@ -575,16 +577,20 @@ class Replica:
         time never falls behind the time that the backup has seen. Both states are briefly in
         memory, so that a backup that the state machine refuses changes nothing.
         """
-        active, before = self.versions.active, self._view_before()
+        active, before = self.versions.active, None
         self.is_restoring = True
         try:
+            before = yield from self._view_before()
             yield from self._loading_snapshot(
                 meta, chunks, f"the backup of entry {meta.index}", True
             )
             yield from _giving_up(before)
         except StateMachineFailed as failure:
             cause = failure.__cause__
-            if before is None or cause is None or isinstance(cause, (*LOCAL_ERRORS, NewerState)):
+            is_refusal = cause is not None and not isinstance(cause, (*LOCAL_ERRORS, NewerState))
+            if is_refusal and before is not None:
+                before = yield from self._copying(before)
+            if before is None or not is_refusal:
                 index = self.last_applied + 1
                 reason = cause_of(cause) if isinstance(cause, RaftError) else cause_of(failure)
                 raise StateMachineFailed(
@@ -593,7 +599,7 @@ class Replica:
             # The state machine raises the same exception for these bytes on every node, so it is a
             # result, as for a command. Put the previous state back.
             self.versions.resume(active, "the state before the backup")
-            yield from self._filling_machine(before)
+            yield from self._filling_machine(iter(before))
             raise BadBackup(f"the machine refused it: {type(cause).__name__}") from failure
         finally:
             self.is_restoring = False
@@ -624,15 +630,26 @@ class Replica:
                 f"{type(error).__name__}, {where(error)}; {skip_remedy(index)}"
             ) from error
 
-    def _view_before(self) -> Iterator[bytes] | None:
+    def _view_before(self) -> Steps[Iterable[bytes] | None]:
         """Return a snapshot of an in-memory state machine for a rollback, or else None."""
         if self._notes is not None:
             return None
         try:
-            return iter(self.machine.snapshot())
+            chunks = self.machine.snapshot()
         except Exception:
-            # For example, another snapshot is being read. If the state machine then refuses the
-            # backup, this node stops, and retries after its restart, when no snapshot is open.
+            # If the state machine then refuses the backup, this node stops.
+            return None
+        if self.class_machine is not None or hasattr(chunks, "give_up"):
+            return chunks
+        # Only those are known to outlast a restore. Any other might read the restored state, or
+        # write into it when it is closed.
+        return (yield from self._copying(chunks))
+
+    def _copying(self, chunks: Iterable[bytes]) -> Steps[list[bytes] | None]:
+        """Read a snapshot to its end, and close it. Return its chunks, or None if that fails."""
+        try:
+            return (yield from copied(chunks, self._work.deadline < math.inf))
+        except Exception:
             return None
 
     def check_backup(self, meta: BackupMeta) -> None:
@@ -652,6 +669,10 @@ class Replica:
 
     # Applying entries.
 
+    delays_switch = False
+    """Whether `apply` must return in front of a switch that has a migration. The node sets it."""
+    delayed_index = 0
+    """The last entry in front of which `apply` has returned for that reason."""
     _slice_first = 0
     """The index of the first entry in the current call of `apply`."""
     _slice_ends = False
@@ -773,6 +794,8 @@ class Replica:
                         offset = self._apply_session_commands(source, offset, stop, results)
                 elif kind == Kind.RESTORE:
                     return self._apply_restore(records, offset, results)
+                elif kind == Kind.SCHEMA and self._must_delay(records, offset):
+                    self.delayed_index, self._slice_ends = self.last_applied + 1, True
                 else:
                     offset = self._apply_other(records, offset, results)
                 if self._slice_ends:
@@ -783,6 +806,11 @@ class Replica:
                 f"the log record of entry {following}, the next to apply, is truncated or malformed"
             ) from error
         return offset
+
+    def _must_delay(self, records: bytes, offset: int) -> bool:
+        return self.delays_switch and schemas.migrates(
+            self.class_machine, bytes(self._payload(records, offset))
+        )
 
     def _payload(self, records: Records, offset: int) -> memoryview:
         """Return the payload of the record at `offset`, which must be the next one and complete."""
@@ -829,7 +857,7 @@ class Replica:
         if index > self._slice_first:
             return offset
         payload = bytes(self._payload(records, offset))
-        if not self._work.advance(
+        if self.restorations.must_wait(payload) or not self._work.advance(
             index, lambda: self.restorations.applying(index, payload, self._taking_backup)
         ):
             return offset

@@ -120,17 +120,30 @@ def _no_log(start: int, end: int, _: int) -> tuple[int, bytes]:
 
 @define(eq=False)
 class RestorationState:
-    """Tracks the restore of a backup. This is part of the replicated state.
+    """Tracks the restore of a backup. `current` is part of the replicated state.
 
     Attributes:
         outcomes: encodes refusals, and adds them to the digest.
         current: the restore in progress, or None.
         read: reads the log.
+        is_held: set by the node while the state machine must not restore.
+        is_waiting: whether the next entry is the end of the restore, and is held back for that.
+        has_ended: set when an end entry is applied. The node clears it when it takes a snapshot.
     """
 
     outcomes: Outcomes
     current: Restoration | None = None
     read: ReadEntries = field(default=_no_log)
+    is_held: bool = False
+    is_waiting: bool = False
+    has_ended: bool = False
+
+    def must_wait(self, payload: bytes) -> bool:
+        """Return whether the RESTORE entry with this payload is held back, and record that."""
+        self.is_waiting = (
+            self.is_held and self.current is not None and isinstance(_step(payload), End)
+        )
+        return self.is_waiting
 
     def check_none(self) -> None:
         """Raise `RestoreInProgress` during a restore, when no snapshot may be taken."""
@@ -161,6 +174,7 @@ class RestorationState:
             finally:
                 # Only now may snapshots resume, because the log had to keep the chunks.
                 self.current = None
+                self.has_ended |= isinstance(step, End)
         except (RestoreAbandoned, BadBackup) as error:
             return self.outcomes.refused(error, index)
         return "", _encode(index)

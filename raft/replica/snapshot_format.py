@@ -35,9 +35,11 @@ the number of keys, then keys and values in turn; from version 2 on it begins wi
 
 from __future__ import annotations
 
+import inspect
 import struct
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from itertools import chain, islice
+from time import monotonic
 from typing import Final
 
 import msgspec
@@ -49,6 +51,7 @@ from raft.errors import StateMachineFailed
 CHUNK_BYTES: Final = 1024 * 1024
 """The maximum size of a chunk that `wrap` yields."""
 
+_SILENCE_SECONDS: Final = 10.0
 _MAGIC = b"RAFTSNAP"
 _VERSION = 1
 _PREAMBLE = struct.Struct("<8sHI")
@@ -76,6 +79,63 @@ class Header(msgspec.Struct):
 
 class GivenUp(Exception):
     """Thrown into the chunk generator of a snapshot that is abandoned; see `wrap`."""
+
+
+def _is_deferred(chunks: Iterable[bytes]) -> bool:
+    """Return whether a state machine's `chunks` may copy its state only when they are read.
+
+    A generator's body starts late, also inside `map` or another generator. A view with `give_up`,
+    or a generator that has been started, already holds its state.
+    """
+    if inspect.isgenerator(chunks):
+        return inspect.getgeneratorstate(chunks) == inspect.GEN_CREATED
+    return not isinstance(chunks, Sequence) and not hasattr(chunks, "give_up")
+
+
+def begun(chunks: Iterable[bytes]) -> Iterable[bytes]:
+    """Return a state machine's `chunks`, of which the first is made now if they are deferred."""
+    if not _is_deferred(chunks):
+        return chunks
+    started = _with_first_chunk(chunks)
+    next(started)
+    return started
+
+
+def _with_first_chunk(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    try:
+        rest = iter(chunks)
+        first = list(islice(rest, 1))
+        yield b""
+        yield from first
+        for chunk in rest:  # noqa: UP028 (`yield from` would close it a second time)
+            yield chunk
+    finally:
+        _close(chunks)
+
+
+def copied(chunks: Iterable[bytes], may_wait: bool) -> Generator[None, None, list[bytes] | None]:
+    """Read all `chunks` in steps, close them, and return a copy.
+
+    Unless `may_wait`, the reactor does not run, so the result is None if they seem to wait for it.
+    """
+    found: list[bytes] = []
+    read_at = monotonic()
+    try:
+        for chunk in chunks:
+            if chunk:
+                found.append(bytes(chunk))
+                read_at = monotonic()
+            elif not may_wait and monotonic() > read_at + _SILENCE_SECONDS:
+                return None
+            yield
+    finally:
+        _close(chunks)
+    return found
+
+
+def _close(chunks: Iterable[bytes]) -> None:
+    if (close := getattr(chunks, "close", None)) is not None:
+        close()
 
 
 def wrap(
@@ -116,9 +176,7 @@ def _wrapped(
     finally:
         # A state machine may hold on to its view until it is closed.
         for each in (*sections, chunks):
-            close = getattr(each, "close", None)
-            if close is not None:
-                close()
+            _close(each)
 
 
 def _cut(chunk: bytes) -> Iterator[bytes]:

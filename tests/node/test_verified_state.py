@@ -58,6 +58,17 @@ def test_code_that_replays_to_another_state_does_not_start(nodes, format):
         assert cluster.nodes["n1"].replica.query(b"\x91\xa7takings") == ("", b"\xcc\xfa")
 
 
+def test_a_start_with_hold_keeps_the_checkpoint():
+    with Deployment(Till, nodes=1) as cluster:
+        cluster.write(["sell", {"price": 1}])
+        cluster.run(cluster.nodes["n1"].take_snapshot())
+        cluster.write(SELL)
+        cluster.install("n1", hold=True)
+        cluster.advance(5)
+        with pytest.raises(BadConfiguration, match="`raft replay`"):
+            cluster.install("n1", CappedTill)
+
+
 def test_a_node_whose_effects_differ_is_set_aside():
     with Deployment(Till) as cluster:
         cluster.install(id := cluster.follower, CappedTill)

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from attrs import define
+from attrs import Factory, define
 
 from raft.core.outputs import Refusal, Role
-from raft.errors import MachineHeld, Refused
+from raft.errors import MachineHeld, OutcomeUnknown, Refused
 from raft.node.context import NodeContext
 from raft.node.requests.refusals import refusal
 from raft.node.requests.waiters import Waiters
@@ -30,8 +30,8 @@ class Upgrades:
     context: NodeContext
     network: PeerNetwork
     waiters: Waiters
-    _finalizing: int = 0
-    """How many calls of `finalize` are waiting."""
+    _finalizing: list[int] = Factory(list)
+    """For each waiting call of `finalize`, the number of skipped entries when it began."""
 
     def handshakes(self) -> dict[str, Handshake]:
         """Return the handshakes of the other members that are connected, by id."""
@@ -84,7 +84,8 @@ class Upgrades:
         """Whether the leader may now switch to a version or schema that all members support."""
         if self.context.replica.is_restoring or self.switch_obstacle:
             return False
-        if self._finalizing:
+        # A failed switch counts as skipped, so each call allows one attempt.
+        if len(self.context.replica.skips.done) in self._finalizing:
             return True
         if self.context.replica.skips.migration_error:
             return False
@@ -150,14 +151,17 @@ class Upgrades:
                 return Refused(f"the switch did not happen: {skips.migration_error}")
             if not self.has_switch:
                 return True
-            return None if server.role is Role.LEADER else refusal(server, Refusal.NOT_LEADER)
+            if server.role is Role.LEADER:
+                return None
+            # A client would repeat the request after `NotLeader`, and with it a failing migration.
+            return OutcomeUnknown("the leader changed while the switch was requested")
 
-        self._finalizing += 1
+        self._finalizing.append(failed_count)
         try:
             context.turns.review()
-            await self.waiters.wait(outcome, timeout_seconds, "the switch was not applied")
+            await self.waiters.wait(outcome, timeout_seconds, "the switch is not done yet", True)
         finally:
-            self._finalizing -= 1
+            self._finalizing.remove(failed_count)
         return True
 
     def _obstacle(self) -> str:

@@ -32,12 +32,12 @@ from raft.errors import (
     cause_of,
 )
 from raft.formats.backup_file import BackupMeta, BackupReader, chunks, decode_meta, verify
-from raft.formats.records import Kind, decode, encode_schema
+from raft.formats.records import Kind, decode
 from raft.node.context import NodeContext, Serving
 from raft.node.log.node_log import NodeLog
 from raft.node.members.machine_versions import MachineVersions
 from raft.node.recovery.backups import Backups
-from raft.node.requests.answers import Outcome, error_of, nobody
+from raft.node.requests.answers import Outcome, error_of
 from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.refusals import refusal
@@ -239,10 +239,10 @@ class Restorations:
         self._wait(current)
         try:
             applied = self._append(step, timeout_seconds)
-            if first_schema:
+            if first_schema and not applied.called:
                 # It has no effect if the restore fails, because a schema is then active.
-                payload, now = encode_schema("", first_schema), self.context.clock()
-                self.pending.write(Batch([payload], now + timeout_seconds, nobody, Kind.SCHEMA))
+                deadline = self.context.clock() + timeout_seconds
+                self.pending.queue_first_schema(first_schema, deadline)
             outcome = await applied
         finally:
             current.is_busy = False

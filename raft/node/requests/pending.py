@@ -59,6 +59,8 @@ class PendingRequests:
     """Returns a new cluster's schema, or b"" for the state machine's own. May raise NotAppended."""
     _schema_term: int = field(default=0, init=False)
     """The term in which a first schema is in flight, or 0."""
+    _is_schema_refused: bool = field(default=False, init=False)
+    """Whether the last first schema was not applied, so that the next commands need another."""
     _lingering: Any = field(default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -100,6 +102,10 @@ class PendingRequests:
                 self.context.turns.schedule()
             elif self._lingering is None:
                 self._lingering = self.context.reactor.callLater(LINGER_SECONDS, self._end_linger)
+
+    def queue_first_schema(self, schema: bytes, deadline: float) -> None:
+        """Queue a first schema right behind the last batch, even if the queue is full."""
+        self.writes.queue(self._schema_batch(schema, deadline))
 
     def _end_linger(self) -> None:
         self._lingering = None
@@ -217,12 +223,14 @@ class PendingRequests:
     def _is_unsure(self, queued: list[Batch]) -> bool:
         """Return whether commands might run without a schema, although one is active now.
 
-        A new leader's unapplied entries may end with the restore of a backup that has no schema.
-        Commands of sessions are safe, because a restore ends all sessions.
+        The unapplied entries may end with the restore of a backup that has no schema: if they are
+        of a former leader, or if the schema behind that restore was refused. Commands of sessions
+        are safe, because a restore ends all sessions.
         """
         replica = self.context.replica
         is_new = replica.last_applied_term != self.context.server.current_term
-        return is_new and any(batch.kind == Kind.COMMAND for batch in queued)
+        may_lack = is_new or self._is_schema_refused
+        return may_lack and any(batch.kind == Kind.COMMAND for batch in queued)
 
     def _after_first_schema(self, machine: ISchemaStateMachine, queued: list[Batch]) -> list[Batch]:
         """Return `queued` with an entry in front that sets the cluster's first schema, if needed.
@@ -232,33 +240,38 @@ class PendingRequests:
         """
         term = self.context.server.current_term
         first = next((batch for batch in queued if batch.kind in _COMMAND_KINDS), None)
-        if first is None or self._schema_term == term:
+        if first is None or (self._schema_term == term and not self._is_schema_refused):
             return queued
         try:
-            payload = encode_schema(
-                "", machine.active_schema or self.first_schema() or machine.schema
-            )
+            schema = machine.active_schema or self.first_schema() or machine.schema
         except NotAppended as error:
             self._refuse([batch for batch in queued if batch.kind in _COMMAND_KINDS], error)
             return [batch for batch in queued if batch.kind not in _COMMAND_KINDS]
-        self._schema_term = term
-
-        def answer(_: object) -> None:
-            self._schema_term = 0
-
-        batch = Batch([payload], first.deadline, answer, Kind.SCHEMA)
+        self._schema_term, self._is_schema_refused = term, False
+        batch = self._schema_batch(schema, first.deadline)
         batch.taken = True
         return [batch, *queued]
 
+    def _schema_batch(self, schema: bytes, deadline: float) -> Batch:
+        def answer(result: object) -> None:
+            self._schema_term = 0
+            self._is_schema_refused |= isinstance(result, RaftError)
+
+        return Batch([encode_schema("", schema)], deadline, answer, Kind.SCHEMA)
+
     @property
     def is_behind(self) -> bool:
-        """Whether the unapplied entries exceed their size limit, so that no more are accepted."""
+        """Whether the unapplied entries exceed their size limit, so that no more are accepted.
+
+        Only committed entries count. After a restart the others may be the whole log, and they
+        commit only with the next leader's first entry.
+        """
         settings, log = self.context.settings, self.context.server.log
         if settings.hold or log.held_bytes <= settings.bounds.unapplied_bytes:
             # With `hold`, unapplied entries stay on disk and use no memory.
             return False
-        waiting = log.size_bytes(self.context.replica.last_applied + 1, log.last_index + 1)
-        return waiting > settings.bounds.unapplied_bytes
+        start, end = self.context.replica.last_applied + 1, self.context.server.commit_index + 1
+        return start < end and log.size_bytes(start, end) > settings.bounds.unapplied_bytes
 
     def _only(self, kind: Kind, queued: list[Batch], error: RaftError) -> list[Batch]:
         """Return the batches of `kind`, and refuse all others with `error`."""

@@ -55,7 +55,10 @@ def refusal(server: Server, reason: Refusal) -> RaftError:
                 "the configuration has changed since the request read it"
             )
         case Refusal.NO_VOTERS:
-            return BadConfiguration("the members must be distinct, and one of them must vote")
+            return BadConfiguration(
+                "the members must be distinct, and one of them must vote; add another voter "
+                "before you remove the last one"
+            )
         case Refusal.NO_LIVE_MAJORITY:
             return BadConfiguration(
                 "too few of the voters that would remain are alive; start them first, or force "

@@ -27,6 +27,8 @@ class Installing:
 
     replica: Replica
     clock: Callable[[], float]
+    abandon: Callable[[], bool]
+    """See `Snapshots.abandon`. No step of a restore is taken until it returns true."""
     time_us: int = 0
     """The cluster's time as of the latest snapshot."""
     has_steps: bool = False
@@ -86,7 +88,7 @@ class Installing:
         return self._steps is None
 
     def _step(self) -> None:
-        if self._steps is not None and next(self._steps, self) is self:
+        if self._steps is not None and self.abandon() and next(self._steps, self) is self:
             self.drop()
 
     def drop(self) -> None:

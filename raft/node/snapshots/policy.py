@@ -55,6 +55,11 @@ class SnapshotPolicy:
         return max(1, self.bounds.snapshot_floor_bytes, scaled_bytes)
 
     @property
+    def is_enabled(self) -> bool:
+        """Whether the node ever takes snapshots by itself."""
+        return bool(self.bounds.snapshot_factor or self.bounds.snapshot_entries)
+
+    @property
     def sending_bytes(self) -> int:
         """The log size in bytes up to which a new snapshot is postponed while one is being sent."""
         return self.period_bytes + self.bounds.trailing_bytes

@@ -8,6 +8,7 @@ thread, a few milliseconds at a time, and written in another thread. The modules
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
+from contextlib import suppress
 from typing import Any
 
 from attrs import Factory, define, field
@@ -36,6 +37,10 @@ _log = Logger()
 
 ENTRY_SECONDS = 3.0
 """The timeout of the empty entry that gives a replacement snapshot a new index."""
+
+
+class _Abandoned(Exception):
+    """Ends a snapshot that the leader's is about to replace."""
 
 
 @define(eq=False)
@@ -99,6 +104,10 @@ class Snapshots:
     _by_policy: bool = False
     _pause: Deferred[None] | None = None
     """The cancellable Deferred that `_take` is awaiting: a reactor turn, or the log marker."""
+    _open: Iterator[bytes] | None = None
+    """The chunks that are being read from the state machine."""
+    _closing: Iterator[None] | None = None
+    """The remaining steps of the cleanup of an abandoned snapshot."""
 
     def __attrs_post_init__(self) -> None:
         """Create the components that send, receive and install snapshots."""
@@ -108,16 +117,28 @@ class Snapshots:
         rate_limiter = ByteRateLimiter(rate, context.clock)
         self.sending = SendingSnapshots(context, self.threads.call, rate_limiter, self.take_anew)
         self.receiving = Receiving(context, self.threads.call)
-        self.installing = Installing(context.replica, context.clock)
+        self.installing = Installing(context.replica, context.clock, self.abandon)
 
     # Taking.
 
     def consider(self, last_applied: int) -> None:
-        """Take a snapshot if the policy finds it due, and one can be taken [RULES N3]."""
-        if self.is_taking or self.context.replica.restorations.current is not None:
+        """Take a snapshot if the policy finds it due, and one can be taken [RULES N3].
+
+        A restore makes one due if a starting node could not verify the entries behind it.
+        """
+        server, replica = self.context.server, self.context.replica
+        restorations, machine = replica.restorations, replica.class_machine
+        if not restorations.has_ended and self.policy.is_far(server, last_applied):
             return
-        if self.policy.is_due(self.context.server, last_applied, self.sending.is_busy):
-            self._by_policy = True
+        if self.is_taking or restorations.current is not None:
+            return
+        is_unverified = restorations.has_ended and machine is None and not replica.is_durable
+        restorations.has_ended = False
+        if machine is not None and not machine.active_schema:
+            # Such a snapshot would not say by which rules the entries behind it are applied.
+            return
+        self._by_policy = self.policy.is_due(server, last_applied, self.sending.is_busy)
+        if self._by_policy or (is_unverified and self.policy.is_enabled):
             self.take().addErrback(self._failed_to_take)
 
     def _failed_to_take(self, failure: Failure) -> None:
@@ -157,9 +178,23 @@ class Snapshots:
             payload, deadline = encode_sessions([]), context.clock() + ENTRY_SECONDS
             self.pending.write(Batch([payload], deadline, nobody, Kind.KEEP_ALIVE))
 
+    def abandon(self) -> bool:
+        """Take one step in abandoning the state machine's snapshot; return whether none is open.
+
+        The leader's snapshot is restored only then, because the cleanup could undo that. The
+        callers of `take` get the leader's snapshot instead.
+        """
+        if self._open is not None:
+            self._closing, self._open = self._giving_up(self._open), None
+        if self._closing is not None and next(self._closing, self) is self:
+            self._closing = None
+        return self._closing is None
+
     def _taken(self, result: int | Failure) -> None:
         self.is_taking = self._by_policy = False
-        self.last_error = ""
+        self.last_error, self._open = "", None
+        if self.context.replica.restorations.is_waiting:
+            self.context.turns.schedule()
         if isinstance(result, Failure):
             if result.check(CancelledError):
                 result = Failure(NodeStopped())
@@ -184,7 +219,7 @@ class Snapshots:
                 )
             return context.server.snapshot_index
         meta, chunks = context.calls.run("snapshot", context.replica.snapshot)
-        writer, size_bytes = None, 0
+        writer, size_bytes, self._open = None, 0, chunks
         try:
             writer = context.storage.create_snapshot(meta)
             while (chunk := self._next_chunk(chunks)) is not None:
@@ -196,11 +231,16 @@ class Snapshots:
                 self._check_running()
             await self.threads.call(writer.commit)
             self._check_running()
-        except Exception:
+        except Exception as error:
             if writer is not None:
                 await self.threads.call(writer.abort)
-            await self._give_up(chunks)
-            raise
+            with suppress(CancelledError):
+                while not self.abandon():
+                    await self._next_turn()
+            # A cancellation means that the node has stopped, and then one more step is the last.
+            self.abandon()
+            if not isinstance(error, _Abandoned):
+                raise
         if meta.index > context.server.snapshot_index:
             # Otherwise a newer snapshot from the leader has been installed in the meantime.
             await self._mark(meta.index, meta.term)
@@ -209,23 +249,26 @@ class Snapshots:
         return max(meta.index, context.server.snapshot_index)
 
     def _next_chunk(self, chunks: Iterator[bytes]) -> bytes | None:
+        if self._open is not chunks:
+            raise _Abandoned
         return self.context.calls.run("snapshot", lambda: next(chunks, None))
 
-    async def _give_up(self, chunks: Iterator[bytes]) -> None:
-        """Abort the state machine's snapshot, and let it clean up in steps if it needs to."""
-        run = self.context.calls.run
+    def _giving_up(self, chunks: Iterator[bytes]) -> Iterator[None]:
+        """Abort the state machine's snapshot, and let it clean up in steps while the node runs."""
+        run, turns = self.context.calls.run, self.context.turns
+        if not isinstance(chunks, Generator):
+            return
         try:
-            if isinstance(chunks, Generator) and self.context.turns.is_open:
-                run("snapshot", chunks.throw, GivenUp())
-                while self.context.turns.is_open:
-                    await self._next_turn()
+            with suppress(GivenUp, StopIteration):
+                if turns.is_open:
+                    run("snapshot", chunks.throw, GivenUp())
+                    yield
+                while turns.is_open:
                     run("snapshot", chunks.__next__)
-        except (GivenUp, StopIteration):
-            pass
-        finally:
-            close = getattr(chunks, "close", None)
-            if close is not None:
-                run("snapshot", close)
+                    yield
+            run("snapshot", chunks.close)
+        except Exception:
+            _log.failure("The state machine failed to close a snapshot")
 
     async def _mark(self, index: int, term: int) -> None:
         context, sent = self.context, self.sending.indexes

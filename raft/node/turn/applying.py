@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import Final
 
@@ -81,11 +82,8 @@ class Applying:
         """
         context, log, pending = self.context, self.log, self.pending
         replica, reads, writes = context.replica, pending.reads, pending.writes
-        installing, skips, end = (
-            self.snapshots.installing,
-            log.encoding.skips,
-            context.server.apply_end,
-        )
+        installing, skips = self.snapshots.installing, log.encoding.skips
+        end = context.server.apply_end
         if replica.is_diverged or not (
             end > replica.last_applied + 1
             or reads.confirmed
@@ -106,6 +104,10 @@ class Applying:
             return
         if skips.named or replica.stops_on_error:
             end = skips.prepare_apply(replica, self._safe_end())
+        if skips.announced:
+            end = self._before_announced_skip(end)
+        if replica.class_machine is not None:
+            end = self._before_doubtful_switch(end)
         self._apply(end, deadline)
         if not context.turns.is_open:
             # The state machine has stopped the node from within `apply`.
@@ -122,10 +124,10 @@ class Applying:
         is_working = (reads.confirmed or reads.local) and self._answer_reads(last_applied)
         if log.cache.size_bytes > log.cache.limit_bytes:
             log.cache.evict(min(last_applied, context.server.log.saved_index) + 1)
-        if not self.snapshots.policy.is_far(context.server, last_applied):
-            self.snapshots.consider(last_applied)
+        self.snapshots.consider(last_applied)
         released = pending.order.early_bytes and pending.order.release()
-        if last_applied + 1 < end or reads.queued or released or is_working:
+        may_go_on = last_applied + 1 < end and not replica.restorations.is_waiting
+        if may_go_on or reads.queued or released or is_working:
             context.turns.schedule()
 
     def _safe_end(self) -> int:
@@ -135,21 +137,45 @@ class Applying:
         not have arrived yet. A node that is catching up therefore applies nothing until it has the
         whole committed log, or has run out of space to buffer it.
         """
-        context = self.context
-        end, log, replica = context.server.apply_end, context.server.log, context.replica
-        if (
-            not replica.stops_on_error
-            or self.leader_commit <= log.last_index
-            or context.storage.full
-        ):
-            return end
-        following = replica.last_applied + 1
-        if following > log.last_index:
-            return end
-        waiting_bytes = log.size_bytes(following, log.last_index + 1)
+        replica = self.context.replica
+        waits = replica.stops_on_error and self._awaits_entries(LOOK_AHEAD_BYTES)
+        return replica.last_applied + 1 if waits else self.context.server.apply_end
+
+    def _before_announced_skip(self, end: int) -> int:
+        """Return `end`, or the index of an entry that peers skip, until the skip entry arrives."""
+        server = self.context.server
+        term = 0 if self._is_behind() else server.log.term_at(server.commit_index)
+        awaited = self.log.encoding.skips.first_awaited(self.context.replica.last_applied, term)
+        return awaited if awaited < end and self._has_room(math.inf) else end
+
+    def _before_doubtful_switch(self, end: int) -> int:
+        """Return `end`, or the index of a schema switch for which a skip entry may yet arrive.
+
+        Its migration may have failed, and this node may run the former or the corrected code.
+        """
+        replica = self.context.replica
+        replica.delays_switch = self._awaits_entries(math.inf)
+        is_next = replica.delayed_index == replica.last_applied + 1 != replica.skips.next
+        return min(end, replica.delayed_index) if replica.delays_switch and is_next else end
+
+    def _awaits_entries(self, most_bytes: float) -> bool:
+        """Return whether committed entries are missing, and fewer bytes than that are unapplied."""
+        # A node with a full disk must go on applying, since only a snapshot frees space.
+        return self._is_behind() and not self.context.storage.full and self._has_room(most_bytes)
+
+    def _is_behind(self) -> bool:
+        # The length of the log says nothing, because a leader may yet replace its last entries.
+        return self.leader_commit > self.context.server.commit_index
+
+    def _has_room(self, most_bytes: float) -> bool:
+        """Return whether fewer bytes than that are unapplied, and the node would accept more."""
+        context, log = self.context, self.context.server.log
+        following = context.replica.last_applied + 1
         # The node accepts no entries beyond `unapplied_bytes`, so waiting for more would deadlock.
-        most_bytes = min(LOOK_AHEAD_BYTES, context.settings.bounds.unapplied_bytes)
-        return end if waiting_bytes >= most_bytes else following
+        most_bytes = min(most_bytes, context.settings.bounds.unapplied_bytes)
+        return (
+            following > log.last_index or log.size_bytes(following, log.last_index + 1) < most_bytes
+        )
 
     def _answer_committed(self) -> None:
         """Answer the committed writes on a node that the setting `hold` keeps from applying."""
@@ -163,11 +189,13 @@ class Applying:
 
     def _apply(self, end: int, deadline: float) -> None:
         context, writes = self.context, self.pending.writes
-        replica = context.replica
+        replica, restorations = context.replica, context.replica.restorations
         while context.turns.is_open and replica.last_applied + 1 < end:
+            # The cleanup of a snapshot could undo a restore, and a backup may need that snapshot.
+            restorations.is_held, restorations.is_waiting = self.snapshots.is_taking, False
             following = replica.last_applied + 1
             begins, reached, records, offset = self._begun
-            if begins != following:
+            if begins != following or reached > end:
                 reached, records = self.log.cache.slice(following, end, APPLY_BYTES)
                 offset = 0
             want_from, want_end = writes.wanted if writes.appended else (0, 0)

@@ -26,7 +26,7 @@ from raft.core import events as ev
 from raft.core import messages as ms
 from raft.core import ordinary
 from raft.core import outputs as out
-from raft.errors import RaftError
+from raft.errors import RaftError, StorageDamaged
 from raft.formats.records import BadRecord
 from raft.interfaces import Recovered
 from raft.node.context import NodeContext
@@ -375,7 +375,7 @@ class Turn:
             encoding.stop_leading()
         elif not encoding.leads:
             time_us = 0
-            with suppress(KeyError):
+            with suppress(KeyError, StorageDamaged):
                 time_us = self.log.record(self.log.cache.end - 1).time_us
             restored_us = self.snapshots.installing.time_us
             encoding.lead_from(max(time_us, self.context.replica.last_time_us, restored_us))

@@ -129,6 +129,8 @@ async def test_a_new_cluster_takes_it_as_it_is_and_keeps_it_over_a_restart(
     again = new.start(follower.id, **fixed)
     await until(lambda: again.replica.last_applied >= leader.replica.last_applied)
     await alike(*new.all.values())
+    # The first call may join the snapshot that follows the restore.
+    assert await leader.take_snapshot() >= index
     assert await leader.take_snapshot() > index
     await new.stop()
 

@@ -171,7 +171,7 @@ def test_a_later_snapshot_takes_the_place_of_an_unfinished_one() -> None:
         machines[number].applied = [["add", number]]
         meta, content = replica.snapshot()
         offers.append((meta, Chunks(*content)))
-    restoring = Installing(replicas[2], lambda: 0.0)
+    restoring = Installing(replicas[2], lambda: 0.0, lambda: True)
     restoring.begin(*offers[0])
     assert not restoring.advance(1.0)
     with pytest.raises(StateMachineFailed, match="partly restored"):
@@ -198,7 +198,7 @@ def test_a_durable_machine_waits_for_the_mark_of_the_latest_snapshot(tmp_path: P
         source.close()
     replica = Replica(SQLiteDatabase(tmp_path / "replica"))
     replica.open()
-    restoring = Installing(replica, lambda: 0.0)
+    restoring = Installing(replica, lambda: 0.0, lambda: True)
     for meta, chunks in offers:
         restoring.begin(meta, chunks)
         assert restoring.is_active
@@ -219,7 +219,7 @@ def test_steps_end_with_the_deadline_of_the_turn() -> None:
     replica = Replica(machine)
     meta, content = replica.snapshot()
     now = [0.0]
-    restoring = Installing(replica, lambda: now[0])
+    restoring = Installing(replica, lambda: now[0], lambda: True)
     restoring.begin(meta, iter(list(content)))
     before = machine.steps
     restoring.advance(1.0)
