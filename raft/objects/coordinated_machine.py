@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from itertools import chain
+from operator import attrgetter
 from typing import Any, Final
 
 from msgspec import ValidationError
@@ -102,6 +103,10 @@ class CoordinatedMachine(ObjectMachine):
         self._role_of_call: Callable[[Any], str] = lambda _: "writer"
         super().__init__(instance)
         self.timers = Timers(instance)
+        self._operations_of: dict[tuple[int, bool], list[Operation]] = {}
+        for operation in sorted(self.plan.operations.values(), key=attrgetter("stored_name")):
+            key = id(operation.function), operation.is_command
+            self._operations_of.setdefault(key, []).append(operation)
         members: list[Operation | StateField] = [*self.plan.operations.values(), *self.plan.fields]
         for each in members:
             is_verb = isinstance(each, Operation) and each.stored_name in RESERVED & _VERBS
@@ -177,9 +182,14 @@ class CoordinatedMachine(ObjectMachine):
         method = getattr(call.func, "__self__", None) if type(call) is partial else None
         if not isinstance(method, Method) or call.keywords or len(call.args) != 1:
             return None
-        operation = self.plan.operations.get(method.name)
-        is_own = operation is not None and operation.function is method.function
-        return operation if is_own and call.args[0] is self._instance else None
+        if call.args[0] is not self._instance:
+            return None
+        # A method may have several names, of which other releases have only those in force.
+        named = self._operations_of.get((id(method.function), method.is_command), ())
+        for each in named:
+            if each.stored_name in self._commands:
+                return each
+        return named[0] if named else None
 
     def enqueue(self, queue: str, value: object, delay: float, attempts: int) -> None:
         """See `Coordinated.enqueue`."""
@@ -384,7 +394,11 @@ class _BothViews:
     def __init__(self, first: Iterator[bytes], view: Any) -> None:
         self._chunks: Iterator[bytes] = chain(first, view)
         self.close: Callable[[], None] = view.close
-        self.give_up: Callable[[], None] = view.give_up
+        self._view = view
+
+    def give_up(self) -> None:
+        self._view.give_up()
+        self._chunks = self._view
 
     def __iter__(self) -> _BothViews:
         return self

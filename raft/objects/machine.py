@@ -9,6 +9,7 @@ from __future__ import annotations
 import decimal
 from collections.abc import Callable, Collection, Iterator
 from contextlib import AbstractContextManager, suppress
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -184,8 +185,11 @@ class ObjectMachine:
         stored = Schema.decode(head.schema) if head.schema else self.plan.schema
         self._check_switch_from(stored)
         if not head.schema:
-            # No schema has vouched for it, and later code might accept what the log has refused.
-            content = yield from self._state.reading(stored, self._current_fields(slices, stored))
+            # All code that can replay the log must accept it, so it has to fit the schema in force.
+            stored = self.active if self.active_schema else stored
+            content = yield from self._state.reading(
+                stored, self._current_fields(slices, stored, ())
+            )
             for converter, value in content.scalars.values():
                 converter.decode(value)
         elif any(runs_code(each.types[-1]) for each in self.plan.fields):
@@ -280,7 +284,8 @@ class ObjectMachine:
         try:
             # A collection of millions of new objects would hold the GIL for too long.
             with collector_paused(), decimal.localcontext(DECIMALS):
-                return self._state.migrate(during, lambda: function(self._instance))
+                work = partial(self._guarding_attributes, function, self._instance)
+                return self._state.migrate(during, work)
         except Exception as error:
             self._activate_schema(before)
             if isinstance(error, MemoryError | RecursionError | OSError):
@@ -298,11 +303,11 @@ class ObjectMachine:
             for each in self.plan.operations.values()
             if each.is_command and each.stored_name in active.commands
         }
-        self._run_command = self._run
+        self._run_command: Callable[[_Callable, Any], Value] = self._run
         if active.format == 1 and self.plan.repaired_cells:
             self._run_command = self._run_without_super
         elif active.format > 1 and (self._cached_names or hasattr(self._instance, "__dict__")):
-            self._run_command = self._run_guarding_attributes
+            self._run_command = partial(self._guarding_attributes, self._run)
 
     # Commands and queries.
 
@@ -395,17 +400,17 @@ class ObjectMachine:
     def _run_without_super(self, method: _Callable, given: Any) -> Value:
         return format_1.without_super(self.plan.repaired_cells, lambda: self._run(method, given))
 
-    def _run_guarding_attributes(self, method: _Callable, given: Any) -> Value:
-        """Run a command; raise `BadValue` if it assigns a public attribute that is not a field.
+    def _guarding_attributes(self, work: Callable[..., Value], *words: Any) -> Value:
+        """Call `work`; raise `BadValue` if it assigns a public attribute that is not a field.
 
-        Such assignments are undone. Cached properties are cleared before and after the command.
+        Such assignments are undone. Cached properties are cleared before and after the call.
         """
         self._drop_cached_properties()
         attributes: dict[str, Any] = getattr(self._instance, "__dict__", {})
         plan, kind = self.plan, type(self._instance)
         before = dict(attributes)
         try:
-            result = self._run(method, given)
+            result = work(*words)
         finally:
             self._drop_cached_properties()
             assigned = sorted(
@@ -486,19 +491,23 @@ class ObjectMachine:
         """See `IGradualStateMachine`; raise `BadConfiguration` for a state that does not fit."""
         slices: Iterator[list[Any]] = unpacked(chunks)
         head = _head(slices)
-        stored = Schema.decode(head.schema) if head.schema else self.plan.schema
+        try:
+            stored = Schema.decode(head.schema) if head.schema else self.plan.schema
+        except BadConfiguration as error:
+            raise NewerState(str(error)) from error
         if not head.schema and self.active.format == 1:
             # txraft 0.1 applied commands right behind such a restore, and they must replay alike.
             stored = self.active
         try:
             self._check_replays(stored)
         except BadConfiguration as error:
-            # Only under format 1 may a leader have accepted a backup that no node can read.
-            is_checked = self.active.format > 1 or stored.replays(self.active)
-            if self.active_schema and is_checked:
+            # Other nodes may run code that can read it, so this must not count as a refusal. Only
+            # under format 1 may a leader have accepted the backup of an unrelated class.
+            if not self.active_schema or self.active.format > 1 or stored.replays(self.active):
                 raise NewerState(str(error)) from error
             raise
-        slices = slices if head.schema else self._current_fields(slices, stored)
+        if not head.schema:
+            slices = self._current_fields(slices, stored, self.plan.schema.state)
         content = yield from self._state.reading(stored, slices)
         # Members may differ in their validators, so these must not decide whether a restore works.
         problem = head.new_problem(content)
@@ -519,13 +528,21 @@ class ObjectMachine:
         for rows in former:
             yield from rows.dropping()
 
-    def _current_fields(self, slices: Iterator[list[Any]], stored: Schema) -> Iterator[list[Any]]:
+    def assume_format_1(self) -> None:
+        """See `IClassMachine`."""
+        if self.compatible_schema and not self.active_schema:
+            self._activate_schema(Schema.decode(self.compatible_schema))
+            self._state.use_schema(self.active)
+
+    def _current_fields(
+        self, slices: Iterator[list[Any]], stored: Schema, added: Collection[str]
+    ) -> Iterator[list[Any]]:
         """Yield the slices of a snapshot without a schema, except those of fields retired since.
 
-        Raises ValueError for a field that the code lacks, or that was retired already.
+        Raises ValueError for a field that is neither in force nor among the `added` ones.
         """
         then = self.active if self.active_schema else self.plan.abilities
-        known = {END, *self.plan.schema.state, *then.state}
+        known = {END, *added, *then.state}
         for each in slices:
             if (name := each[0]) not in known:
                 raise ValueError(f"the snapshot has the unknown field {name}")

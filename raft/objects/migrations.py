@@ -6,9 +6,11 @@ tables are frozen before it, and put back if it raises. Its effects are a checks
 
 from __future__ import annotations
 
+import gc
 import inspect
 import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from types import FunctionType
 from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
@@ -46,7 +48,7 @@ def migration(version: int) -> Callable[[Function], Function]:
 def migrations_of(kind: Any) -> dict[int, Any]:
     """Return the migrations of a class by version; raise `BadConfiguration` for a wrong one."""
     found: dict[int, Any] = {}
-    for name, member in inspect.getmembers_static(kind, lambda each: hasattr(each, _VERSION)):
+    for name, member in inspect.getmembers_static(kind, _is_marked):
         version, path = getattr(member, _VERSION), f"{kind.__name__}.{name}()"
         is_plain = inspect.isfunction(member) and not (
             inspect.iscoroutinefunction(member) or inspect.isgeneratorfunction(member)
@@ -58,7 +60,34 @@ def migrations_of(kind: Any) -> dict[int, Any]:
         if version in found:
             raise BadConfiguration(f"{path}: version {version} has another migration; join the two")
         found[version] = member
+    for name, member in (each for base in kind.__mro__ for each in vars(base).items()):
+        if missed := sorted(set(_versions_within(member)) - found.keys()):
+            raise BadConfiguration(
+                f"{kind.__name__}.{name}(): an override or a decorator hides this migration; write "
+                f"@migration({missed[0]}) as the first line above the method"
+            )
     return dict(sorted(found.items()))
+
+
+def _is_marked(member: object) -> bool:
+    # Any object may be a class attribute, so its `__getattr__` must not run.
+    return inspect.getattr_static(member, _VERSION, None) is not None
+
+
+def _versions_within(member: object, depth: int = 3) -> Iterator[int]:
+    """Yield the version of a migration, and of those that `member` wraps as a decorator does."""
+    if type(member) is FunctionType:
+        yield from [getattr(member, _VERSION)] if hasattr(member, _VERSION) else []
+        inner = gc.get_referents(*member.__closure__ or ())
+    elif hasattr(type(member), "__get__") or (
+        callable(member) and not issubclass(type(member), type)
+    ):
+        held = gc.get_referents(member)
+        inner = [*held, *(value for each in held if type(each) is dict for value in each.values())]
+    else:
+        return
+    for each in inner if depth else ():
+        yield from _versions_within(each, depth - 1)
 
 
 def due(before: Schema, after: Schema) -> list[int]:

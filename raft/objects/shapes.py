@@ -327,12 +327,12 @@ def _union_differences(stored: Shape, own: Shape, path: str, is_exact: bool) -> 
     # A number that was converted to the former type would now keep its own.
     takes_over = {"float": {"int", "enum"}, "Decimal": {"int", "float", "enum"}}
     gained = {each.kind for each in own.items if each.kind not in kinds and not _is_text(each)}
-    # msgspec applies the limits of one member to all members for the same type of number.
-    numbers = [_number_type(each) for each in own.items]
-    limited = (_number_type(each) for each in own.items if each.limits and each not in before)
-    is_narrowed = any(kind and numbers.count(kind) > 1 for kind in limited)
+    # msgspec applies the limits of one member to all members for the same type.
+    plain = [_plain_type(each) for each in own.items]
+    limited = (_plain_type(each) for each in own.items if each.limits and each not in before)
+    is_narrowed = any(plain.count(kind) > 1 for kind in limited)
     if is_narrowed or any(gained & takes_over.get(kind, set()) for kind in kinds):
-        yield f"{path} was {stored}, and is {own}, which would read stored numbers differently"
+        yield f"{path} was {stored}, and is {own}, which would read stored values differently"
         return
     for each in before:
         alike = [one for one in own.items if one.kind == each.kind or _is_literal_of(each, one)]
@@ -340,10 +340,10 @@ def _union_differences(stored: Shape, own: Shape, path: str, is_exact: bool) -> 
         yield from min(found, key=len, default=[f"{path} was {stored}, and is {own}"])
 
 
-def _number_type(shape: Shape) -> str:
+def _plain_type(shape: Shape) -> str:
     if shape.kind == "enum":
-        return "" if _is_text(shape) else "int"
-    return shape.kind if shape.kind in ("int", "float") else ""
+        return "str" if _is_text(shape) else "int"
+    return shape.kind
 
 
 def _is_text(shape: Shape) -> bool:

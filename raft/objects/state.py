@@ -264,7 +264,7 @@ class State:
             self._read(self._instance)
         self.put_back_fields(values)
 
-    def migrate(self, during: Schema, run: Callable[[], None]) -> bytes:
+    def migrate(self, during: Schema, run: Callable[[], object]) -> bytes:
         """Run a migration under the schema `during`. An error undoes it.
 
         It fails if it writes to a table that is retired already, because those rows would be lost.

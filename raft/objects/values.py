@@ -285,7 +285,8 @@ def _without_defaults(flat: Any, defaults: dict[str, bytes]) -> Any:
 def plain_of(value: object, path: str, depth: int) -> Any:
     """Return the plain form of a value without an annotation, which may nest `depth` levels.
 
-    A record is refused, because no schema says which of its fields all nodes have.
+    A record is refused, because no schema says which of its fields all nodes have. The keys of a
+    dict are sorted, because their order may come from such fields.
     """
     if isinstance(value, set | frozenset):
         raise BadValue(f"{path}: a set has another order on each node, so sort it")
@@ -301,7 +302,10 @@ def plain_of(value: object, path: str, depth: int) -> Any:
     if not isinstance(value, dict):
         return [plain_of(each, path, depth - 1) for each in value]
     # A key is a scalar, and so has no level left.
-    return {plain_of(key, path, 0): plain_of(each, path, depth - 1) for key, each in value.items()}
+    pairs = [
+        (plain_of(key, path, 0), plain_of(each, path, depth - 1)) for key, each in value.items()
+    ]
+    return dict(sorted(pairs, key=lambda pair: (type(pair[0]).__name__, pair[0])))
 
 
 def content_of(flat: object) -> bytes:

@@ -6,10 +6,13 @@ import attrs
 import pytest
 from attrs import Factory, define
 
-from raft.errors import BadBackup, BadConfiguration
+from raft.errors import BadBackup, BadConfiguration, Overloaded
 from raft.interfaces import IStateMachine
 from raft.node.recovery.restorations import Restorations
+from raft.node.requests.pending import PendingRequests
 from raft.objects import BlockingProxy, Coordinated, Replicated, Table, command, query
+from raft.replica import Replica
+from raft.replica.snapshot_format import Header, wrap
 from tests.node.deployment import Deployment, roll_out
 
 LIKE_A_NAN = (203, -1, -8, 0, 0, 0, 0, 0, 0)
@@ -123,6 +126,22 @@ def test_writes_right_behind_the_restore_of_an_empty_backup_stay(base, tmp_path)
         assert cluster.run(cluster.client().write(["add"])) == counts[-1] + 1
 
 
+def test_commands_get_a_schema_if_the_one_behind_a_restore_is_refused(tmp_path, monkeypatch):
+    with Deployment(counter(Replicated, 1)) as cluster:
+        cluster.run(cluster.caller.backup(tmp_path / "backup"))
+        cluster.write(["add"])
+        node, counts = cluster.nodes[cluster.leader], []
+
+        def refuse(pending, schema, deadline):
+            pending._schema_batch(schema, deadline).finish(Overloaded("full"))
+            node.reactor.callLater(0, lambda: node.write(["add"]).addCallback(counts.append))
+
+        monkeypatch.setattr(PendingRequests, "queue_first_schema", refuse)
+        cluster.run(cluster.caller.restore(tmp_path / "backup", replace=True))
+        cluster.advance(1)
+        assert [*counts, cluster.run(cluster.client().write(["add"]))] == [1, 2]
+
+
 def test_a_new_leader_sets_the_schema_that_a_restore_in_its_log_lacks(tmp_path, monkeypatch):
     # The former leader fails after the restore's last entry, and before the schema behind it.
     monkeypatch.setattr(Restorations, "_missing_schema", lambda _: b"")
@@ -206,3 +225,62 @@ def test_an_init_that_leaves_out_a_field_is_refused():
 
     with pytest.raises(BadConfiguration, match="__attrs_init__"):
         IStateMachine(Incomplete())
+
+
+def test_commands_behind_a_snapshot_of_0_1_without_a_schema_run_in_format_1():
+    def format_after(chunks):
+        replica = Replica(IStateMachine(code()))
+        replica.restore(meta, chunks)
+        return replica.machine.active.format
+
+    code = counter(Replicated, 1)
+    machine = IStateMachine(code())
+    meta, chunks = Replica(machine).snapshot()
+    assert format_after(chunks) == 2
+    assert format_after(wrap(Header(0, 0, bytes(16)), machine.snapshot())) == 1
+
+
+def test_an_empty_backup_with_a_field_that_is_not_in_force_is_refused(tmp_path):
+    @define
+    class Larger(counter(Replicated, 1)):
+        added: int = 0
+
+    with Deployment(Larger, nodes=1) as other:
+        other.run(other.caller.backup(tmp_path / "backup"))
+    with Deployment(counter(Replicated, 1), upgrades="manual") as cluster:
+        cluster.write(["add"])
+        roll_out(cluster, Larger)
+        with pytest.raises(BadBackup, match="added"):
+            cluster.run(cluster.caller.restore(tmp_path / "backup", replace=True))
+
+
+def mailer(keys, has_alias):
+    @define
+    class Mailer(Coordinated):
+        @command
+        def order(self) -> None:
+            self.start_timer("mail", 1, self.send)
+
+        @command
+        def send(self) -> None:
+            self.enqueue("mail", dict.fromkeys(keys, "x" * 20_000))
+
+        if has_alias:
+            transmit = send
+
+    return Mailer
+
+
+@pytest.mark.parametrize("code", [mailer("ba", False), mailer("ab", True)])
+def test_the_order_of_a_jobs_keys_and_an_alias_of_a_timers_command_change_nothing(code):
+    with Deployment(mailer("ab", False)) as cluster:
+        cluster.write(["order"])
+        cluster.install(cluster.follower, code)
+        cluster.advance(3)
+        cluster.write(["order"])
+        for _ in range(2):
+            with cluster.blocking_coordination().queue("mail").get() as job:
+                assert list(job.value) == ["a", "b"]
+        cluster.advance(5)
+        assert len({each.status()["digest"] for each in cluster.nodes.values()}) == 1
+        assert cluster.failures() == {}

@@ -11,7 +11,9 @@ from raft import Member
 from raft.errors import BadBackup, BadConfiguration, CommandError, RaftError, Refused
 from raft.formats import records
 from raft.interfaces import IStateMachine
+from raft.internal_interfaces import NewerState
 from raft.node.bounds import Bounds
+from raft.node.requests.waiters import Waiters
 from raft.objects import Coordinated, Replicated, Table, command, migration, query
 from raft.objects.schema import Schema
 from raft.replica import Replica
@@ -178,6 +180,116 @@ def test_a_failed_migration_stays_failed_when_all_nodes_get_corrected_code_at_on
     hotel.run(hotel.caller.finalize_upgrade())
     assert hotel.read(["state"]) == [1, 0, ["Lovelace", "", "Turing"]]
     assert (hotel.failures(), hotel.problems()) == ({}, [])
+
+
+@pytest.mark.parametrize("uncommitted", [0, 3])
+def test_a_former_leader_with_corrected_code_waits_for_the_skip(uncommitted):
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        add(hotel, "Plato")
+        roll_out(hotel, Renamed)
+        hotel.read(["everyone"])
+        leader, logs = hotel.leader, [each.context.server.log for each in hotel.nodes.values()]
+        last = max(each.last_index for each in logs)
+        hotel.caller.finalize_upgrade(1).addErrback(lambda _: None)
+        hotel.until(lambda: all(each.last_index > last for each in logs))
+        hotel.cut_off(leader)
+        for _ in range(uncommitted):
+            hotel.nodes[leader].write(["add", {"name": "A B", "age": 1}]).addErrback(lambda _: None)
+        hotel.advance(0.5)
+        hotel.crash(leader)
+        hotel.advance(10)
+        hotel.install(leader, Corrected)
+        hotel.advance(3)
+        assert hotel.failures() == {}
+        assert len({each.status()["digest"] for each in hotel.nodes.values()}) == 1
+
+
+@pytest.mark.parametrize("step", [0.001, 0.002, 0.003])
+def test_corrected_code_waits_for_a_skip_that_a_new_leader_has_yet_to_commit(step):
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        add(hotel, "Plato")
+        roll_out(hotel, Renamed)
+        hotel.read(["everyone"])
+        leader, down, outcome = hotel.nodes[hotel.leader], hotel.follower, []
+        log = leader.context.server.log
+        last = log.last_index
+        hotel.caller.finalize_upgrade(5).addBoth(outcome.append)
+        hotel.until(lambda: log.last_index > last)
+        hotel.cut_off(down)
+        hotel.crash(down)
+        guest = {"name": "A " + "x" * 20_000, "age": 1}
+        while not outcome:
+            for _ in range(5 * (log.last_index < last + 100)):
+                leader.write(["add", guest]).addErrback(lambda _: None)
+            hotel.advance(step)
+        hotel.crash(hotel.leader)
+        hotel.advance(60)
+        hotel.install(down, Corrected)
+        hotel.advance(8)
+        assert hotel.failures() == {}
+        add(hotel, "Alan Turing")
+
+
+def test_corrected_code_waits_for_the_skip_while_its_disk_is_full():
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        add(hotel, "Plato")
+        roll_out(hotel, Renamed)
+        hotel.read(["everyone"])
+        full = hotel.follower
+        log = hotel.nodes[full].context.server.log
+        last = log.last_index
+        hotel.caller.finalize_upgrade(5).addErrback(lambda _: None)
+        hotel.until(lambda: log.last_index > last)
+        hotel._disks[full].full = True
+        hotel.advance(5)
+        roll_out(hotel, Corrected)
+        hotel._disks[full].full = False
+        hotel.advance(5)
+        assert hotel.failures() == {}
+
+
+@pytest.mark.parametrize("entries", [0, 1], ids=["rare snapshots", "frequent snapshots"])
+def test_the_former_code_starts_after_the_restore_of_an_empty_backup(entries, tmp_path):
+    @define
+    class Larger(Hotel, version=2):
+        visits: int = 0
+
+    with Deployment(Hotel, upgrades="manual", bounds=Bounds(snapshot_entries=entries)) as hotel:
+        hotel.run(hotel.caller.backup(tmp_path / "backup"))
+        add(hotel, "Plato")
+        roll_out(hotel, Larger)
+        hotel.run(hotel.caller.restore(tmp_path / "backup", replace=True))
+        hotel.advance(2)
+        roll_out(hotel, Hotel)
+        assert (hotel.read(["everyone"]), hotel.failures()) == ([], {})
+
+
+@pytest.mark.parametrize("upgrades", ["automatic", "manual"])
+def test_former_code_stops_at_the_restore_that_filled_a_new_cluster(upgrades, tmp_path):
+    with Deployment(Renamed, upgrades=upgrades) as source:
+        add(source, "Ada Lovelace")
+        source.run(source.caller.backup(tmp_path / "backup"))
+    with Deployment(Renamed) as hotel:
+        hotel.advance(3)
+        hotel.crash(late := hotel.follower)
+        hotel.run(hotel.caller.restore(tmp_path / "backup"))
+        hotel.install(late, Hotel)
+        hotel.advance(5)
+        assert "the restore at entry" in str(hotel.failures()[late])
+        hotel.install(late, Renamed)
+        hotel.advance(5)
+        assert hotel.nodes[late].replica.machine.query(["state"])[2] == ["Lovelace"]
+        assert hotel.failures() == {}
+
+
+def test_a_schema_of_a_later_format_is_no_refusal(monkeypatch):
+    with Deployment(Hotel, nodes=1) as hotel:
+        add(hotel, "Plato")
+        chunks = list(hotel.nodes["n1"].replica.machine.snapshot())
+    machine = IStateMachine(Hotel())
+    monkeypatch.setattr("raft.objects.schema.FORMAT", 1)
+    with pytest.raises(NewerState, match="format 2"):
+        machine.restore(iter(chunks))
 
 
 def test_a_migration_that_stops_the_nodes_can_be_skipped(hotel):
@@ -456,9 +568,9 @@ def test_a_migration_stays_declared_so_that_an_old_backup_is_not_taken_for_migra
     hotel, tmp_path
 ):
     @define
-    class Forgetful(Renamed):
-        def split_names(self) -> None:
-            pass
+    class Forgetful(Hotel, version=2, retired=["guests"]):
+        people: Table[int, Person] = Factory(Table)
+        runs: int = 0
 
     hotel.run(hotel.caller.backup(tmp_path / "backup"))
     roll_out(hotel, Renamed)
@@ -687,3 +799,102 @@ def test_a_lock_is_lost_when_a_backup_from_before_coordination_is_restored(tmp_p
         hotel.run(hotel.caller.restore(tmp_path / "backup", replace=True))
         hotel.advance(10)
         assert lost.called
+
+
+@pytest.mark.parametrize("code", [Hotel, Corrected])
+def test_a_new_member_waits_for_the_skip_behind_a_failed_migration(code):
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        add(hotel, "Plato")
+        roll_out(hotel, Renamed)
+        leader = hotel.nodes[hotel.leader]
+        leader.finalize_upgrade().addErrback(lambda _: None)
+        hotel.advance(0.0005)
+        for _ in range(70):
+            leader.write(["add", {"name": "x " + "y" * 200_000, "age": 1}])
+        hotel.advance(3)
+        roll_out(hotel, code)
+        hotel._disks["n4"], hotel._settings["first_members"] = MemoryStorage(), ()
+        hotel.install("n4", code)
+        members = hotel.nodes["n1"].replica.configuration.members
+        newcomer = Member("n4", "", "tcp:127.0.0.1:7004", "tcp:127.0.0.1:7104")
+        hotel.run(hotel.client().set_configuration([*members, newcomer]))
+        hotel.advance(3)
+        assert hotel.failures() == {}
+        assert len({each.status()["digest"] for each in hotel.nodes.values()}) == 1
+
+
+def test_a_hidden_migration_is_refused():
+    def timed(function):
+        return lambda self: function(self)
+
+    @define
+    class Decorated(Hotel, version=2):
+        @timed
+        @migration(2)
+        def convert(self) -> None: ...
+
+    @define
+    class Base(Hotel, version=2):
+        @migration(2)
+        def convert(self) -> None: ...
+
+    @define
+    class Overriding(Base):
+        def convert(self) -> None: ...
+
+    for code in (Decorated, Overriding):
+        with pytest.raises(BadConfiguration, match=r"convert\(\): an override or a decorator"):
+            IStateMachine(code())
+
+
+def test_a_migration_that_assigns_no_field_fails(hotel):
+    @define(slots=False)
+    class Misspelt(Hotel, version=2):
+        total: int = 0
+
+        @migration(2)
+        def convert(self) -> None:
+            self.totl = self.count
+
+    roll_out(hotel, Misspelt)
+    assert "Misspelt.totl" in hotel.nodes["n1"].status()["migration_error"]
+
+
+def test_finalize_tries_a_slow_migration_only_once(monkeypatch):
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        add(hotel, "Plato")
+        roll_out(hotel, Renamed)
+        leader = hotel.nodes[hotel.leader]
+        finalized = leader.finalize_upgrade(10)
+        while not leader.replica.skips.unconfirmed:
+            hotel.advance(0.0001)
+        # A slow migration outlasts the pause between two attempts.
+        versions, check = leader.components.versions, Waiters.check
+        versions._not_before = 0
+        # Only a turn on the fast path omits this update.
+        monkeypatch.setattr(Waiters, "check", lambda self: (versions.update(), check(self)))
+        with pytest.raises(Refused, match="switch did not happen"):
+            hotel.run(finalized)
+        hotel.advance(3)
+        assert len(leader.status()["skipped"]) == 1
+
+
+def test_a_class_attribute_that_answers_every_name_is_no_migration():
+    class Settings(dict):
+        __getattr__ = dict.get
+
+    @define
+    class Configured(Hotel):
+        _settings = Settings(vat=19)
+
+    assert IStateMachine(Configured()).plan.migrations == {}
+
+
+@pytest.mark.parametrize("timeout", [0.1, 20], ids=["timeout", "lost leadership"])
+def test_finalize_does_not_deny_a_switch_that_may_happen(timeout):
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        add(hotel, "Ada Lovelace")
+        roll_out(hotel, Renamed)
+        hotel.cut_off(leader := hotel.leader)
+        with pytest.raises(RaftError, match="may or may not"):
+            hotel.run(hotel.nodes[leader].finalize_upgrade(timeout))

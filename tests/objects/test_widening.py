@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from decimal import Decimal
 from enum import Enum
 from itertools import product
-from typing import Annotated, Literal
+from typing import Annotated, ClassVar, Generic, Literal, NewType, TypeVar
 
 import attrs
 import pytest
+from attrs import frozen
 from msgspec import Meta
 
 from raft.errors import BadBackup, BadConfiguration
@@ -106,7 +108,7 @@ def test_a_result_that_no_float_holds_does_not_become_a_decimal():
 
 def test_a_union_cannot_gain_limits_for_its_numbers():
     wide = shape_of(int | Annotated[int, Meta(le=9)], "n")
-    assert "numbers differently" in next(differences(shape_of(int, "n"), wide, "n"))
+    assert "values differently" in next(differences(shape_of(int, "n"), wide, "n"))
 
 
 def test_a_default_may_be_spelled_differently_only_in_schema_format_1():
@@ -131,9 +133,49 @@ def test_a_default_may_have_numbers_as_keys():
     assert not list(field_differences(field, field, "n"))
 
 
-def test_a_union_on_which_msgspec_would_crash_is_refused():
+Count = Annotated[int, Meta(ge=0)]
+T = TypeVar("T")
+B = TypeVar("B", bound=Count)
+
+
+@frozen
+class Either(Generic[T]):
+    value: T | tuple[int, int]
+
+
+@frozen
+class Counted(Either[Count]): ...
+
+
+@frozen
+class Bounded(Generic[B]):
+    value: B | tuple[int, int]
+
+
+@pytest.mark.parametrize(
+    "annotation",
+    [
+        Count | tuple[int, int],
+        Count | NewType("Span", tuple[int, int]),
+        Count | Annotated[tuple[int, int], Meta(description="seats")],
+        Annotated[Count | None, Meta(description="seats")] | tuple[int, int],
+        tuple[Either[Count], ...],
+        Counted,
+        Bounded,
+    ],
+)
+def test_a_union_on_which_msgspec_would_crash_is_refused(annotation):
     with pytest.raises(BadConfiguration, match="drop the limits"):
-        shape_of(Annotated[int, Meta(ge=0)] | tuple[int, int], "n")
+        shape_of(annotation, "n")
+
+
+def test_a_class_variable_may_have_such_a_union():
+    @frozen
+    class Row:
+        LARGEST: ClassVar[Count | tuple[int, int]] = 1
+        seats: int
+
+    assert shape_of(Row, "n").kind == "record"
 
 
 def test_a_literal_beside_a_float_may_gain_none():
@@ -147,3 +189,10 @@ def test_a_timer_takes_no_set():
     mail = attrs.make_class("Mail", {"to": attrs.field(type=tuple[str, ...])})
     with pytest.raises(BadValue, match="sort it"):
         flattener(mail, "mail", Use.TIMER)({"to": {"ada", "bob"}})
+
+
+@pytest.mark.parametrize("kind", [str, bytes, int, datetime])
+def test_a_union_may_not_gain_its_own_type_with_limits(kind):
+    limits = {int: Meta(ge=1), datetime: Meta(tz=True)}
+    limited = Annotated[kind, limits.get(kind, Meta(min_length=1))]
+    assert list(differences(shape_of(kind, "n"), shape_of(kind | limited, "n"), "n"))
