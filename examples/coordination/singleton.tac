@@ -6,7 +6,7 @@ from twisted.application.service import Application
 from raft import RaftClient
 from raft.coordination import Coordination, Hold, SingletonService
 
-NODES = os.environ.get("RAFT_ENDPOINTS", "127.0.0.1:8001 127.0.0.1:8002 127.0.0.1:8003")
+NODES = os.environ.get("RAFT_ENDPOINTS", "127.0.0.1:8001,127.0.0.1:8002,127.0.0.1:8003")
 
 
 def send_reminders(hold: Hold) -> None:
@@ -19,5 +19,5 @@ def reminders(hold: Hold) -> TimerService:
 
 
 application = Application("reminders")
-coordination = Coordination(RaftClient(NODES.split()))
+coordination = Coordination(RaftClient(NODES.replace(",", " ").split()))
 SingletonService(reminders, coordination, "reminders").setServiceParent(application)

@@ -8,7 +8,7 @@ from fastapi import FastAPI, HTTPException
 
 from raft.aio import AsyncClient, AsyncCoordination
 
-NODES = os.environ.get("RAFT_ENDPOINTS", "127.0.0.1:8001").split()
+NODES = os.environ.get("RAFT_ENDPOINTS", "127.0.0.1:8001").replace(",", " ").split()
 
 client = AsyncClient(NODES, timeout_seconds=10)
 coordination = AsyncCoordination(client)

@@ -7,7 +7,7 @@ from flask.typing import ResponseReturnValue
 
 from raft.blocking import BlockingCoordination
 
-NODES = os.environ.get("RAFT_ENDPOINTS", "127.0.0.1:8001").split()
+NODES = os.environ.get("RAFT_ENDPOINTS", "127.0.0.1:8001").replace(",", " ").split()
 
 app = Flask(__name__)
 coordination = BlockingCoordination(NODES, timeout_seconds=10)  # each worker connects by itself

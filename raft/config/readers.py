@@ -120,7 +120,7 @@ def as_whole(low: int, high: int) -> Reader:
             return value
         raise ValueError(
             f"expected an integer from {low} to {high}, got {shown(value)}; write it without "
-            "quotes or a unit, such as 4_194_304"
+            f"quotes or a unit, such as {min(max(low, 100), high):_}"
         )
 
     return read

@@ -42,7 +42,13 @@ async def test_a_block_that_ends_another_block_s_hold_is_found(address: str, mon
     def newest(users, _):
         return list(users._open)[-1].hold
 
+    async def as_early(self, _, lock):
+        async with lock as hold:
+            await hold.release()
+            await self.until(lambda: self.judge.entries, 30)
+
     monkeypatch.setattr(blocks.LockUsers, "left", newest)
+    monkeypatch.setattr(callers.AsyncProgram, "as_early", as_early)
     plan = Plan([evolve(PLAIN, form="early"), evolve(PLAIN, waits=100, delay=0.001)], None)
     assert "another caller released the hold of a block" in await faults_of(
         "twisted", address, plan

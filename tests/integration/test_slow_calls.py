@@ -89,7 +89,8 @@ async def test_no_client_repeats_a_slow_command_or_query(make_cluster, connect) 
     """They all ask at once, so the leader is silent for seconds, and each call is slow."""
     from twisted.internet import reactor
 
-    cluster = make_cluster(machine="busy_machines:Slow", settings=TIMINGS)
+    # Only the leader is slow, so it would otherwise transfer the leadership after a few seconds.
+    cluster = make_cluster(machine="busy_machines:Slow", settings=TIMINGS | {"slow_reactor": 0})
     embedded = make_node(read_tables(cluster.node("node3").config_path), reactor, Slow())
     for id in ("node1", "node2"):
         cluster.node(id).start()
