@@ -204,7 +204,8 @@ class ProcessCluster:
             found_directory(self.directory / "tls", cluster, dict.fromkeys(self.nodes, (HOST,)))
         self._client_options = {"tls": self.credentials("admin")} if tls else {}
         self._reactor: Any = monotonic_reactor(reactor)
-        self._asking: RaftClient | None = None
+        self._asking: dict[float, RaftClient] = {}
+        """The clients that ask for statuses, by their timeout."""
         atexit.register(self.destroy)
 
     def _node(self, place: NodePlace, config_path: Path) -> NodeProcess:
@@ -244,9 +245,8 @@ class ProcessCluster:
                 await deferLater(self._reactor, POLL_SECONDS)
         finally:
             self.destroy()
-        if self._asking is not None:
-            await self._asking.close()
-            self._asking = None
+        while self._asking:
+            await self._asking.popitem()[1].close()
         return {id: node.exit_code for id, node in self.nodes.items()}
 
     def terminate(self) -> None:
@@ -327,12 +327,13 @@ class ProcessCluster:
         """Return the status of node `id`, or None if it does not answer in time."""
         if not self.node(id).running:
             return None
-        if self._asking is None:
-            self._asking = self.client(
+        if timeout_seconds not in self._asking:
+            # A client's connect timeout also limits how long it waits for a status.
+            self._asking[timeout_seconds] = self.client(
                 timeout_seconds=timeout_seconds, connect_timeout_seconds=timeout_seconds
             )
         try:
-            return await self._asking.status(self.nodes[id].address, timeout_seconds)
+            return await self._asking[timeout_seconds].status(self.nodes[id].address)
         except RaftError:
             return None
 

@@ -196,3 +196,14 @@ async def test_a_peer_of_the_first_release_takes_keepalives(make_cluster, connec
             await client.write(seconds)
         assert await term(cluster) == before
     assert "malformed" not in old.log
+
+
+async def test_a_status_may_wait_longer_than_an_earlier_one(make_cluster) -> None:
+    from twisted.internet import reactor
+
+    cluster = make_cluster(size=1)
+    await cluster.start()
+    cluster.pause("node1")
+    assert await cluster.status("node1", 0.2) is None
+    reactor.callLater(SLOW_SECONDS, cluster.resume, "node1")
+    assert (await cluster.status("node1", SECONDS))["id"] == "node1"
