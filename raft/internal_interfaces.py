@@ -21,6 +21,10 @@ class IClassMachine(ISchemaStateMachine):
         "Equal for two classes that can read the same stored data. Unlike `schema`, it changes "
         "when retired code or the body of a migration is deleted."
     )
+    validators: bytes = Attribute(
+        "Equal for two classes whose stored values pass through the same validators and hooks. It "
+        "is empty if there are none."
+    )
     record_effects: Callable[[int, bytes, bool], None] = Attribute(
         "Set by the replica. It gets the index of each entry that changes the state, canonical "
         "bytes for those changes, and whether every member of the cluster records them."

@@ -180,6 +180,7 @@ def _identity(node: Components, directory: DataDirectory) -> Identity:
         command_bytes=node.replica.codec.limit_bytes,
         release=VERSION,
         abilities=schemas.fingerprint(getattr(node.replica.class_machine, "abilities", b"")),
+        validators=schemas.fingerprint(getattr(node.replica.class_machine, "validators", b"")),
         engine=getattr(IChecksummedStateMachine(node.replica.machine, None), "engine", ""),
         founders={each.id: each.peer_address for each in node.settings.first_members},
     )

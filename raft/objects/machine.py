@@ -32,7 +32,8 @@ from raft.objects.schema import Schema, Signature
 from raft.objects.shapes import BYTES, PLAIN_ERRORS, Shape, from_plain, strict_type, to_plain
 from raft.objects.state import END, FORMAT, NO_ROW, Content, State
 from raft.objects.table import MISSING
-from raft.objects.values import DECIMALS, BadValue, Converter, Use, runs_code
+from raft.objects.validators import describe_validators
+from raft.objects.values import DECIMALS, BadValue, Converter, Use
 
 _log = Logger()
 
@@ -129,6 +130,7 @@ class ObjectMachine:
         class_checks.check_instance(plan, instance)
         self.schema, self.active_schema = plan.schema.encode(), b""
         self.abilities = plan.abilities.encode() + b"%d" % migrations.oldest(plan.migrations)
+        self.validators = describe_validators(each.types[-1] for each in plan.fields)
         needs_format_2 = plan.migrations or any(each.is_hidden for each in plan.fields)
         self.compatible_schema = b"" if needs_format_2 else plan.schema.in_format(1).encode()
         self.record_effects: Callable[[int, bytes, bool], None] = lambda *_: None
@@ -144,7 +146,6 @@ class ObjectMachine:
             each.stored_name: _Callable.of(each) for each in operations if not each.is_command
         }
         self.is_migrating = False
-        self._unreadable = ""
         self._obstacle: str | None = None
         self._tolerated: tuple[str, ...] = ()
         self._last_refusal: CommandError | None = None
@@ -175,8 +176,6 @@ class ObjectMachine:
     def check_start(self, schema: bytes) -> None:
         """See `IClassMachine`."""
         self._check_switch_from(Schema.decode(schema) if schema else self.plan.schema)
-        if self._unreadable:
-            raise self._unreadable_error(self._unreadable)
 
     def checking(self, chunks: Iterator[bytes]) -> Iterator[None]:
         """See `IClassMachine`."""
@@ -192,10 +191,30 @@ class ObjectMachine:
             )
             for converter, value in content.scalars.values():
                 converter.decode(value)
-        elif any(runs_code(each.types[-1]) for each in self.plan.fields):
-            content = yield from self._state.reading(stored, slices, keeps=False)
-            if problem := head.new_problem(content):
-                raise self._unreadable_error(problem)
+        elif self.validators:
+            content = yield from self._state.reading(stored, slices, keeps_rows=False)
+            self._check_values(head, stored, content, checks_fields=True)
+
+    def _check_values(
+        self, head: _Head, stored: Schema, content: Content, checks_fields: bool
+    ) -> None:
+        """Raise `NewerState` if this code's validators or hooks refuse a value in `content`.
+
+        Other members may have other validators, so a node must neither go on with such a state nor
+        count the error as the result of a restore. If `checks_fields` is true, a field that cannot
+        be decoded counts even if its value is from txraft 0.1.
+        """
+        # The first schema resets all fields, so the values of a snapshot without one do not matter.
+        problem = head.new_problem(content) if head.schema else ""
+        if checks_fields and not problem:
+            with _decimals(stored):
+                problem = content.undecodable_field()
+        if problem:
+            raise NewerState(
+                f"{self.plan.name} cannot read the stored data: {problem}. Run the former code, or "
+                "undo the change of that validator or hook. To add one, first correct the stored "
+                "values with a command, and take a snapshot on each node (raft snapshot)"
+            )
 
     def _check_switch_from(self, stored: Schema) -> None:
         migrations.check_versions(self.plan.name, self.plan.schema, stored)
@@ -211,13 +230,6 @@ class ObjectMachine:
             except BadConfiguration as error:
                 self._obstacle = str(error)
         return self._obstacle
-
-    def _unreadable_error(self, problem: str) -> BadConfiguration:
-        return NewerState(
-            f"{self.plan.name} cannot read the stored data: {problem}. Run the former code, or "
-            "undo the change of that validator or hook. To add one, first correct the stored "
-            "values with a command, and take a snapshot on each node (raft snapshot)"
-        )
 
     def ignores_schema(self, schema: bytes) -> bool:
         """See `IClassMachine`.
@@ -509,20 +521,14 @@ class ObjectMachine:
         if not head.schema:
             slices = self._current_fields(slices, stored, self.plan.schema.state)
         content = yield from self._state.reading(stored, slices)
-        # Members may differ in their validators, so these must not decide whether a restore works.
-        problem = head.new_problem(content)
+        # A log of txraft 0.1 may hold a restore that a field's validator refused on all nodes.
+        may_be_old_log = stored.format == 1 and (self.active.format == 1 or not self.active_schema)
+        self._check_values(head, stored, content, checks_fields=not may_be_old_log)
         with _decimals(stored):
-            try:
-                scalars = {name: by.decode(each) for name, (by, each) in content.scalars.items()}
-            except Exception as error:
-                if problem:
-                    raise self._unreadable_error(problem) from error
-                raise
+            scalars = {name: by.decode(each) for name, (by, each) in content.scalars.items()}
             self._activate_schema(stored)
             former = self._state.replace(stored, content.tables, scalars)
-        if problem and self.active_schema:
-            _log.error("{error}", error=self._unreadable_error(problem))
-        self.active_schema, self._unreadable, self._tolerated = head.schema, problem, head.tolerated
+        self.active_schema, self._tolerated = head.schema, head.tolerated
         self._drop_cached_properties()
         self.changes.reset(head.revision, head.history)
         for rows in former:

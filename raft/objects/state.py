@@ -392,14 +392,14 @@ class State:
         return slices()
 
     def reading(
-        self, active: Schema, slices: Iterator[list[Any]], keeps: bool = True
+        self, active: Schema, slices: Iterator[list[Any]], keeps_rows: bool = True
     ) -> Steps[Content]:
         """Read a snapshot's slices after the head, one per step, and return them as a `Content`.
 
         Raises ValueError if they are truncated.
 
-        The current state is not changed, because an application may read it meanwhile. If `keeps`
-        is false, the values are only validated, and the result has only their problems.
+        The current state is not changed, because an application may read it meanwhile. Unless
+        `keeps_rows`, the rows of tables are only validated.
         """
         found = Content({name: SortedRows() for name in self._tables if name in active.state})
         fields = {each.stored_name: each for each in self._plan.fields}
@@ -413,9 +413,9 @@ class State:
             if field.is_table:
                 keys, encoded = _decode_pair(content[0])
                 values = _decode_rows(encoded)
-                if keeps:
+                if keeps_rows:
                     found.tables[name].extend(self._tables[name].decode_keys(keys), values)
-            elif keeps:
+            else:
                 found.scalars[field.name] = converter, content[0]
             is_checked = active.format > 1 and name not in found.problems
             if is_checked and (problem := _problem(field, converter, values)):
@@ -474,19 +474,31 @@ class Content:
     scalars: dict[str, tuple[Converter, bytes]] = Factory(dict)
     problems: dict[str, str] = Factory(dict)
 
+    def undecodable_field(self) -> str:
+        """Return why a validator or hook raises for a field that is no table, or else ""."""
+        for name, (converter, content) in self.scalars.items():
+            if converter.runs_code and (problem := _raised(name, converter.decode, [content])):
+                return problem
+        return ""
+
 
 def _problem(field: StateField, converter: Converter, values: Iterable[bytes]) -> str:
     """Return why validators or hooks reject one of the stored values, or an empty string."""
+    with decimal.localcontext(DECIMALS):
+        return _raised(field.name, converter.check_stored, values if converter.runs_code else ())
+
+
+def _raised(name: str, check: Callable[[bytes], object], values: Iterable[bytes]) -> str:
+    """Describe the first error of `check` for the values of the field `name`, or return ""."""
     try:
-        with decimal.localcontext(DECIMALS):
-            for each in values if converter.runs_code else ():
-                converter.check_stored(each)
+        for each in values:
+            check(each)
     except (MemoryError, RecursionError, OSError):
         raise
     except BadValue:
-        return f"__post_init__ changes a value that is stored in {field.name}"
+        return f"__post_init__ changes a value that is stored in {name}"
     except Exception as error:
-        return f"a value that is stored in {field.name} raises {type(error).__name__}"
+        return f"a value that is stored in {name} raises {type(error).__name__}"
     return ""
 
 

@@ -57,6 +57,7 @@ DECIMALS: Final = decimal.Context(
     traps=[decimal.InvalidOperation, decimal.DivisionByZero, decimal.Overflow],
 )
 """Python's default context. The application may change that of its thread, on one node only."""
+HOOKS: Final = ("__post_init__", "__attrs_post_init__")
 _RECORD_MARKS: Final = ("__attrs_attrs__", "__dataclass_fields__", "__struct_fields__")
 _MINUTE: Final = timedelta(minutes=1)
 _to_builtins: Final = msgspec.to_builtins
@@ -348,19 +349,20 @@ def parts_of(annotation: Any) -> Iterator[Any]:
         waiting += [each.type for each in getattr(info, "fields", ())]
 
 
-def _classes(annotation: Any) -> list[type]:
+def record_classes(annotation: Any) -> list[type]:
+    """Return the classes of all records in an annotation."""
     return [_class_of(info) for info in parts_of(annotation) if hasattr(info, "fields")]
 
 
 def has_post_init(annotation: Any) -> bool:
     """Return whether decoding a value runs application code that may change it."""
-    hooks = ("__post_init__", "__attrs_post_init__")
-    return any(hasattr(kind, hook) for kind in _classes(annotation) for hook in hooks)
+    return any(hasattr(kind, hook) for kind in record_classes(annotation) for hook in HOOKS)
 
 
 def runs_code(annotation: Any) -> bool:
     """Return whether decoding a value runs the application's validators or hooks."""
-    fields = (each for it in _classes(annotation) for each in getattr(it, "__attrs_attrs__", ()))
+    kinds = record_classes(annotation)
+    fields = (each for kind in kinds for each in getattr(kind, "__attrs_attrs__", ()))
     return has_post_init(annotation) or any(each.validator for each in fields)
 
 

@@ -212,7 +212,8 @@ class Hello(Question):
     - `address`: the sender's peer address.
     - `oldest_machine`, `newest_machine`: the versions that its state machine supports; 1 if
       missing. `schema`: the fingerprint of the state machine's schema, if it has one.
-    - `abilities`: equal for two nodes whose replicated classes can read the same backups.
+    - `abilities`: equal for two nodes whose replicated classes can read the same schemas.
+      `validators`: a fingerprint of the stored classes that have validators or hooks, if any.
     - `release`: the version of txraft; 0.1.0 if missing. `engine`: the version of SQLite, if that
       is the state machine.
     - `withheld`: what the sender asks leaders not to append, separated by spaces: `upgrade` if its
@@ -260,6 +261,7 @@ class Hello(Question):
         (b"release", _OPTIONAL_UNICODE),
         (b"engine", _OPTIONAL_UNICODE),
         (b"abilities", _OPTIONAL_UNICODE),
+        (b"validators", _OPTIONAL_UNICODE),
         (b"withheld", _OPTIONAL_UNICODE),
         (b"skipped", _OPTIONAL_UNICODE),
         (b"life_count", _OPTIONAL_INTEGER),
@@ -282,6 +284,7 @@ class Hello(Question):
         (b"release", _OPTIONAL_UNICODE),
         (b"engine", _OPTIONAL_UNICODE),
         (b"abilities", _OPTIONAL_UNICODE),
+        (b"validators", _OPTIONAL_UNICODE),
         (b"withheld", _OPTIONAL_UNICODE),
         (b"skipped", _OPTIONAL_UNICODE),
         (b"life_count", _OPTIONAL_INTEGER),

@@ -78,6 +78,8 @@ class Identity:
     """A fingerprint of the stored data that the code of a replicated class can read."""
     skipped: tuple[tuple[int, int], ...] = ()
     """The latest skipped entries, each with a term; see `raft.node.log.skip_entries`."""
+    validators: str = ""
+    """A fingerprint of the validators and hooks in the stored values of a replicated class."""
 
 
 @frozen
@@ -113,6 +115,7 @@ class Handshake:
     withheld: tuple[str, ...] = ()
     abilities: str = ""
     skipped: tuple[tuple[int, int], ...] = ()
+    validators: str = ""
 
 
 def encode_handshake(identity: Identity, role: str, target: str, ask: bytes) -> bytes:
@@ -186,6 +189,7 @@ def _versions(identity: Identity) -> list[tuple[bytes, bytes]]:
         b"engine": identity.engine,
         b"withheld": " ".join(identity.withheld),
         b"abilities": identity.abilities,
+        b"validators": identity.validators,
         b"skipped": " ".join(f"{index}:{term}" for index, term in identity.skipped),
     }
     pairs = [(key, text.encode()) for key, text in texts.items() if text]
@@ -256,6 +260,7 @@ def read_handshake(box: Box) -> Handshake:
         tuple(_text(box, b"withheld").split()) if b"withheld" in box else (),
         _text(box, b"abilities") if b"abilities" in box else "",
         _read_skipped(box),
+        _text(box, b"validators") if b"validators" in box else "",
     )
 
 

@@ -264,34 +264,6 @@ def test_different_versions_of_sqlite_are_named(databases, logged_texts):
     assert any(f"{id} runs SQLite 9.9" in each for each in logged_texts)
 
 
-@pytest.mark.parametrize("has_leader_validator", [True, False])
-def test_validators_decide_about_a_backup_only_before_it_is_restored(
-    has_leader_validator, tmp_path
-):
-    with Deployment(Till) as cluster:
-        cluster.write(SELL)
-        cluster.run(cluster.caller.backup(tmp_path / "full"))
-        with Deployment(Till, nodes=1) as empty:
-            empty.write(["reset"])
-            empty.run(empty.caller.backup(tmp_path / "empty"))
-        cluster.run(cluster.caller.restore(tmp_path / "empty", replace=True))
-        cluster.advance(2)
-        for id in sorted(cluster.nodes):
-            cluster.run(cluster.nodes[id].take_snapshot())
-            if has_leader_validator or id != cluster.leader:
-                cluster.install(id, StrictTill)
-                cluster.advance(2)
-        restoring = cluster.caller.restore(tmp_path / "full", replace=True)
-        if has_leader_validator:
-            with pytest.raises(BadBackup, match="stored in sales raises ValidationError"):
-                cluster.run(restoring)
-        else:
-            cluster.run(restoring)
-        cluster.advance(3)
-        totals = {node.replica.machine.query(["takings"]) for node in cluster.nodes.values()}
-        assert (totals, cluster.failures()) == ({0 if has_leader_validator else 250}, {})
-
-
 def test_a_backup_is_refused_if_its_data_would_be_erased_before_it_is_moved(tmp_path):
     @define
     class Moved(Till, retired=["total"]):

@@ -189,7 +189,8 @@ class MachineVersions:
     def check_backup_schema(self, content: Iterator[bytes]) -> None:
         """Raise `BadBackup` unless every member is known to read the schema of a backup.
 
-        Otherwise one member could refuse the backup while the others restore it.
+        Otherwise one member could refuse the backup while the others restore it. For the same
+        reason, the members must have the same validators.
         """
         replica, own, fitting = self.context.replica, self.network.identity, set()
         if (machine := replica.class_machine) is not None:
@@ -198,6 +199,7 @@ class MachineVersions:
                 machine.check_schema(schema or machine.schema)
             except (BadConfiguration, StateMachineFailed, *UNREADABLE) as error:
                 raise BadBackup(cause_of(error).partition(". Run the former")[0]) from error
+            self._check_validators()
             if schema and machine.is_covered(schema):
                 return
             if schema and machine.active_schema and self.upgrades.has_new_schema:
@@ -219,6 +221,22 @@ class MachineVersions:
                 f"{', '.join(sorted(doubtful))} may be unable to read the backup's schema; run "
                 f"the code of {self.context.id} on every member, and restore when all of them are "
                 "up"
+            )
+
+    def _check_validators(self) -> None:
+        """Raise `BadBackup` if a connected member's validators differ from this node's.
+
+        Only this node checks the values of a backup, and a member that refuses one has to stop. A
+        member that runs txraft 0.1 sends no `abilities`, and nothing is known of its validators.
+        """
+        own, found = self.network.identity.validators, self.upgrades.handshakes()
+        if others := [
+            id for id, each in found.items() if each.abilities and each.validators != own
+        ]:
+            raise BadBackup(
+                f"a stored class with a validator or __post_init__ differs between "
+                f"{self.context.id} and {', '.join(others)}, which may be unable to read the "
+                "backup's values; run the same code on every member, and restore again"
             )
 
     def check_engines(self, doubtful: list[str]) -> None:
