@@ -308,6 +308,7 @@ def circles(modules: dict[str, set[str]]) -> list[set[str]]:
     return [set(group) for group in groups]
 
 
+@pytest.mark.slow
 def test_no_files_but_those_of_the_core_import_each_other_in_a_circle() -> None:
     found = {source.module: source for source in sources() if within(source.module, ("raft",))}
 
@@ -334,6 +335,7 @@ def test_no_arrow_of_the_table_points_back() -> None:
         assert TABLE[room] <= set(rooms[:at]), room
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("check", CHECKERS, ids=lambda check: check.__name__)
 def test_the_package_is_tidy(check: Checker) -> None:
     complaints = [complaint for source in sources() for complaint in check(source)]
@@ -452,6 +454,7 @@ def twisted_internals(source: Source) -> Iterator[str]:
                 yield f"{source.module}:{node.lineno}: uses {name}"
 
 
+@pytest.mark.slow
 def test_one_module_alone_uses_private_names_of_twisted() -> None:
     others = [source for source in sources() if source.module != TWISTED_INTERNALS]
     assert [complaint for source in others for complaint in twisted_internals(source)] == []

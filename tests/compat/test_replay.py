@@ -22,6 +22,7 @@ def test_a_directory_of_the_first_release_replays(tmp_path: Path, machine: str) 
     assert listing(data) == before
 
 
+@pytest.mark.slow
 def test_a_log_of_the_second_release_replays_to_its_digest(tmp_path: Path) -> None:
     ran = replay(data_of("coordination", tmp_path), "coordination", "--json")
     assert (ran.code, ran.facts["digest"]) == (0, coordination_log()["digest"])

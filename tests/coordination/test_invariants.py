@@ -22,12 +22,14 @@ from tests.simulators.whole.process import Died
 REAL = "stops-by-real-time"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SCENES)
 def test_an_invariant_holds_in_its_scene(name: str) -> None:
     SCENES[name](audit := Audit())
     assert audit.broken == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_the_invariants_hold_under_random_commands(seed: int) -> None:
     drill(audit := Audit(), seed)

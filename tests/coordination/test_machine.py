@@ -84,6 +84,7 @@ def test_a_refusal_has_its_reason_and_leaves_no_trace(command: Any, reason: str)
     assert rows_of(machine) == rows_of(furnished())
 
 
+@pytest.mark.slow
 def test_any_word_in_any_place_is_refused_or_can_be_restored() -> None:
     odd = [
         None,

@@ -133,6 +133,7 @@ def test_ticks_go_on_with_what_an_entry_has_left(monkeypatch: pytest.MonkeyPatch
     assert not leader.machine.wants_tick(leader.time, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_the_invariants_hold_when_entries_leave_grants_to_ticks(
     monkeypatch: pytest.MonkeyPatch, seed: int

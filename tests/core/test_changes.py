@@ -177,6 +177,7 @@ def test_a_change_that_nothing_disturbs_reaches_its_target(before: str, after: s
         assert cluster[id].commit_index >= cluster[id].log.configuration_index
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("before", "after"), [each for each in CHANGES if len(each[0]) > 2])
 def test_a_leader_that_dies_at_any_step_is_relieved(before: str, after: str) -> None:
     """M3: whoever is elected finishes the change, or never heard of it (sc-M12, sc-M3)."""

@@ -98,6 +98,7 @@ def mutated(draw: st.DrawFn, name: str) -> bytes:
     return content
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", TARGETS)
 def test_any_bytes_are_taken_or_refused(name: str) -> None:
     """sc-N11, SECURITY 17: no exception but the typed ones; what is taken is written as itself."""

@@ -22,7 +22,6 @@ from raft.tools.chaos.verdict import checked, kept
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(200)]
 
 Connect = Callable[..., RaftClient]
-KILLS = 10
 CLIENTS = 4
 UNHEARD_SECONDS = 0.1
 """For so long a leader may believe that it leads while nobody hears it."""
@@ -32,16 +31,16 @@ async def wait_until_all_are_equal(cluster: ProcessCluster) -> None:
     assert len(await cluster.wait_until_equal(1)) == len(cluster.nodes)
 
 
-@pytest.mark.quick
+@pytest.mark.parametrize("kills", [pytest.param(3, marks=pytest.mark.quick), 10])
 @pytest_twisted.ensureDeferred
-async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed_ten_times(
-    shared: ProcessCluster, connect: Connect, tmp_path: Path
+async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed_again_and_again(
+    shared: ProcessCluster, connect: Connect, tmp_path: Path, kills: int
 ) -> None:
     """S1, S4, sc-P1: what one client was told holds for all, whichever leaders are killed."""
     from twisted.internet import reactor
 
     notes, history = (
-        ClientRecords("failover", tmp_path / "acknowledged"),
+        ClientRecords(f"failover{kills}", tmp_path / "acknowledged"),
         tmp_path / "history.jsonl",
     )
     crowd = ClientGroup(
@@ -49,7 +48,7 @@ async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed_ten_times(
     )
     crowd.start(reactor)
     try:
-        for kill in range(KILLS):
+        for kill in range(kills):
             await progress(shared, crowd)
             leader = await shared.wait_for_leader()
             first, second = (id for id in shared.nodes if id != leader)
@@ -78,7 +77,7 @@ async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed_ten_times(
         await crowd.stop()
     await wait_until_all_are_equal(shared)
     assert notes.violations == []
-    assert len(notes.acknowledged) >= KILLS
+    assert len(notes.acknowledged) >= kills
     assert await kept(connect(shared), notes) == []
     judgement = await checked(history, tmp_path / "history.svg")
     assert judgement.verdict == "linearizable", judgement.text

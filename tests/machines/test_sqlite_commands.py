@@ -164,6 +164,7 @@ def test_a_command_that_does_not_end_is_refused_and_those_of_its_batch_stand(
     ]
 
 
+@pytest.mark.slow
 def test_steps_are_counted_from_the_command_on(
     servers: list[Server], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -181,6 +182,7 @@ def test_steps_are_counted_from_the_command_on(
     assert outcomes == {False, True}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("statement", ["SELECT zeroblob(1000)", f"{COUNT} SELECT n FROM c LIMIT 9"])
 def test_the_bounds_of_an_answer_hold_for_the_whole_command(
     servers: list[Server], statement: str

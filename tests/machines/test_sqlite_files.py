@@ -176,6 +176,7 @@ print(*Watch.found)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not os.path.isdir("/proc/self/fd"), reason="lists the files that are open")
 def test_temporary_files_are_in_the_machines_directory(tmp_path: Path) -> None:
     """sqlite.org/tempfiles.html: /tmp may be full, or read-only in a container."""

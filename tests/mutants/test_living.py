@@ -91,6 +91,7 @@ def test_what_a_class_with_slots_keeps_of_a_cached_property_is_reached() -> None
     assert Configuration((Member("a", voter=False),)).halves == (frozenset(),)
 
 
+@pytest.mark.slow
 def test_a_call_of_the_base_class_can_be_left_out() -> None:
     """Python refuses code in the place of other code that knows its class, unless it does too."""
     module = "raft.formats.records"

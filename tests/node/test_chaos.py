@@ -11,6 +11,7 @@ from tests.node.world import Journal
 SEEDS = range(14)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_what_callers_were_told_is_what_was_applied(seed: int) -> None:
     """L9, R5, E7, N6: each outcome is true, given once, and given to whom it belongs.

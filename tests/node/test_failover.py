@@ -72,6 +72,7 @@ def test_lock_holders_and_watches_follow_as_quickly():
         assert outage(cluster, cluster.crash, hand_on) < 0.1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0, 0.001, 0.02])
 def test_a_leader_keeps_its_office_when_all_connections_are_reset(seconds):
     with InProcessCluster() as cluster:

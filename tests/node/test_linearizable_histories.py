@@ -57,6 +57,7 @@ def run(seed: int) -> tuple[list[Any], int]:
     return history, kills
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_the_history_of_a_simulated_cluster_is_linearizable(seed: int) -> None:
     """I18, sc-Q10: whatever leaders are killed, one order explains all that clients saw."""

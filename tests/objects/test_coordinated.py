@@ -140,6 +140,7 @@ def test_a_failing_timer_is_tried_each_minute_and_blocks_no_other(theatre):
     assert (theatre.timers(), theatre.jobs(), theatre.problems()) == ({}, 2, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verb", ["$resume-timer", "$cancel-timer"])
 def test_a_timer_that_stops_the_nodes_is_paused_by_a_skip(theatre, verb):
     theatre.run(theatre.hall.reserve("A", "stops", 5))

@@ -801,6 +801,7 @@ def test_a_lock_is_lost_when_a_backup_from_before_coordination_is_restored(tmp_p
         assert lost.called
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", [Hotel, Corrected])
 def test_a_new_member_waits_for_the_skip_behind_a_failed_migration(code):
     with Deployment(Hotel, upgrades="manual") as hotel:

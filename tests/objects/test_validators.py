@@ -221,6 +221,7 @@ print(describe_validators([Row]))
 """
 
 
+@pytest.mark.slow
 def test_the_description_depends_on_the_class_and_not_on_its_file_or_process(tmp_path):
     def described(name, text):
         (tmp_path / name).write_text(text)

@@ -54,6 +54,7 @@ def code_with(row):
     return attrs.make_class("Store", {"rows": rows}, bases=(Base,))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", [lambda row: row, lambda row: tuple[ENUMS[0], row]])
 def test_code_that_replays_a_schema_replays_all_that_it_covers(place):
     rows = [*TYPES, *(each | None for each in TYPES)]

@@ -30,6 +30,7 @@ SHRUNK = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 3, 13, 25, 303968])
 def test_a_recorded_run_is_played_again_exactly(seed: int) -> None:
     """I23: no chance is left; every step has the same time, place and result.
@@ -44,12 +45,14 @@ def test_a_recorded_run_is_played_again_exactly(seed: int) -> None:
     assert told == written
 
 
+@pytest.mark.slow
 def test_recording_changes_nothing() -> None:
     """A seed tells the same story whether it is written down or not."""
     recorded = RecordedSimulation(Swarm.draw(2))
     assert recorded.run() == simulate(2)
 
 
+@pytest.mark.slow
 def test_a_scenario_reads_as_it_is_written() -> None:
     """With its world, of which only what is not calm is told."""
     scenario, failure = record(303968)
@@ -128,6 +131,7 @@ def shrunk(name: str, monkeypatch: pytest.MonkeyPatch) -> tuple[str, int, Failur
     return as_test(reduction, failure.seed), len(reduction.scenario.acts), reduction.failure
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [pytest.param(name, marks=() if name == EASY else pytest.mark.slow) for name in SHRUNK],
@@ -160,6 +164,7 @@ def test_messages_are_named_by_the_act_in_which_they_left() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_the_command_saves_plays_and_shrinks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

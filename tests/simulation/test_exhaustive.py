@@ -80,6 +80,7 @@ UNSEEN = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "model",
     [

@@ -19,6 +19,7 @@ def seeds(name: str) -> list[list[str]]:
     return [line.split(maxsplit=2) for line in lines if not line.startswith("#")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "rule", "reason"), seeds("regress_seeds.txt"))
 def test_a_seed_that_failed_once_passes(seed: str, rule: str, reason: str) -> None:
     """Each line tells which rule was broken, and why."""

@@ -180,6 +180,7 @@ class LogMachine(RuleBasedStateMachine):
         assert len(segment_index.spans) <= 3 + len(self.records)
 
 
+@pytest.mark.slow
 def test_recovery_and_reading_agree_with_a_model_of_lists():
     LogMachine.TestCase.settings = settings(
         max_examples=100,

@@ -225,6 +225,7 @@ def test_damage_during_a_repair_forgets_nothing_that_is_owed():
     assert done.state == FETCHING
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("snapshot", [False, True])
 @pytest.mark.parametrize("at", [0, 1, -2])
 def test_a_crash_during_a_repair_leaves_one_that_is_finished(snapshot, at, record_property):

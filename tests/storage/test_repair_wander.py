@@ -11,6 +11,7 @@ import contextlib
 import random
 from collections import Counter
 
+import pytest
 from attrs import define, field
 
 from raft.errors import StorageDamaged
@@ -26,6 +27,7 @@ SEEDS = 120
 SECTOR_BYTES = 512
 
 
+@pytest.mark.slow
 def test_whatever_the_log_was_a_repair_tells_no_lie(record_property):
     """D1, E1, sc-F2, sc-F16: the same term and vote, a log that once was, and all that is owed."""
     outcomes = Counter()

@@ -157,6 +157,7 @@ def test_the_survivor_is_a_cluster_by_itself_with_another_id(disk: ImaginedDisk)
     assert room.first_id(again.note.cluster_id) == "c"
 
 
+@pytest.mark.slow
 def test_a_crash_leaves_what_was_or_what_is_to_be(disk: ImaginedDisk) -> None:
     """D1, M9: every state that the disk may be in, and crashes of finishing it, too."""
     made, before = intended(disk), state(disk)

@@ -54,6 +54,7 @@ def test_a_blocking_command_depends_on_a_lock_and_finishes_a_job(cluster):
     assert (hall.holder("A2"), threading.enumerate()) == ("Bo", threads)
 
 
+@pytest.mark.slow
 def test_a_blocking_call_that_cannot_end_fails_and_takes_no_later_job(cluster):
     mail = cluster.blocking_coordination().queue("mail")
     with pytest.raises(Timeout):

@@ -142,6 +142,7 @@ def mutated(dice: random.Random, history: list[Operation]) -> list[Operation]:
     return changed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("chunk", range(4))
 def test_it_agrees_with_brute_force_on_random_histories(chunk: int) -> None:
     """Random results, hence legal and illegal ones, with unknown outcomes."""

@@ -241,6 +241,7 @@ def by_scan(machine: KeyValueStore) -> object:
     return machine.query(["scan", "", 1000])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", [None, by_scan])
 def test_a_machine_whose_snapshots_have_no_order_passes(state: Any) -> None:
     for seed in range(5):
@@ -378,6 +379,7 @@ class Reshaped(Upgraded):
     oldest_version = 3
 
 
+@pytest.mark.slow
 def test_a_storm_takes_a_machine_through_all_of_its_versions() -> None:
     for seed in range(4):
         with SimCluster(Upgraded, seed=seed) as cluster:

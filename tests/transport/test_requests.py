@@ -70,6 +70,7 @@ def test_a_public_method_takes_what_its_question_has(
     assert parameters == arguments_of(declaration)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("declaration", "arguments", "expected"),
     [

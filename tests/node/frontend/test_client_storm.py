@@ -252,6 +252,7 @@ def check(storm: Storm) -> Counter[str]:
     return seen
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_what_clients_were_told_is_what_was_applied(seed: int) -> None:
     """S2, S7, S9: an acknowledged write counts once, a definite refusal never, the rest at most so.

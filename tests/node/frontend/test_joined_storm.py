@@ -10,6 +10,8 @@ import random
 from collections import Counter
 from typing import Any
 
+import pytest
+
 from raft.codec import PLAIN
 from raft.core.server import Options
 from raft.errors import OutcomeUnknown, RaftError, Timeout
@@ -108,6 +110,7 @@ class Storm:
         return seen
 
 
+@pytest.mark.slow
 def test_whoever_was_joined_with_others_hears_what_became_of_its_own_command(
     monkeypatch: Any,
 ) -> None:

@@ -296,6 +296,7 @@ def test_an_answer_that_raises_harms_nobody_else(logged_errors: Any) -> None:
     assert len(logged_errors.flush(ZeroDivisionError)) == 1
 
 
+@pytest.mark.slow
 def test_all_that_is_written_in_one_turn_fits_into_messages() -> None:
     """N5: no message grows beyond what the transport carries, whatever one turn brings."""
     world, wire, nodes = cluster(3)

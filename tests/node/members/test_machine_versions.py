@@ -77,6 +77,7 @@ async def test_a_new_cluster_begins_with_the_newest_version_that_all_can(nodes: 
     assert len({node.replica.digest for node in started}) == 1
 
 
+@pytest.mark.slow
 @pytest_twisted.ensureDeferred
 async def test_a_rolling_upgrade_under_load_switches_at_one_entry(nodes: Nodes) -> None:
     """sc-SM7, sc-U1: v1 and v2 side by side, snapshots in between, and all states equal."""

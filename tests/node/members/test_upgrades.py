@@ -22,6 +22,7 @@ def state(cluster):
     return status["upgrade"], status["upgrades"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("old", "new", "command"), [(Adder, Second, 1), (Till, LargerTill, SELL)])
 def test_the_former_code_starts_until_the_upgrade_is_finalized(old, new, command):
     with Deployment(old, upgrades="manual") as cluster:

@@ -74,6 +74,7 @@ def test_what_is_written_is_read(tmp_path: Path) -> None:
     assert path.stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.slow
 def test_any_changed_byte_and_any_missing_end_is_found(tmp_path: Path) -> None:
     whole = written(tmp_path / "x", b"first", b"second" * 20).read_bytes()
     other = tmp_path / "y"

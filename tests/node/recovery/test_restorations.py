@@ -80,6 +80,7 @@ async def alike(*all: RaftService) -> None:
     assert len(set(contents)) == 1
 
 
+@pytest.mark.slow
 @ensureDeferred
 async def test_a_backup_takes_the_place_of_the_state_on_all_servers(
     nodes: Nodes, tmp_path: Path
@@ -135,6 +136,7 @@ async def test_a_new_cluster_takes_it_as_it_is_and_keeps_it_over_a_restart(
     await new.stop()
 
 
+@pytest.mark.slow
 @ensureDeferred
 async def test_writes_before_the_last_entry_are_gone_and_those_behind_it_stay(
     nodes: Nodes, tmp_path: Path
@@ -167,6 +169,7 @@ async def test_writes_before_the_last_entry_are_gone_and_those_behind_it_stay(
     await nodes.stop()
 
 
+@pytest.mark.slow
 @ensureDeferred
 async def test_a_new_leader_ends_it_and_the_client_begins_anew(
     nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

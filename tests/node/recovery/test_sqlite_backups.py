@@ -57,6 +57,7 @@ def test_a_schema_that_the_leader_cannot_parse_is_refused_with_the_reason(cluste
     assert cluster.read(["query", "SELECT count(*) FROM kept"])["rows"] == [[0]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_down", [False, True])
 @pytest.mark.parametrize(
     ("engine", "refusal"),

@@ -198,6 +198,7 @@ class Crowd:
         connection.write_batch([command], 3000).addCallbacks(answered, refused)
 
 
+@pytest.mark.slow
 def test_a_crowd_that_asks_for_four_times_too_much_is_served_as_fast_as_ever(
     cluster: InProcessCluster,
     monkeypatch: pytest.MonkeyPatch,
@@ -220,6 +221,7 @@ def test_a_crowd_that_asks_for_four_times_too_much_is_served_as_fast_as_ever(
     assert crowd.leader.components.pending.writes.refused_count < len(crowd.refused) / 2
 
 
+@pytest.mark.slow
 def test_a_crowd_that_waits_for_a_machine_that_pauses_is_not_refused(
     cluster: InProcessCluster,
     monkeypatch: pytest.MonkeyPatch,

@@ -139,6 +139,7 @@ def hunt(seed: int) -> list[Any]:
     return history
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_lease_reads_are_linearizable_while_clocks_keep_their_bound(seed: int) -> None:
     """R9, sc-D4, sc-P4: a leader that is cut off serves nothing that a new one has replaced."""

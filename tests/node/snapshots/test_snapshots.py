@@ -217,6 +217,7 @@ def test_an_answer_to_an_earlier_transfer_does_not_move_a_later_one() -> None:
     assert chunks.offsets == sorted(set(chunks.offsets))
 
 
+@pytest.mark.slow
 def test_a_transfer_that_nobody_acknowledges_is_given_up_and_begun_anew() -> None:
     world, wire, leader, behind = compacted()
     chunks = Chunks(wire)
@@ -354,6 +355,7 @@ def test_a_receiver_that_finds_its_pieces_wrong_is_sent_the_whole_again() -> Non
         assert not spoiled[0]
 
 
+@pytest.mark.slow
 def test_a_receiver_that_never_agrees_is_let_rest() -> None:
     """N5: who failed waits before the next try, each time longer."""
     world, wire, leader, _behind = compacted()
@@ -539,6 +541,7 @@ def test_a_snapshot_from_the_leader_may_overtake_ones_own() -> None:
     assert not behind.failures
 
 
+@pytest.mark.slow
 def test_a_rate_bounds_all_transfers_together_and_none_times_out() -> None:
     """N5: rate limit; each chunk counts as contact, and the whole may take as long as it takes."""
     world, wire, nodes = cluster(
@@ -566,6 +569,7 @@ def test_a_rate_bounds_all_transfers_together_and_none_times_out() -> None:
     assert leader.snapshots.sending.sent_bytes < Bulky.ballast * 1.01
 
 
+@pytest.mark.slow
 def test_a_slow_receiver_is_not_drowned_in_what_it_has_already() -> None:
     """N5, sc-N9: a time limit for a chunk, by what the receiver needed for the ones before."""
     world, wire, leader, behind = compacted()

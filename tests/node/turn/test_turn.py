@@ -418,6 +418,7 @@ def test_a_stalled_process_hears_its_leader_before_it_judges_deadlines() -> None
     assert not [message for _, message in follower.port.sent[asked:] if type(message) is ms.PreVote]
 
 
+@pytest.mark.slow
 def test_what_waits_for_a_hung_disk_is_bounded() -> None:
     """sc-F10, sc-O1."""
     world, wire, _nodes = cluster(3)
