@@ -92,7 +92,9 @@ class Lease:
         try:
             self.id = await self._access.write("lease", self.seconds, owner)
         except CommandError as error:
-            remedy = 'give the nodes machine = "coordination", or a Coordinated class'
+            remedy = (
+                'give the nodes machine = "coordination", or upgrade all to a Coordinated class'
+            )
             text = f"{cause_of(error)}; to get leases, {remedy}"
             raise BadConfiguration(text) from error
         if self.is_lost:

@@ -65,7 +65,8 @@ class Coordinated(Replicated):
 
     def cancel_timer(self, name: str) -> bool:
         """Remove a timer, and return whether it existed."""
-        return _running(self).timers.cancel(name)
+        machine = _running(self)
+        return machine.is_coordinated and machine.timers.cancel(name)
 
     def enqueue(self, queue: str, value: object, *, delay: float = 0, attempts: int = 5) -> None:
         """Put a job into a work queue, if and only if the running command succeeds.
@@ -84,5 +85,4 @@ def _running(instance: Coordinated) -> CoordinatedMachine:
     machine: Any = instance._machine
     if machine is None or machine.context is None:
         raise TypeError("timers and jobs exist only in a command that a node or SimCluster runs")
-    machine.check_in_force()
     return machine  # type: ignore[no-any-return]

@@ -144,7 +144,7 @@ class CoordinatedMachine(ObjectMachine):
 
     # What commands call.
 
-    def check_in_force(self) -> None:
+    def _check_in_force(self) -> None:
         """Raise `BadValue` unless the schema in force is that of a `Coordinated` class."""
         if not self.is_coordinated:
             raise BadValue("timers and jobs are not in force yet; check self.active_version first")
@@ -153,6 +153,7 @@ class CoordinatedMachine(ObjectMachine):
         self, name: str, seconds: float, call: Any, args: tuple[Any, ...], named: Mapping[str, Any]
     ) -> None:
         """See `Coordinated.start_timer`."""
+        self._check_in_force()
         operation = self._operation_of(call)
         method = self._commands.get(operation.stored_name) if operation else None
         if operation is not None and operation.is_command and method is None:
@@ -193,6 +194,7 @@ class CoordinatedMachine(ObjectMachine):
 
     def enqueue(self, queue: str, value: object, delay: float, attempts: int) -> None:
         """See `Coordinated.enqueue`."""
+        self._check_in_force()
         if self.is_migrating:
             raise BadValue("a migration cannot enqueue a job; let it start a timer that does")
         options = {"delay": checks.seconds("delay", delay), "attempts": attempts}

@@ -3,7 +3,8 @@
 Old logs must replay to the same state, and old and new nodes must agree during an upgrade. So the
 faults of that format stay until the leader switches to format 2. The differences are:
 
-- Values are encoded by their instance instead of their annotation, and keys are not checked.
+- Values are encoded by their instance instead of their annotation, and keys are not checked. The
+  switch removes the further fields of a subclass from stored rows.
 - The schema has no names of enum members, and has null for a default that is not finite.
 - A command that another one calls is not undone by itself.
 - `super()` and `Base.method(self)` fail in a command, and so does every command after one that has

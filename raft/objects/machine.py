@@ -130,7 +130,7 @@ class ObjectMachine:
         class_checks.check_instance(plan, instance)
         self.schema, self.active_schema = plan.schema.encode(), b""
         self.abilities = plan.abilities.encode() + b"%d" % migrations.oldest(plan.migrations)
-        self.validators = describe_validators(each.types[-1] for each in plan.fields)
+        self.validators = describe_validators({it.stored_name: it.types[-1] for it in plan.fields})
         needs_format_2 = plan.migrations or any(each.is_hidden for each in plan.fields)
         self.compatible_schema = b"" if needs_format_2 else plan.schema.in_format(1).encode()
         self.record_effects: Callable[[int, bytes, bool], None] = lambda *_: None
@@ -189,15 +189,13 @@ class ObjectMachine:
             content = yield from self._state.reading(
                 stored, self._current_fields(slices, stored, ())
             )
-            for converter, value in content.scalars.values():
-                converter.decode(value)
+            self._check_values(head, content, checks_fields=True)
+            content.decoded_fields()
         elif self.validators:
             content = yield from self._state.reading(stored, slices, keeps_rows=False)
-            self._check_values(head, stored, content, checks_fields=True)
+            self._check_values(head, content, checks_fields=True)
 
-    def _check_values(
-        self, head: _Head, stored: Schema, content: Content, checks_fields: bool
-    ) -> None:
+    def _check_values(self, head: _Head, content: Content, checks_fields: bool) -> None:
         """Raise `NewerState` if this code's validators or hooks refuse a value in `content`.
 
         Other members may have other validators, so a node must neither go on with such a state nor
@@ -207,8 +205,7 @@ class ObjectMachine:
         # The first schema resets all fields, so the values of a snapshot without one do not matter.
         problem = head.new_problem(content) if head.schema else ""
         if checks_fields and not problem:
-            with _decimals(stored):
-                problem = content.undecodable_field()
+            problem = content.undecodable_field()
         if problem:
             raise NewerState(
                 f"{self.plan.name} cannot read the stored data: {problem}. Run the former code, or "
@@ -254,6 +251,8 @@ class ObjectMachine:
         before, after, is_first = self.active, Schema.decode(schema), not self.active_schema
         due = [] if is_first else migrations.due(before, after)
         self._state.put_back_fields()
+        if before.format < after.format:
+            self._state.drop_unknown_fields()
         effects = self._migrate(due, migrations.between(before, after), context) if due else b""
         self._activate_schema(after)
         with _decimals(after):
@@ -522,10 +521,11 @@ class ObjectMachine:
             slices = self._current_fields(slices, stored, self.plan.schema.state)
         content = yield from self._state.reading(stored, slices)
         # A log of txraft 0.1 may hold a restore that a field's validator refused on all nodes.
-        may_be_old_log = stored.format == 1 and (self.active.format == 1 or not self.active_schema)
-        self._check_values(head, stored, content, checks_fields=not may_be_old_log)
+        is_old_backup = stored.format == 1 or not head.schema
+        may_be_old_log = is_old_backup and (self.active.format == 1 or not self.active_schema)
+        self._check_values(head, content, checks_fields=not may_be_old_log)
+        scalars = content.decoded_fields()
         with _decimals(stored):
-            scalars = {name: by.decode(each) for name, (by, each) in content.scalars.items()}
             self._activate_schema(stored)
             former = self._state.replace(stored, content.tables, scalars)
         self.active_schema, self._tolerated = head.schema, head.tolerated

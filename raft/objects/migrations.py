@@ -58,7 +58,11 @@ def migrations_of(kind: Any) -> dict[int, Any]:
         if version > kind._version:
             raise BadConfiguration(f"{path}: write `version={version}` in the class statement")
         if version in found:
-            raise BadConfiguration(f"{path}: version {version} has another migration; join the two")
+            raise BadConfiguration(
+                f"{path}: version {version} has another migration. Give the class and the new "
+                f"migration version {kind._version + 1}; join the two only if no cluster has "
+                f"switched to version {version}, because a migration never runs twice"
+            )
         found[version] = member
     for name, member in (each for base in kind.__mro__ for each in vars(base).items()):
         if missed := sorted(set(_versions_within(member)) - found.keys()):

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import decimal
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from operator import attrgetter, is_not
 from typing import Any, Final
 
@@ -124,6 +125,14 @@ class TableStorage(Storage):
             self._state.progress += 1
             found = crc32(_encode((to_plain(key), self.values.sorted_again(row))), found)
         return found
+
+    def drop_unknown_fields(self) -> None:
+        """Remove from each row the fields that the schema in force lacks."""
+        if (normal := self.values.normalizer()) is not None:
+            for key, row in self.rows.forwards(MISSING):
+                self._state.progress += 1
+                if (content := normal(row)) is not row:
+                    self.rows.exchange(key, content)
 
     def encoded(self, key: Any, value: Any) -> tuple[Any, bytes]:
         """Validate a key and a value, and return the stored key and the encoded row.
@@ -420,8 +429,20 @@ class State:
             is_checked = active.format > 1 and name not in found.problems
             if is_checked and (problem := _problem(field, converter, values)):
                 found.problems[name] = problem
+            if active.format == 1 or name in found.problems:
+                found.from_format_1.add(field.name)
             yield
         raise ValueError("the snapshot is cut off")
+
+    def drop_unknown_fields(self) -> None:
+        """Remove the further fields of rows that schema format 1 has stored as a subclass.
+
+        No command could read them. Code that adds a field of the same name would find them in a
+        snapshot, but not after a replay of the log.
+        """
+        for each in self._tables.values():
+            if each.is_active:
+                each.drop_unknown_fields()
 
     def unreadable_fields(self) -> dict[str, str]:
         """Return why the running class's validators or hooks reject stored values, by stored name.
@@ -468,18 +489,29 @@ class Content:
     Attributes:
         scalars: the converter and the bytes of each field that is no table.
         problems: by stored name, why this code rejects a value of that field.
+        from_format_1: the fields whose values may have been stored under schema format 1.
     """
 
     tables: dict[str, SortedRows]
     scalars: dict[str, tuple[Converter, bytes]] = Factory(dict)
     problems: dict[str, str] = Factory(dict)
+    from_format_1: set[str] = Factory(set)
+
+    def decoded_fields(self) -> dict[str, Any]:
+        """Return the values of the fields that are no tables."""
+        return {name: self._decode(name, content) for name, (_, content) in self.scalars.items()}
 
     def undecodable_field(self) -> str:
         """Return why a validator or hook raises for a field that is no table, or else ""."""
-        for name, (converter, content) in self.scalars.items():
-            if converter.runs_code and (problem := _raised(name, converter.decode, [content])):
+        for name, (by, content) in self.scalars.items():
+            if by.runs_code and (problem := _raised(name, partial(self._decode, name), [content])):
                 return problem
         return ""
+
+    def _decode(self, name: str, content: bytes) -> Any:
+        # Format 1 ran the hooks of such a field in the application's decimal context.
+        with decimal.localcontext(None if name in self.from_format_1 else DECIMALS):
+            return self.scalars[name][0].decode(content)
 
 
 def _problem(field: StateField, converter: Converter, values: Iterable[bytes]) -> str:

@@ -7,39 +7,47 @@ the same code. It does not cover the functions and constants that a class only r
 
 from __future__ import annotations
 
+import ast
 import inspect
-from collections.abc import Iterable
+import sys
+from collections.abc import Iterator, Mapping
 from functools import lru_cache
-from itertools import dropwhile
-from typing import Any
+from typing import Any, Final
 
-from raft.objects.values import HOOKS, record_classes
+from raft.objects.values import HOOKS, record_classes, runs_code
 
-
-def describe_validators(annotations: Iterable[Any]) -> bytes:
-    """Describe the validators and hooks that decoding these types runs; b"" if there are none."""
-    kinds = {base for it in annotations for kind in record_classes(it) for base in kind.__mro__}
-    return "".join(sorted({_description(kind) for kind in kinds})).encode()
+_LIBRARIES: Final = frozenset({*sys.stdlib_module_names, "msgspec"})
+"""The packages of base classes whose source differs between installations."""
 
 
-@lru_cache(maxsize=1024)
-def _description(kind: type) -> str:
-    """Return the names of the validated fields and hooks that `kind` defines, with its source."""
-    fields = vars(kind).get("__attrs_attrs__", ())
-    names = [each.name for each in fields if each.validator and not each.inherited]
-    names += [hook for hook in HOOKS if hook in vars(kind)]
-    return "\n".join([*names, *_source_lines(kind), ""]) if names else ""
+def describe_validators(annotations: Mapping[str, Any]) -> bytes:
+    """Describe the code that runs when these fields are decoded; return b"" if there is none."""
+    lines = []
+    for name, annotation in sorted(annotations.items()):
+        if runs_code(annotation):
+            bases = (base for kind in record_classes(annotation) for base in kind.__mro__)
+            lines += [name, *(line for base in bases for line in _description(base))]
+    return "\n".join(lines).encode()
 
 
-def _source_lines(kind: type) -> list[str]:
-    """Return the lines of a class, or none if its source is not available.
+def _description(kind: type) -> Iterator[str]:
+    """Yield the validated fields and the hooks of `kind`, and its source if that is available."""
+    yield from (each.name for each in vars(kind).get("__attrs_attrs__", ()) if each.validator)
+    yield from (hook for hook in HOOKS if hook in vars(kind))
+    if kind.__module__.partition(".")[0] not in _LIBRARIES:
+        try:
+            source = inspect.getsource(sys.modules[kind.__module__])
+            yield _classes_in(source).get(kind.__name__, "")
+        except (KeyError, OSError, SyntaxError, TypeError):
+            return
 
-    Decorators, comments and blank lines are left out, because versions of Python differ in which
-    of them belong to a class.
-    """
-    try:
-        lines = [each.strip() for each in inspect.getsourcelines(kind)[0]]
-    except (OSError, TypeError, SyntaxError):
-        return []
-    body = dropwhile(lambda each: not each.startswith("class "), lines)
-    return [each for each in body if each and not each.startswith("#")]
+
+@lru_cache(maxsize=32)
+def _classes_in(source: str) -> dict[str, str]:
+    """Return the text of each class in a module by its name; that of equal names is joined."""
+    lines, found = source.split("\n"), dict[str, str]()
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.ClassDef):
+            text = "\n".join(lines[node.lineno - 1 : node.end_lineno])
+            found[node.name] = found.get(node.name, "") + text
+    return found

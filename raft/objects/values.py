@@ -398,6 +398,8 @@ class Converter:
         # A query stores nothing, and must be able to show what earlier code has stored.
         self._has_post_init = use is not Use.ANSWER and has_post_init(annotation)
         self.runs_code = runs_code(annotation)
+        is_checked_again = self.runs_code and use is Use.STORED
+        self._read_back = self._decode_by_default if is_checked_again else self.decode
         # Flattening a stored value has checked its types; the decoder checks all else.
         is_limited = any(each.limits or each.values for each in own.walk())
         is_flat = use is Use.STORED and not (self.runs_code or is_limited or active != own)
@@ -425,14 +427,20 @@ class Converter:
                 plain = projected(plain, self._active)
                 from_plain(plain, self._older)
             content = self._encode(plain)
-            decoded = self.decode(content)
+            decoded = self._read_back(content)
         except (BadValue, RecursionError):
             raise
         except PLAIN_ERRORS as error:
             raise self._misfit(error) from error
         if self._has_post_init and self.encode(decoded) != content:
-            self.check_stored(content)
+            with decimal.localcontext(DECIMALS):
+                self.check_stored(content)
         return plain, content, decoded
+
+    def _decode_by_default(self, content: bytes) -> Any:
+        """Decode in the default decimal context, as a node does that checks a snapshot."""
+        with decimal.localcontext(DECIMALS):
+            return self.decode(content)
 
     def checked_row(self, value: object) -> tuple[Any, bytes]:
         """Validate a row, and return its plain form and bytes, without decoding if possible."""
@@ -466,6 +474,24 @@ class Converter:
         if not self._has_records:
             return content
         return encode_sorted(projected(msgspec.msgpack.decode(content), self._active))
+
+    def normalizer(self) -> Callable[[bytes], bytes] | None:
+        """Return a function that removes unknown fields from stored bytes, or None if none can be.
+
+        It is much faster than `sorted_again`, and returns the same object if nothing is wrong.
+        """
+        if not self._has_records:
+            return None
+        check = msgspec.msgpack.Decoder(strict_type(self._active)).decode
+
+        def normal(content: bytes) -> bytes:
+            try:
+                check(content)
+            except PLAIN_ERRORS:
+                return self.sorted_again(content)
+            return content
+
+        return normal
 
     def check_stored(self, content: bytes) -> None:
         """Raise if the class's validators reject the stored `content`, or its hooks change it."""

@@ -284,3 +284,24 @@ def test_the_order_of_a_jobs_keys_and_an_alias_of_a_timers_command_change_nothin
         cluster.advance(5)
         assert len({each.status()["digest"] for each in cluster.nodes.values()}) == 1
         assert cluster.failures() == {}
+
+
+def test_there_is_no_timer_to_cancel_before_the_switch():
+    @define
+    class Plain(Replicated):
+        @command
+        def pay(self) -> bool:
+            return False
+
+    @define
+    class Timed(Coordinated, version=2):
+        @command
+        def pay(self) -> bool:
+            return self.cancel_timer("order")
+
+    with Deployment(Plain) as cluster:
+        cluster.write(["pay"])
+        cluster.install(cluster.follower, Timed)
+        assert cluster.write(["pay"]) is False
+        cluster.advance(3)
+        assert (cluster.failures(), cluster.problems()) == ({}, [])

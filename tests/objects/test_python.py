@@ -429,3 +429,69 @@ def test_a_proxy_sorts_a_set():
     source = "@define\nclass App(Replicated):\n    @query\n"
     source += "    def echo(self, names: list[str]) -> list[str]: return names\n"
     assert proxy_of(source, node_of(source))[0].echo({"b", "c", "a"}) == ["a", "b", "c"]
+
+
+def test_the_switch_removes_the_fields_that_a_subclass_has_left_in_a_row():
+    old = node_of(storing("tuple[Event, ...]", "(Paid('a', 1),)", EVENTS), format=1)
+    old.write(["put"])
+    wider = "@frozen\nclass Event:\n    by: str\n    amount: int = 0\n"
+    source = storing("tuple[Event, ...]", "()", wider)
+    source += "    @query\n    def get(self) -> Event: return self.rows[1][0]\n"
+    machine = restarted(old, source)
+    machine.switch_schema(machine.schema)
+    assert machine.query(["get"]) == {"by": "a", "amount": 0}
+
+
+BALANCED = """
+import decimal
+@frozen
+class Sum:
+    part: Decimal
+    total: Decimal
+    def __attrs_post_init__(self):
+        if self.part + 1 != self.total: raise ValueError
+@define
+class App(Replicated):
+    rows: Table[int, Sum] = Factory(Table)
+    last: Sum | None = None
+    @command
+    def row(self) -> None:
+        decimal.getcontext().prec = 60
+        self.rows[1] = Sum(Decimal('1e40'), Decimal('1e40') + 1)
+    @command
+    def assign(self) -> None:
+        decimal.getcontext().prec = 60
+        self.last = Sum(Decimal('1e40'), Decimal('1e40') + 1)
+    @query
+    def total(self) -> Decimal: return self.last.total
+"""
+
+
+@pytest.mark.parametrize("name", ["row", "assign"])
+def test_no_value_is_stored_that_only_the_commands_decimal_context_can_read(name):
+    node = node_of(BALANCED)
+    with pytest.raises(BadValue, match="a validator refuses it"):
+        node.write([name])
+    restarted(node, BALANCED)
+
+
+def test_a_field_of_format_1_is_still_read_in_the_applications_decimal_context():
+    with decimal.localcontext(prec=60):
+        node = node_of(BALANCED, format=1)
+        node.write(["assign"])
+        node.machine.switch_schema(node.machine.schema)
+        assert restarted(node, BALANCED).query(["total"]) == str(10**40 + 1)
+
+
+def test_an_empty_backup_that_a_validator_refused_in_an_old_log_stays_a_refusal():
+    source = (
+        "import attrs\n@frozen\nclass Price:\n    cents: int = attrs.field(validator=%s)\n"
+        "@define\nclass App(Replicated):\n    last: Price = Price(%d)\n"
+    )
+    backup = IStateMachine(load(IMPORTS + source % ("None", 0)).App()).snapshot()
+    strict = IStateMachine(load(IMPORTS + source % ("attrs.validators.ge(1)", 1)).App())
+    chunks = list(backup)
+    with pytest.raises(BadConfiguration, match="stored in last raises ValidationError"):
+        list(strict.checking(iter(chunks)))
+    with pytest.raises(ValueError, match="must be >= 1"):
+        strict.restore(iter(chunks))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import subprocess
 import sys
+from typing import ClassVar
 
 import pytest
 from attrs import Factory, define, field, frozen, validators
@@ -205,10 +206,17 @@ class Derived(Checked):
     name: str = ""
 
 
-def test_the_description_covers_nested_and_inherited_code_and_nothing_else():
-    assert describe_validators([Price, int]) == b""
-    assert describe_validators([tuple[Derived | None, ...]]) == describe_validators([Checked])
-    assert len({describe_validators([it]) for it in (Price, LowPrice, ModeratePrice, Checked)}) == 4
+@dataclasses.dataclass(frozen=True)
+class Limited(Checked):
+    LIMIT: ClassVar[int] = 5
+
+
+def test_the_description_covers_nested_and_inherited_code_of_each_field():
+    assert describe_validators({"a": Price, "b": int}) == b""
+    kinds = (Price, LowPrice, ModeratePrice, Checked, tuple[Derived | None, ...], Limited)
+    assert len({describe_validators({"a": it}) for it in kinds}) == len(kinds)
+    one, both = ({"a": LowPrice, "b": it} for it in (Price, LowPrice))
+    assert describe_validators(one) != describe_validators(both)
 
 
 PROGRAM = """
@@ -217,7 +225,7 @@ from raft.objects.validators import describe_validators
 @attrs.frozen
 class Row:
     size: str = attrs.field(validator=attrs.validators.in_({%s}))
-print(describe_validators([Row]))
+print(describe_validators({"rows": Row}))
 """
 
 

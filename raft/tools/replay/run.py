@@ -200,7 +200,7 @@ class _Run:
                 )
             if snapshot_index:
                 meta, chunks = self._log.snapshots.open(snapshot_index)
-                with _as_a_node():
+                with self._suggesting_a_later_start(snapshot_index), _as_a_node():
                     replica.restore(meta, chunks)
             yield replica
 
@@ -223,12 +223,12 @@ class _Run:
                 replica.check_log(records, log.skips.values())
 
     @contextmanager
-    def _suggesting_a_later_start(self) -> Iterator[None]:
-        """Note that a node need not run the old entries that the code has refused."""
+    def _suggesting_a_later_start(self, index: int = 0) -> Iterator[None]:
+        """Note that a node need not read the old entries, or the snapshot of entry `index`."""
         try:
             yield
         except _NodeWouldStop:
-            if later := self._source.later_snapshots:
+            if later := [each for each in self._source.later_snapshots if each > index]:
                 self.report.note(
                     f"The node itself starts from its snapshot of entry {later[-1]}. If the code "
                     f"for earlier entries is deleted, give --from {later[-1] + 1}."
