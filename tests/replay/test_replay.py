@@ -293,6 +293,12 @@ def test_a_snapshot_that_the_code_cannot_restore_fails_the_replay(data: Path, fi
     ran = replay(write_directory(data, ADDS, Tally(), [7]), "Forgetful", "--record", file)
     assert (ran.code, file.exists()) == (1, False)
     assert "the snapshot up to 7 could not be restored: ValueError" in ran.err
+    assert "--from" not in ran.out + ran.err
+
+
+def test_an_older_snapshot_that_the_code_cannot_restore_suggests_the_latest(data: Path) -> None:
+    ran = replay(write_directory(data, ADDS, Tally(), [4, 7]), "Forgetful")
+    assert "give --from 8" in ran.out + ran.err
 
 
 def test_a_machine_without_a_snapshot_has_its_results_compared(data: Path, file: Path) -> None:
