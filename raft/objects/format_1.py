@@ -36,6 +36,10 @@ class InstanceConverter(Converter):
         super().__init__(annotation, path, use, shape_of(own), shape_of(active))
         self._needs_decoding = True
         self._has_lists = any(each.kind == "list" for each in own.walk())
+        if use is Use.STORED and not self.is_in_force and (normal := self.normalizer()) is not None:
+            # A field that this code has added must not show what a stored subclass has left.
+            decode = self.decode
+            self.decode = lambda content: decode(normal(content))
 
     def checked(self, value: object) -> tuple[Any, bytes, Any]:
         """See `Converter`."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import decimal
 from collections.abc import Callable, Collection, Iterator
-from contextlib import AbstractContextManager, suppress
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -255,8 +255,7 @@ class ObjectMachine:
             self._state.drop_unknown_fields()
         effects = self._migrate(due, migrations.between(before, after), context) if due else b""
         self._activate_schema(after)
-        with _decimals(after):
-            self._state.use_schema(after, resets=is_first)
+        self._state.use_schema(after, resets=is_first)
         self._drop_cached_properties()
         self.active_schema = schema
         has_erased = not is_first and not before.state.keys() <= after.state.keys()
@@ -525,9 +524,8 @@ class ObjectMachine:
         may_be_old_log = is_old_backup and (self.active.format == 1 or not self.active_schema)
         self._check_values(head, content, checks_fields=not may_be_old_log)
         scalars = content.decoded_fields()
-        with _decimals(stored):
-            self._activate_schema(stored)
-            former = self._state.replace(stored, content.tables, scalars)
+        self._activate_schema(stored)
+        former = self._state.replace(stored, content.tables, scalars)
         self.active_schema, self._tolerated = head.schema, head.tolerated
         self._drop_cached_properties()
         self.changes.reset(head.revision, head.history)
@@ -564,10 +562,6 @@ class ObjectMachine:
         found = Schema.decode(schema)
         is_current = bool(self.active_schema) and not migrations.due(found, self.active)
         return is_current and self.active.covers(found)
-
-
-def _decimals(schema: Schema) -> AbstractContextManager[object]:
-    return decimal.localcontext(DECIMALS if schema.format > 1 else None)
 
 
 class _Head(NamedTuple):

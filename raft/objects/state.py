@@ -18,7 +18,7 @@ import decimal
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from operator import attrgetter, is_not
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 from attrs import Factory, define
@@ -42,6 +42,7 @@ SLICE_BYTES: Final = 256 << 10
 SLICE_ROWS: Final = 200
 NO_ROW: Final[tuple[Any, Any, Any]] = (MISSING, None, None)
 
+T = TypeVar("T")
 Savepoint = tuple[int, tuple[Any, ...]]
 """The length of the undo log, and the values of all fields."""
 
@@ -92,6 +93,7 @@ class TableStorage(Storage):
         self.is_active = self.field.stored_name in active.state
         self._checks_keys = active.format > 1
         self._keys, self.values = converters_of(self.field, active, self._owner)
+        self._uses_default_decimals = self.values.runs_code and active.format > 1
         self._has_text_keys = self.field.types[0] is str and self._keys.is_in_force
         self.decode = self.values.decode  # type: ignore[assignment,method-assign]
 
@@ -114,7 +116,12 @@ class TableStorage(Storage):
         undo = self._state.undo
         if undo is None:
             raise TypeError(f"{self.field.name} can be changed only by a command")
-        key, value = (self.bound(key), value) if value is MISSING else self.encoded(key, value)
+        if value is MISSING:
+            key = self.bound(key)
+        elif self._uses_default_decimals:
+            key, value = _with_default_decimals(self.encoded, key, value)
+        else:
+            key, value = self.encoded(key, value)
         key, before = self.rows.exchange(key, value)
         undo.append((self, key, before, value))
 
@@ -158,7 +165,7 @@ class TableStorage(Storage):
         """Replace all rows by those of the field's default."""
         self.rows = SortedRows()
         for key, value in self.field.default:
-            self.rows.exchange(*self.encoded(key, value))
+            self.rows.exchange(*self._state.checked_default(self.encoded, key, value))
 
 
 def _is_naive(key: Any) -> bool:
@@ -197,6 +204,7 @@ class State:
         self._contents: dict[int, tuple[Any, bytes]] = {}
         """By a field's position, a recent value with its bytes."""
         self._active = plan.schema
+        self._own_decimals = decimal.getcontext().copy()
         for each in plan.fields:
             found = getattr(instance, each.name)
             found = list(found.items()) if isinstance(found, Table) else found
@@ -226,7 +234,11 @@ class State:
             if each.stored_name in active.state:
                 self._converters[each.stored_name] = converter
             if each.stored_name not in kept:
-                _assign(self._instance, each.name, converter.checked(each.default)[2])
+                _assign(
+                    self._instance,
+                    each.name,
+                    self.checked_default(converter.checked, each.default)[2],
+                )
         for name, storage in self._tables.items():
             storage.use_schema(active)
             if name not in kept:
@@ -234,6 +246,15 @@ class State:
                 storage.reset()
                 _free(erased)
         self._values = self._read(self._instance)
+
+    def checked_default(self, check: Callable[..., T], *default: Any) -> T:
+        """Call `check` for a default, which may need the decimal context in which it was made."""
+        try:
+            with decimal.localcontext(DECIMALS if self._active.format > 1 else None):
+                return check(*default)
+        except Exception:
+            with decimal.localcontext(self._own_decimals):
+                return check(*default)
 
     def put_back_fields(self, values: tuple[Any, ...] | None = None) -> list[str]:
         """Undo assignments to fields since the last command; return the names of those fields.
@@ -371,7 +392,10 @@ class State:
         before, converter = self._values[at], self._converters.get(self._scalars[at].stored_name)
         if converter is None:
             return before, None
-        _, content, stored = converter.checked(found)
+        if converter.runs_code and self._active.format > 1:
+            _, content, stored = _with_default_decimals(converter.checked, found)
+        else:
+            _, content, stored = converter.checked(found)
         if self._active.format == 1:
             content = converter.encode(stored)
         known, former = self._contents.get(at, (MISSING, b""))
@@ -427,10 +451,11 @@ class State:
             else:
                 found.scalars[field.name] = converter, content[0]
             is_checked = active.format > 1 and name not in found.problems
-            if is_checked and (problem := _problem(field, converter, values)):
+            problem = _problem(field, converter, values) if is_checked else ""
+            if problem or active.format == 1:
+                found.with_own_decimals.add(field.name)
+            if problem and _raised(field.name, partial(_check_in_either, converter), values):
                 found.problems[name] = problem
-            if active.format == 1 or name in found.problems:
-                found.from_format_1.add(field.name)
             yield
         raise ValueError("the snapshot is cut off")
 
@@ -489,13 +514,14 @@ class Content:
     Attributes:
         scalars: the converter and the bytes of each field that is no table.
         problems: by stored name, why this code rejects a value of that field.
-        from_format_1: the fields whose values may have been stored under schema format 1.
+        with_own_decimals: the fields that are decoded in the application's decimal context. They
+            hold a default, or a value that was stored under schema format 1.
     """
 
     tables: dict[str, SortedRows]
     scalars: dict[str, tuple[Converter, bytes]] = Factory(dict)
     problems: dict[str, str] = Factory(dict)
-    from_format_1: set[str] = Factory(set)
+    with_own_decimals: set[str] = Factory(set)
 
     def decoded_fields(self) -> dict[str, Any]:
         """Return the values of the fields that are no tables."""
@@ -509,15 +535,32 @@ class Content:
         return ""
 
     def _decode(self, name: str, content: bytes) -> Any:
-        # Format 1 ran the hooks of such a field in the application's decimal context.
-        with decimal.localcontext(None if name in self.from_format_1 else DECIMALS):
+        with decimal.localcontext(None if name in self.with_own_decimals else DECIMALS):
             return self.scalars[name][0].decode(content)
 
 
 def _problem(field: StateField, converter: Converter, values: Iterable[bytes]) -> str:
     """Return why validators or hooks reject one of the stored values, or an empty string."""
+    check = partial(_with_default_decimals, converter.check_stored)
+    return _raised(field.name, check, values if converter.runs_code else ())
+
+
+def _with_default_decimals(check: Callable[..., T], *value: Any) -> T:
+    """Run a value's validators and hooks in a fresh default decimal context.
+
+    They must decide alike when a command stores the value and when a node loads it.
+    """
     with decimal.localcontext(DECIMALS):
-        return _raised(field.name, converter.check_stored, values if converter.runs_code else ())
+        return check(*value)
+
+
+def _check_in_either(converter: Converter, content: bytes) -> None:
+    """Check a stored value in the default decimal context, or else in the application's."""
+    try:
+        _with_default_decimals(converter.check_stored, content)
+    except Exception:
+        with decimal.localcontext():
+            converter.check_stored(content)
 
 
 def _raised(name: str, check: Callable[[bytes], object], values: Iterable[bytes]) -> str:

@@ -107,8 +107,7 @@ def _field_types(record: Any, variables: _Variables) -> Iterator[tuple[Any, _Var
 
 
 def _is_fixed_tuple(member: Any) -> bool:
-    is_bare = not hasattr(member, "__args__")
-    return get_origin(member) is tuple and not is_bare and get_args(member)[-1:] != (...,)
+    return get_origin(member) is tuple and get_args(member)[-1:] not in ((), (...,))
 
 
 def _has_limits(extras: tuple[Any, ...]) -> bool:

@@ -8,9 +8,10 @@ the same code. It does not cover the functions and constants that a class only r
 from __future__ import annotations
 
 import ast
-import inspect
+import linecache
 import sys
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final
 
@@ -35,11 +36,12 @@ def _description(kind: type) -> Iterator[str]:
     yield from (each.name for each in vars(kind).get("__attrs_attrs__", ()) if each.validator)
     yield from (hook for hook in HOOKS if hook in vars(kind))
     if kind.__module__.partition(".")[0] not in _LIBRARIES:
-        try:
-            source = inspect.getsource(sys.modules[kind.__module__])
+        with suppress(KeyError, SyntaxError, TypeError, ValueError):
+            # Unlike `inspect`, this does not call the module's `__getattr__`.
+            names = vars(sys.modules[kind.__module__])
+            linecache.checkcache(names["__file__"])
+            source = "".join(linecache.getlines(names["__file__"], names))
             yield _classes_in(source).get(kind.__name__, "")
-        except (KeyError, OSError, SyntaxError, TypeError):
-            return
 
 
 @lru_cache(maxsize=32)
@@ -48,6 +50,7 @@ def _classes_in(source: str) -> dict[str, str]:
     lines, found = source.split("\n"), dict[str, str]()
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.ClassDef):
-            text = "\n".join(lines[node.lineno - 1 : node.end_lineno])
+            first = min([node.lineno, *(each.lineno for each in node.decorator_list)])
+            text = "\n".join(lines[first - 1 : node.end_lineno])
             found[node.name] = found.get(node.name, "") + text
     return found

@@ -388,7 +388,7 @@ class Converter:
     def __init__(self, annotation: Any, path: str, use: Use, own: Shape, active: Shape) -> None:
         """Convert values of the shape `own`, whose shape in the active schema is `active`."""
         self.rules = annotation, None if active == own else active
-        self.decode = msgspec.msgpack.Decoder(annotation).decode
+        self.decode: Callable[[bytes], Any] = msgspec.msgpack.Decoder(annotation).decode
         self.is_in_force = active == own
         self._path, self._own, self._active = path, own, active
         self._older = None if active == own else strict_type(active) or type(None)
@@ -398,8 +398,6 @@ class Converter:
         # A query stores nothing, and must be able to show what earlier code has stored.
         self._has_post_init = use is not Use.ANSWER and has_post_init(annotation)
         self.runs_code = runs_code(annotation)
-        is_checked_again = self.runs_code and use is Use.STORED
-        self._read_back = self._decode_by_default if is_checked_again else self.decode
         # Flattening a stored value has checked its types; the decoder checks all else.
         is_limited = any(each.limits or each.values for each in own.walk())
         is_flat = use is Use.STORED and not (self.runs_code or is_limited or active != own)
@@ -427,20 +425,14 @@ class Converter:
                 plain = projected(plain, self._active)
                 from_plain(plain, self._older)
             content = self._encode(plain)
-            decoded = self._read_back(content)
+            decoded = self.decode(content)
         except (BadValue, RecursionError):
             raise
         except PLAIN_ERRORS as error:
             raise self._misfit(error) from error
         if self._has_post_init and self.encode(decoded) != content:
-            with decimal.localcontext(DECIMALS):
-                self.check_stored(content)
+            self.check_stored(content)
         return plain, content, decoded
-
-    def _decode_by_default(self, content: bytes) -> Any:
-        """Decode in the default decimal context, as a node does that checks a snapshot."""
-        with decimal.localcontext(DECIMALS):
-            return self.decode(content)
 
     def checked_row(self, value: object) -> tuple[Any, bytes]:
         """Validate a row, and return its plain form and bytes, without decoding if possible."""

@@ -438,6 +438,7 @@ def test_the_switch_removes_the_fields_that_a_subclass_has_left_in_a_row():
     source = storing("tuple[Event, ...]", "()", wider)
     source += "    @query\n    def get(self) -> Event: return self.rows[1][0]\n"
     machine = restarted(old, source)
+    assert machine.query(["get"]) == {"by": "a", "amount": 0}
     machine.switch_schema(machine.schema)
     assert machine.query(["get"]) == {"by": "a", "amount": 0}
 
@@ -481,6 +482,43 @@ def test_a_field_of_format_1_is_still_read_in_the_applications_decimal_context()
         node.write(["assign"])
         node.machine.switch_schema(node.machine.schema)
         assert restarted(node, BALANCED).query(["total"]) == str(10**40 + 1)
+
+
+MONTHLY = """
+import decimal
+@frozen
+class Rate:
+    yearly: Decimal
+    monthly: Decimal = Decimal()
+    def __attrs_post_init__(self): object.__setattr__(self, 'monthly', self.yearly / 12)
+"""
+
+
+@pytest.mark.parametrize("format", [1, 2])
+def test_a_default_may_need_the_applications_decimal_context(format):
+    source = MONTHLY + (
+        "@define\nclass App(Replicated):\n    rate: Rate = Rate(Decimal(1))\n"
+        "    rows: Table[int, Rate] = Factory(lambda: Table({0: Rate(Decimal(1))}))\n"
+        "    @command\n    def put(self) -> None: self.rows[1] = Rate(Decimal(2))\n"
+        "    @query\n    def get(self) -> str: return str(self.rate.monthly)\n"
+    )
+    with decimal.localcontext(prec=3):
+        node = node_of(source, format)
+        node.machine.switch_schema(node.machine.schema)
+        node.write(["put"])
+        assert restarted(node, source).query(["get"]) == node.read(["get"]) == "0.0833"
+
+
+def test_a_hook_that_changes_the_decimal_context_does_not_affect_the_check_of_other_rows():
+    source = MONTHLY + (
+        "@frozen\nclass Loan:\n    rate: Rate\n"
+        "    def __attrs_post_init__(self): decimal.getcontext().prec = 60\n"
+    )
+    source = storing("Loan", "self.rows[2] = Loan(Rate(Decimal(1)))", source)
+    node = node_of(source)
+    node.write(["put"])
+    with decimal.localcontext(prec=3):
+        assert b"".join(restarted(node, source).snapshot()) == node.snapshot()
 
 
 def test_an_empty_backup_that_a_validator_refused_in_an_old_log_stays_a_refusal():

@@ -157,7 +157,6 @@ class Bounded(Generic[B]):
     "annotation",
     [
         Count | tuple[int, int],
-        Count | tuple[()],
         Count | NewType("Span", tuple[int, int]),
         Count | Annotated[tuple[int, int], Meta(description="seats")],
         Annotated[Count | None, Meta(description="seats")] | tuple[int, int],
