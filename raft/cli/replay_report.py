@@ -74,7 +74,9 @@ class Replayed:
         if report.failure is not None and isinstance(report.failure.__cause__, MigrationFailed):
             raise click.ClickException(_text(report.failure))
         if report.failure is not None:
-            raise click.ClickException(f"a node with this code would stop: {_text(report.failure)}")
+            raise click.ClickException(
+                f"a node that ran this code on this range would stop: {_text(report.failure)}"
+            )
         if differences := report.first_differences():
             raise click.ClickException(f"the replay differs at entry {differences[0].index}")
         if report.answer is not None and report.answer[0]:

@@ -95,11 +95,7 @@ def check_retired(plan: Plan, kind: type, stored: Schema) -> None:
     The switch from the schema `stored` would erase the field before the command could run. The
     command may be retired too, if the cluster has left out the release in which it moved the data.
     """
-    erased = [
-        each.name
-        for each in plan.fields
-        if each.stored_name in stored.state and each.stored_name not in plan.schema.state
-    ]
+    erased = _erased(plan, stored)
     for each in plan.operations.values() if erased else ():
         if not each.is_command or each.stored_name in stored.commands:
             continue
@@ -117,6 +113,35 @@ def check_retired(plan: Plan, kind: type, stored: Schema) -> None:
                 f"{each.name} still uses it. Delete that command; if it has to move the data "
                 "first, upgrade to a release in which it is not retired"
             )
+
+
+def check_moved(plan: Plan, kind: type, stored: Schema) -> None:
+    """Raise `BadConfiguration` if a command knows only the field from which a migration moves data.
+
+    After the switch from `stored`, that command would succeed, but its writes would be discarded.
+    """
+    erased = set(_erased(plan, stored))
+    for version in migrations.due(stored, plan.schema):
+        moved = set(_names_used(kind, plan.migrations[version], set(), with_guarded=True))
+        adapted = {"active_version", *({each.name for each in plan.fields} & moved) - erased}
+        for each in plan.operations.values():
+            used = set(_names_used(kind, each.function, set(), with_guarded=True))
+            is_served = each.is_command and each.stored_name in plan.schema.commands
+            if is_served and (names := sorted(used & moved & erased)) and not used & adapted:
+                raise BadConfiguration(
+                    f"{plan.name}.{names[0]} is migrated and retired, but the command {each.name} "
+                    "still uses it; after the switch it would find the field empty, and its writes "
+                    "would be lost. Let the command check self.active_version, or retire it"
+                )
+
+
+def _erased(plan: Plan, stored: Schema) -> list[str]:
+    """Return the names of the fields that the switch from `stored` erases."""
+    return [
+        each.name
+        for each in plan.fields
+        if each.stored_name in stored.state and each.stored_name not in plan.schema.state
+    ]
 
 
 def check_retired_fields(plan: Plan, stored: Schema) -> None:

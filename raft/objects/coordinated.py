@@ -66,7 +66,7 @@ class Coordinated(Replicated):
     def cancel_timer(self, name: str) -> bool:
         """Remove a timer, and return whether it existed."""
         machine = _running(self)
-        return machine.is_coordinated and machine.timers.cancel(name)
+        return machine.is_coordinated and machine.cancel_timer(name)
 
     def enqueue(self, queue: str, value: object, *, delay: float = 0, attempts: int = 5) -> None:
         """Put a job into a work queue, if and only if the running command succeeds.

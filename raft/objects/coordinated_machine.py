@@ -178,6 +178,12 @@ class CoordinatedMachine(ObjectMachine):
         due = self.context.time + checks.seconds("seconds", seconds)
         self.timers.start(_name(name), due, [operation.stored_name, arguments])
 
+    def cancel_timer(self, name: object) -> bool:
+        """See `Coordinated.cancel_timer`."""
+        if not isinstance(name, str):
+            raise BadValue(f"cancel_timer(): the name is a {type(name).__name__}; give a string")
+        return self.timers.cancel(name)
+
     def _operation_of(self, call: Any) -> Operation | None:
         """Return the operation if `call` is exactly what `self.name` gives, or else None."""
         method = getattr(call.func, "__self__", None) if type(call) is partial else None

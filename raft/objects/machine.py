@@ -217,6 +217,7 @@ class ObjectMachine:
         migrations.check_versions(self.plan.name, self.plan.schema, stored)
         class_checks.check_retired_fields(self.plan, stored)
         class_checks.check_retired(self.plan, type(self._instance), stored)
+        class_checks.check_moved(self.plan, type(self._instance), stored)
 
     def switch_obstacle(self) -> str:
         """See `IClassMachine`."""

@@ -181,6 +181,8 @@ def test_threads_share_batches_and_a_slow_call_delays_no_other(address: str, adm
     assert len({each.index for each in written}) < 500
 
 
+# An interrupt may come before a new socket is assigned. The garbage collector then closes it.
+@pytest.mark.filterwarnings("ignore:unclosed <socket:ResourceWarning")
 def test_an_interrupt_anywhere_in_a_write_spoils_no_other_write(address: str, admin: Any) -> None:
     admin.write(["set", "steady", 0])
     is_over = threading.Event()

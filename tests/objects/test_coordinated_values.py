@@ -6,7 +6,7 @@ import attrs
 import pytest
 from attrs import Factory, define
 
-from raft.errors import BadBackup, BadConfiguration, Overloaded
+from raft.errors import BadBackup, BadConfiguration, CommandFailed, Overloaded
 from raft.interfaces import IStateMachine
 from raft.node.recovery.restorations import Restorations
 from raft.node.requests.pending import PendingRequests
@@ -284,6 +284,17 @@ def test_the_order_of_a_jobs_keys_and_an_alias_of_a_timers_command_change_nothin
         cluster.advance(5)
         assert len({each.status()["digest"] for each in cluster.nodes.values()}) == 1
         assert cluster.failures() == {}
+
+
+def test_a_timer_is_not_cancelled_by_a_name_of_another_type():
+    @define
+    class Orders(Coordinated):
+        @command
+        def pay(self, order: int) -> None:
+            self.cancel_timer(order)
+
+    with Deployment(Orders, nodes=1) as cluster, pytest.raises(CommandFailed, match="BadValue"):
+        cluster.write(["pay", {"order": 1}])
 
 
 def test_there_is_no_timer_to_cancel_before_the_switch():

@@ -824,6 +824,30 @@ def test_a_new_member_waits_for_the_skip_behind_a_failed_migration(code):
         assert len({each.status()["digest"] for each in hotel.nodes.values()}) == 1
 
 
+def test_a_command_that_knows_only_the_migrated_field_is_refused(hotel):
+    @define
+    class Forgotten(Renamed):
+        @command
+        def add(self, name: str, age: int) -> None:
+            self.count += 1
+            self.guests[self.count] = Guest(name, age)
+
+    @define
+    class Both(Renamed):
+        @command
+        def add(self, name: str, age: int) -> None:
+            self.count += 1
+            self.guests[self.count], self.people[self.count] = Guest(name, age), self.person(name)
+
+    with pytest.raises(
+        BadConfiguration, match="guests is migrated and retired, but the command add"
+    ):
+        hotel.install("n1", Forgotten)
+    hotel.install("n1", Both)
+    roll_out(hotel, Both)
+    assert (hotel.read(["state"])[0], hotel.failures()) == (1, {})
+
+
 def test_a_hidden_migration_is_refused():
     def timed(function):
         return lambda self: function(self)
