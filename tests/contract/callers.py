@@ -20,6 +20,7 @@ from collections import Counter
 from contextlib import AsyncExitStack, ExitStack, contextmanager, nullcontext, suppress
 from typing import Any
 
+import pytest
 from attrs import Factory, define, frozen
 from twisted.internet import defer
 from twisted.internet.task import deferLater, react
@@ -379,6 +380,10 @@ def until(condition: Any, seconds: float = 30.0) -> Any:
     while not (found := condition()) and time.monotonic() < deadline:
         time.sleep(0.005)
     return found
+
+
+MAY_DROP_A_SOCKET = pytest.mark.filterwarnings("ignore:unclosed <socket:ResourceWarning")
+"""An interrupt may come before a new socket is assigned. The garbage collector then closes it."""
 
 
 @contextmanager

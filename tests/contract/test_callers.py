@@ -9,9 +9,9 @@ from twisted.internet.task import deferLater
 
 from raft.coordination import blocks, locks
 from tests.contract import callers
-from tests.contract.callers import Caller, Plan, faults_of
+from tests.contract.callers import MAY_DROP_A_SOCKET, Caller, Plan, faults_of
 
-pytestmark = [pytest.mark.integration, pytest.mark.deadline(120)]
+pytestmark = [pytest.mark.integration, pytest.mark.deadline(120), MAY_DROP_A_SOCKET]
 
 APIS = pytest.mark.parametrize("api", ["twisted", "asyncio", "blocking"])
 PLAIN = Caller("block", "mutex", True, "return", 0, 0.0, 1)

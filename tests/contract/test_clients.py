@@ -23,7 +23,7 @@ from raft.blocking import BlockingClient
 from raft.codec import Codec
 from raft.coordination import CoordinationMachine
 from raft.testing.processes import ProcessCluster
-from tests.contract.callers import interrupted_at, until
+from tests.contract.callers import MAY_DROP_A_SOCKET, interrupted_at, until
 from tests.contract.seats import Seat, in_thread
 from tests.contract.seats import three as three
 
@@ -181,8 +181,7 @@ def test_threads_share_batches_and_a_slow_call_delays_no_other(address: str, adm
     assert len({each.index for each in written}) < 500
 
 
-# An interrupt may come before a new socket is assigned. The garbage collector then closes it.
-@pytest.mark.filterwarnings("ignore:unclosed <socket:ResourceWarning")
+@MAY_DROP_A_SOCKET
 def test_an_interrupt_anywhere_in_a_write_spoils_no_other_write(address: str, admin: Any) -> None:
     admin.write(["set", "steady", 0])
     is_over = threading.Event()

@@ -132,7 +132,7 @@ def test_after_a_migration_has_raised_the_cluster_goes_on_as_before(hotel, cure)
             del self.guests[number]
 
     @define
-    class Failing(Renamed):
+    class Failing(Renamed, retired=["guests", "drop"]):
         @command
         def drop(self, number: int) -> None:
             del self.guests[number]
