@@ -156,14 +156,14 @@ def current_thread() -> ReactorThread:
     # Some application servers fork without running Python's fork hooks.
     _after_fork(keep=pid)
     made = ReactorThread(SelectorReactor())
-    thread = _threads.setdefault(pid, made)
-    if thread is not made:
-        made.reactor.close()
-        return thread
     try:
+        # An interrupt must not leave a thread registered that was never started.
+        if (thread := _threads.setdefault(pid, made)) is not made:
+            made.reactor.close()
+            return thread
         made._thread.start()
     except BaseException as error:
-        if made._thread.ident is None:
+        if made._thread.ident is None and _threads.get(pid) is made:
             del _threads[pid]
         if isinstance(error, RuntimeError):
             raise NotAppended(f"the background thread cannot start: {error}") from error

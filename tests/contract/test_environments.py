@@ -71,6 +71,25 @@ def test_an_interrupt_anywhere_in_a_block_leaks_no_lock(address: str, admin: Any
     assert 30 < len(kept) < 999
 
 
+def test_an_interrupt_while_the_background_thread_starts_leaves_no_dead_one() -> None:
+    program = """
+import os
+from raft.bridge import thread
+from tests.contract.callers import interrupted_at
+for number in range(1, 100):
+    try:
+        with interrupted_at(number):
+            thread.current_thread()
+    except KeyboardInterrupt:
+        found = thread._threads.pop(os.getpid(), None)
+        assert found is None or found._thread.is_alive(), number
+    else:
+        break
+assert 3 < number < 99
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, cwd=Path(__file__).parents[2])
+
+
 def test_a_second_read_lock_does_not_wait_behind_a_writer(address: str, admin: Any) -> None:
     with BlockingCoordination(address, timeout_seconds=30) as c, ThreadPoolExecutor(1) as pool:
         with c.read_lock("rw"):
