@@ -51,13 +51,15 @@ class _Callable:
     """A command or query, with the converters for its arguments and result under a schema.
 
     `strict` is a type that checks the arguments against the schema, or None if the method's own
-    argument struct suffices.
+    argument struct suffices. With `resets_decimals`, the hooks of the result run in the default
+    decimal context, as those of a row do whose check stands in for that of the result.
     """
 
     operation: Operation
     arguments: Shape
     strict: Any
     result: Converter
+    resets_decimals: bool
 
     @classmethod
     def of(cls, operation: Operation, schema: Schema | None = None) -> _Callable:
@@ -72,7 +74,8 @@ class _Callable:
         strict = None if is_flat and active.arguments == own else strict_type(active.arguments)
         path = f"the result of {operation.name}()"
         result = kind(operation.result_type, path, use, operation.result, active.result)
-        return cls(operation, active.arguments, strict, result)
+        resets_decimals = result.runs_code and schema is not None and schema.format > 1
+        return cls(operation, active.arguments, strict, result, resets_decimals)
 
     def typed(self, given: Any) -> dict[str, Any]:
         """Convert the plain arguments `given` to their annotated types, and return them by name.
@@ -264,6 +267,7 @@ class ObjectMachine:
             self.changes.reset(context.index, self.changes.history)
         if before.format < after.format:
             effects += self._tolerate_stored_values()
+            self._state.decode_fields_again(self._tolerated)
         if context is not None and effects:
             self.record_effects(context.index, effects, True)
 
@@ -395,6 +399,8 @@ class ObjectMachine:
             # Many commands return the row that they have stored, and that is checked already.
             row, rules, plain = state.last_row
             if row is not result or rules != method.result.rules:
+                if method.resets_decimals:
+                    decimal.setcontext(DECIMALS.copy())
                 plain = method.result.checked(result)[0]
             return plain  # type: ignore[no-any-return]
         except Refusal as refusal:

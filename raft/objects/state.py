@@ -15,7 +15,7 @@ has the schema's JSON.
 from __future__ import annotations
 
 import decimal
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import partial
 from operator import attrgetter, is_not
 from typing import Any, Final, TypeVar
@@ -165,7 +165,7 @@ class TableStorage(Storage):
         """Replace all rows by those of the field's default."""
         self.rows = SortedRows()
         for key, value in self.field.default:
-            self.rows.exchange(*self._state.checked_default(self.encoded, key, value))
+            self.rows.exchange(*self._state.checked_default(self.field, self.encoded, key, value))
 
 
 def _is_naive(key: Any) -> bool:
@@ -205,6 +205,8 @@ class State:
         """By a field's position, a recent value with its bytes."""
         self._active = plan.schema
         self._own_decimals = decimal.getcontext().copy()
+        self._needs_own_decimals: set[str] = set()
+        """The fields whose defaults are valid only in that context."""
         for each in plan.fields:
             found = getattr(instance, each.name)
             found = list(found.items()) if isinstance(found, Table) else found
@@ -237,7 +239,7 @@ class State:
                 _assign(
                     self._instance,
                     each.name,
-                    self.checked_default(converter.checked, each.default)[2],
+                    self.checked_default(each, converter.checked, each.default)[2],
                 )
         for name, storage in self._tables.items():
             storage.use_schema(active)
@@ -247,12 +249,13 @@ class State:
                 _free(erased)
         self._values = self._read(self._instance)
 
-    def checked_default(self, check: Callable[..., T], *default: Any) -> T:
+    def checked_default(self, field: StateField, check: Callable[..., T], *default: Any) -> T:
         """Call `check` for a default, which may need the decimal context in which it was made."""
         try:
             with decimal.localcontext(DECIMALS if self._active.format > 1 else None):
                 return check(*default)
         except Exception:
+            self._needs_own_decimals.add(field.stored_name)
             with decimal.localcontext(self._own_decimals):
                 return check(*default)
 
@@ -454,7 +457,9 @@ class State:
             problem = _problem(field, converter, values) if is_checked else ""
             if problem or active.format == 1:
                 found.with_own_decimals.add(field.name)
-            if problem and _raised(field.name, partial(_check_in_either, converter), values):
+            if problem and name in self._needs_own_decimals:
+                problem = _raised(field.name, partial(_check_in_either, converter), values)
+            if problem:
                 found.problems[name] = problem
             yield
         raise ValueError("the snapshot is cut off")
@@ -468,6 +473,19 @@ class State:
         for each in self._tables.values():
             if each.is_active:
                 each.drop_unknown_fields()
+
+    def decode_fields_again(self, unreadable: Collection[str]) -> None:
+        """Give each field but the `unreadable` ones the object that a snapshot would yield.
+
+        Schema format 1 ran hooks in the application's decimal context, and a hook may compute an
+        attribute that is not stored.
+        """
+        for each, value in zip(self._scalars, self._values, strict=False):
+            converter = self._converters.get(each.stored_name)
+            if converter is not None and converter.runs_code and each.stored_name not in unreadable:
+                decoded = _with_default_decimals(converter.decode, converter.encode(value))
+                _assign(self._instance, each.name, decoded)
+        self._values = self._read(self._instance)
 
     def unreadable_fields(self) -> dict[str, str]:
         """Return why the running class's validators or hooks reject stored values, by stored name.

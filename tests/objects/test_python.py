@@ -521,6 +521,39 @@ def test_a_hook_that_changes_the_decimal_context_does_not_affect_the_check_of_ot
         assert b"".join(restarted(node, source).snapshot()) == node.snapshot()
 
 
+def test_the_switch_runs_the_hook_of_a_field_as_a_restart_would():
+    source = (
+        "@dataclasses.dataclass(frozen=True)\nclass Rate:\n    yearly: Decimal\n"
+        "    def __post_init__(self): object.__setattr__(self, 'monthly', self.yearly / 12)\n"
+        "@define\nclass App(Replicated):\n    rate: Rate = Rate(Decimal(1))\n"
+        "    @query\n    def get(self) -> str: return str(self.rate.monthly)\n"
+    )
+    with decimal.localcontext(prec=3):
+        node = node_of(source, format=1)
+        assert node.read(["get"]) == "0.0833"
+        node.machine.switch_schema(node.machine.schema)
+        assert restarted(node, source).query(["get"]) == node.read(["get"])
+
+
+def test_a_row_that_only_the_applications_decimal_context_can_read_is_refused_at_the_start():
+    row = "@frozen\nclass Big:\n    value: Decimal\n"
+    hook = "    def __attrs_post_init__(self): self.value.quantize(Decimal('1e-18'))\n"
+    node = node_of(storing("Big", "Big(Decimal(10**11))", row))
+    node.write(["put"])
+    with decimal.localcontext(prec=78), pytest.raises(BadConfiguration, match="stored in rows"):
+        restarted(node, storing("Big", "None", row + hook))
+
+
+@pytest.mark.parametrize("row", ["Rate", "Rate | None"])
+def test_a_result_is_checked_like_a_row_whatever_context_the_command_has_set(row):
+    node = node_of(
+        f"{MONTHLY}@define\nclass App(Replicated):\n    rows: Table[int, {row}] = Factory(Table)\n"
+        "    @command\n    def put(self, rate: Rate) -> Rate:\n"
+        "        decimal.getcontext().prec = 50\n        self.rows[1] = rate\n        return rate\n"
+    )
+    assert node.write(["put", {"rate": {"yearly": "1"}}])["monthly"] == str(Decimal(1) / 12)
+
+
 def test_an_empty_backup_that_a_validator_refused_in_an_old_log_stays_a_refusal():
     source = (
         "import attrs\n@frozen\nclass Price:\n    cents: int = attrs.field(validator=%s)\n"
