@@ -301,9 +301,10 @@ class ObjectMachine:
             with collector_paused(), decimal.localcontext(DECIMALS):
                 work = partial(self._guarding_attributes, function, self._instance)
                 return self._state.migrate(during, work)
-        except Exception as error:
+        except BaseException as error:
             self._activate_schema(before)
-            if isinstance(error, MemoryError | RecursionError | OSError):
+            is_local = isinstance(error, MemoryError | RecursionError | OSError)
+            if is_local or not isinstance(error, Exception):
                 raise
             raise MigrationFailed(migrations.failure_text(function, error)) from error
         finally:

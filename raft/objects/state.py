@@ -456,13 +456,21 @@ class State:
             is_checked = active.format > 1 and name not in found.problems
             problem = _problem(field, converter, values) if is_checked else ""
             if problem or active.format == 1:
-                found.with_own_decimals.add(field.name)
+                found.decimals[field.name] = self._own_decimals if problem else None
             if problem and name in self._needs_own_decimals:
-                problem = _raised(field.name, partial(_check_in_either, converter), values)
+                problem = _raised(field.name, partial(self._check_in_either, converter), values)
             if problem:
                 found.problems[name] = problem
             yield
         raise ValueError("the snapshot is cut off")
+
+    def _check_in_either(self, converter: Converter, content: bytes) -> None:
+        """Check a stored value in the default decimal context, or else in the application's."""
+        try:
+            _with_default_decimals(converter.check_stored, content)
+        except Exception:
+            with decimal.localcontext(self._own_decimals):
+                converter.check_stored(content)
 
     def drop_unknown_fields(self) -> None:
         """Remove the further fields of rows that schema format 1 has stored as a subclass.
@@ -532,14 +540,14 @@ class Content:
     Attributes:
         scalars: the converter and the bytes of each field that is no table.
         problems: by stored name, why this code rejects a value of that field.
-        with_own_decimals: the fields that are decoded in the application's decimal context. They
-            hold a default, or a value that was stored under schema format 1.
+        decimals: the decimal context of each field that is not decoded in the default one, because
+            it holds a default or a value of schema format 1. None stands for the current context.
     """
 
     tables: dict[str, SortedRows]
     scalars: dict[str, tuple[Converter, bytes]] = Factory(dict)
     problems: dict[str, str] = Factory(dict)
-    with_own_decimals: set[str] = Factory(set)
+    decimals: dict[str, decimal.Context | None] = Factory(dict)
 
     def decoded_fields(self) -> dict[str, Any]:
         """Return the values of the fields that are no tables."""
@@ -553,7 +561,7 @@ class Content:
         return ""
 
     def _decode(self, name: str, content: bytes) -> Any:
-        with decimal.localcontext(None if name in self.with_own_decimals else DECIMALS):
+        with decimal.localcontext(self.decimals.get(name, DECIMALS)):
             return self.scalars[name][0].decode(content)
 
 
@@ -570,15 +578,6 @@ def _with_default_decimals(check: Callable[..., T], *value: Any) -> T:
     """
     with decimal.localcontext(DECIMALS):
         return check(*value)
-
-
-def _check_in_either(converter: Converter, content: bytes) -> None:
-    """Check a stored value in the default decimal context, or else in the application's."""
-    try:
-        _with_default_decimals(converter.check_stored, content)
-    except Exception:
-        with decimal.localcontext():
-            converter.check_stored(content)
 
 
 def _raised(name: str, check: Callable[[bytes], object], values: Iterable[bytes]) -> str:

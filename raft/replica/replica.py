@@ -87,6 +87,7 @@ from raft.replica.outcomes import (
     NOTHING,
     Outcomes,
     Result,
+    interrupted,
     repeated,
     skip_remedy,
     where,
@@ -766,6 +767,11 @@ class Replica:
         except NodeFailed as failure:
             self._failure = failure
             raise
+        except BaseException as error:
+            if isinstance(error, Exception):
+                raise
+            self._failure = interrupted(error, f"entry {self.last_applied + 1}")
+            raise self._failure from error
         if self.sessions.evicted_count > self.sessions.warned_count:
             self.sessions.warn(self._clock())
         return Applied(self.last_applied, offset, first_result, results)

@@ -848,6 +848,44 @@ def test_a_command_that_knows_only_the_migrated_field_is_refused(hotel):
     assert (hotel.read(["state"])[0], hotel.failures()) == (1, {})
 
 
+@pytest.mark.parametrize("kind", [SystemExit, KeyboardInterrupt])
+def test_an_interrupted_migration_stops_the_node_and_runs_at_its_next_start(kind):
+    signals = [kind()]
+
+    @define
+    class Interrupted(Renamed):
+        def person(self, name: str) -> Person:
+            if signals:
+                raise signals.pop()
+            return super().person(name)
+
+    with Deployment(Hotel, nodes=1) as hotel:
+        add(hotel, "Ada Lovelace")
+        roll_out(hotel, Interrupted)
+        assert f"{kind.__name__} interrupted entry" in str(hotel.failures()["n1"])
+        roll_out(hotel, Interrupted)
+        assert hotel.read(["state"]) == [1, 0, ["Lovelace"]]
+
+
+@pytest.mark.parametrize(
+    "place", ["raft.objects.state.State.replace", "raft.node.turn.turn.Turn._step"]
+)
+def test_an_interrupt_during_a_restore_or_a_turn_stops_the_node(place, tmp_path, monkeypatch):
+    def interrupt(*_):
+        monkeypatch.undo()
+        raise SystemExit
+
+    with Deployment(Hotel, nodes=1) as hotel:
+        add(hotel, "Ada Lovelace")
+        hotel.run(hotel.caller.backup(tmp_path / "backup"))
+        monkeypatch.setattr(place, interrupt)
+        hotel.caller.restore(tmp_path / "backup", replace=True).addErrback(lambda _: None)
+        hotel.advance(2)
+        assert "SystemExit interrupted" in str(hotel.failures()["n1"])
+        roll_out(hotel, Hotel)
+        assert len(hotel.read(["everyone"])) == 1
+
+
 def test_a_hidden_migration_is_refused():
     def timed(function):
         return lambda self: function(self)

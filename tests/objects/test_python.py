@@ -507,6 +507,9 @@ def test_a_default_may_need_the_applications_decimal_context(format):
         node.machine.switch_schema(node.machine.schema)
         node.write(["put"])
         assert restarted(node, source).query(["get"]) == node.read(["get"]) == "0.0833"
+    # Under asyncio, a node's callbacks may run in the decimal context of another thread.
+    node.machine.restore(iter([node.snapshot()]))
+    assert node.read(["get"]) == "0.0833"
 
 
 def test_a_hook_that_changes_the_decimal_context_does_not_affect_the_check_of_other_rows():

@@ -38,6 +38,7 @@ from raft.node.snapshots.snapshots import Snapshots
 from raft.node.turn.alarm import LATE_SECONDS, Alarm
 from raft.node.turn.applying import Applying
 from raft.node.turn.sending import Sending
+from raft.replica.outcomes import interrupted
 from raft.transport.wire import SnapshotChunk
 
 _log = Logger()
@@ -222,6 +223,9 @@ class Turn:
         except Exception as error:
             _log.failure("The node is stopping because of an unexpected error; this is a bug")
             self.fail(error)
+        except BaseException as error:
+            # The reactor would swallow it, and the next turn would find this one half done.
+            self.fail(interrupted(error, "a turn of the node"))
         finally:
             turns.is_held = turns.is_taking = False
         if turns.is_due:
