@@ -51,15 +51,15 @@ class _Callable:
     """A command or query, with the converters for its arguments and result under a schema.
 
     `strict` is a type that checks the arguments against the schema, or None if the method's own
-    argument struct suffices. With `resets_decimals`, the hooks of the result run in the default
-    decimal context, as those of a row do whose check stands in for that of the result.
+    argument struct suffices. `has_hooks` says that the result of a command has validators or hooks,
+    under schema format 2.
     """
 
     operation: Operation
     arguments: Shape
     strict: Any
     result: Converter
-    resets_decimals: bool
+    has_hooks: bool
 
     @classmethod
     def of(cls, operation: Operation, schema: Schema | None = None) -> _Callable:
@@ -74,8 +74,8 @@ class _Callable:
         strict = None if is_flat and active.arguments == own else strict_type(active.arguments)
         path = f"the result of {operation.name}()"
         result = kind(operation.result_type, path, use, operation.result, active.result)
-        resets_decimals = result.runs_code and schema is not None and schema.format > 1
-        return cls(operation, active.arguments, strict, result, resets_decimals)
+        has_hooks = result.runs_code and schema is not None and schema.format > 1
+        return cls(operation, active.arguments, strict, result, has_hooks)
 
     def typed(self, given: Any) -> dict[str, Any]:
         """Convert the plain arguments `given` to their annotated types, and return them by name.
@@ -89,6 +89,20 @@ class _Callable:
         except PLAIN_ERRORS:
             at = f"{self.operation.stored_name}({self._wrong_argument(given)})"
             raise CommandError(BAD_ARGUMENT, f"{at} does not fit the schema; {_REMEDY}") from None
+
+    def checked_result(self, result: object) -> Any:
+        """Validate a result, and return its plain form.
+
+        Some nodes omit this for a row that the command has stored, whose hooks ran in the default
+        decimal context. So that context must suffice, besides the one that the command has set.
+        """
+        try:
+            return self.result.checked(result)[0]
+        except Exception:
+            if not self.has_hooks:
+                raise
+        with decimal.localcontext(DECIMALS):
+            return self.result.checked(result)[0]
 
     def _wrong_argument(self, given: Any) -> str:
         if not isinstance(given, dict):
@@ -400,9 +414,7 @@ class ObjectMachine:
             # Many commands return the row that they have stored, and that is checked already.
             row, rules, plain = state.last_row
             if row is not result or rules != method.result.rules:
-                if method.resets_decimals:
-                    decimal.setcontext(DECIMALS.copy())
-                plain = method.result.checked(result)[0]
+                plain = method.checked_result(result)
             return plain  # type: ignore[no-any-return]
         except Refusal as refusal:
             known = self.plan.refusal_type(type(refusal))

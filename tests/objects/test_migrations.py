@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from contextlib import suppress
 
 import pytest
 from attrs import Factory, define, frozen
@@ -880,10 +881,25 @@ def test_an_interrupt_during_a_restore_or_a_turn_stops_the_node(place, tmp_path,
         hotel.run(hotel.caller.backup(tmp_path / "backup"))
         monkeypatch.setattr(place, interrupt)
         hotel.caller.restore(tmp_path / "backup", replace=True).addErrback(lambda _: None)
-        hotel.advance(2)
+        with suppress(SystemExit):
+            hotel.advance(2)
         assert "SystemExit interrupted" in str(hotel.failures()["n1"])
         roll_out(hotel, Hotel)
         assert len(hotel.read(["everyone"])) == 1
+
+
+def test_an_observer_that_raises_no_ordinary_exception_stops_no_node(hotel, logged_errors):
+    def observer(_):
+        raise SystemExit
+
+    for node in hotel.nodes.values():
+        node.observe(observer)
+    hotel.run(hotel.caller.transfer_leadership())
+    assert logged_errors.flush(SystemExit)
+    assert hotel.failures() == {}
+    add(hotel, "Alan Turing")
+    hotel.close()
+    logged_errors.flush(SystemExit)
 
 
 def test_a_hidden_migration_is_refused():

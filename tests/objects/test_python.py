@@ -557,6 +557,15 @@ def test_a_result_is_checked_like_a_row_whatever_context_the_command_has_set(row
     assert node.write(["put", {"rate": {"yearly": "1"}}])["monthly"] == str(Decimal(1) / 12)
 
 
+def test_a_result_may_need_the_decimal_context_of_its_command():
+    source = (
+        f"{BALANCED}    @command\n    def add(self) -> Sum:\n"
+        "        decimal.getcontext().prec = 60\n"
+        "        return Sum(Decimal('1e40'), Decimal('1e40') + 1)\n"
+    )
+    assert node_of(source).write(["add"])["total"] == str(10**40 + 1)
+
+
 def test_an_empty_backup_that_a_validator_refused_in_an_old_log_stays_a_refusal():
     source = (
         "import attrs\n@frozen\nclass Price:\n    cents: int = attrs.field(validator=%s)\n"

@@ -50,5 +50,5 @@ class Observers:
         for observer in list(self._observers):
             try:
                 observer(change)
-            except Exception:
+            except BaseException:
                 _log.failure("An observer of the events of {id} raised an exception", id=self.id)

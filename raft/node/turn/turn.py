@@ -224,8 +224,9 @@ class Turn:
             _log.failure("The node is stopping because of an unexpected error; this is a bug")
             self.fail(error)
         except BaseException as error:
-            # The reactor would swallow it, and the next turn would find this one half done.
+            # A reactor only logs it, and the next turn would find this one half done.
             self.fail(interrupted(error, "a turn of the node"))
+            raise
         finally:
             turns.is_held = turns.is_taking = False
         if turns.is_due:
