@@ -244,16 +244,6 @@ def _stop_for_host_error(error: BaseException) -> None:
         ) from error
 
 
-def interrupted(error: BaseException, what: str) -> StateMachineFailed:
-    """Return the failure that stops a node because `SystemExit` or the like interrupted `what`."""
-    failure = StateMachineFailed(
-        f"{class_name(error)} interrupted {what}, {where(error)}; restart the node. If it stops "
-        "there again, see docs/howto/skip.md"
-    )
-    failure.__cause__ = error
-    return failure
-
-
 def where(error: BaseException) -> str:
     """Return the file and line at which `error` was raised, without its possibly secret text."""
     frames = traceback.extract_tb(vars(BaseException)["__traceback__"].__get__(error))

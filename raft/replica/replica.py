@@ -87,7 +87,6 @@ from raft.replica.outcomes import (
     NOTHING,
     Outcomes,
     Result,
-    interrupted,
     repeated,
     skip_remedy,
     where,
@@ -767,10 +766,13 @@ class Replica:
         except NodeFailed as failure:
             self._failure = failure
             raise
-        except BaseException as error:
-            if isinstance(error, Exception):
-                raise
-            self._failure = interrupted(error, f"entry {self.last_applied + 1}")
+        except (SystemExit, KeyboardInterrupt) as error:
+            # A reactor only logs these, and would then apply the half-done entry a second time.
+            index = self.last_applied + 1
+            self._failure = StateMachineFailed(
+                f"{class_name(error)} at entry {index}, {where(error)}; restart the node; "
+                f"{skip_remedy(index)}"
+            )
             raise self._failure from error
         if self.sessions.evicted_count > self.sessions.warned_count:
             self.sessions.warn(self._clock())

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from contextlib import suppress
 
 import pytest
 from attrs import Factory, define, frozen
@@ -863,15 +862,12 @@ def test_an_interrupted_migration_stops_the_node_and_runs_at_its_next_start(kind
     with Deployment(Hotel, nodes=1) as hotel:
         add(hotel, "Ada Lovelace")
         roll_out(hotel, Interrupted)
-        assert f"{kind.__name__} interrupted entry" in str(hotel.failures()["n1"])
+        assert f"{kind.__name__} at entry" in str(hotel.failures()["n1"])
         roll_out(hotel, Interrupted)
         assert hotel.read(["state"]) == [1, 0, ["Lovelace"]]
 
 
-@pytest.mark.parametrize(
-    "place", ["raft.objects.state.State.replace", "raft.node.turn.turn.Turn._step"]
-)
-def test_an_interrupt_during_a_restore_or_a_turn_stops_the_node(place, tmp_path, monkeypatch):
+def test_an_interrupt_during_a_restore_stops_the_node(tmp_path, monkeypatch):
     def interrupt(*_):
         monkeypatch.undo()
         raise SystemExit
@@ -879,27 +875,12 @@ def test_an_interrupt_during_a_restore_or_a_turn_stops_the_node(place, tmp_path,
     with Deployment(Hotel, nodes=1) as hotel:
         add(hotel, "Ada Lovelace")
         hotel.run(hotel.caller.backup(tmp_path / "backup"))
-        monkeypatch.setattr(place, interrupt)
+        monkeypatch.setattr("raft.objects.state.State.replace", interrupt)
         hotel.caller.restore(tmp_path / "backup", replace=True).addErrback(lambda _: None)
-        with suppress(SystemExit):
-            hotel.advance(2)
-        assert "SystemExit interrupted" in str(hotel.failures()["n1"])
+        hotel.advance(2)
+        assert "SystemExit at entry" in str(hotel.failures()["n1"])
         roll_out(hotel, Hotel)
         assert len(hotel.read(["everyone"])) == 1
-
-
-def test_an_observer_that_raises_no_ordinary_exception_stops_no_node(hotel, logged_errors):
-    def observer(_):
-        raise SystemExit
-
-    for node in hotel.nodes.values():
-        node.observe(observer)
-    hotel.run(hotel.caller.transfer_leadership())
-    assert logged_errors.flush(SystemExit)
-    assert hotel.failures() == {}
-    add(hotel, "Alan Turing")
-    hotel.close()
-    logged_errors.flush(SystemExit)
 
 
 def test_a_hidden_migration_is_refused():

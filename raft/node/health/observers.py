@@ -50,5 +50,5 @@ class Observers:
         for observer in list(self._observers):
             try:
                 observer(change)
-            except BaseException:
+            except Exception:
                 _log.failure("An observer of the events of {id} raised an exception", id=self.id)

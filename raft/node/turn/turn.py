@@ -38,7 +38,6 @@ from raft.node.snapshots.snapshots import Snapshots
 from raft.node.turn.alarm import LATE_SECONDS, Alarm
 from raft.node.turn.applying import Applying
 from raft.node.turn.sending import Sending
-from raft.replica.outcomes import interrupted
 from raft.transport.wire import SnapshotChunk
 
 _log = Logger()
@@ -223,10 +222,6 @@ class Turn:
         except Exception as error:
             _log.failure("The node is stopping because of an unexpected error; this is a bug")
             self.fail(error)
-        except BaseException as error:
-            # A reactor only logs it, and the next turn would find this one half done.
-            self.fail(interrupted(error, "a turn of the node"))
-            raise
         finally:
             turns.is_held = turns.is_taking = False
         if turns.is_due:
