@@ -763,20 +763,27 @@ class Replica:
             # While a backup is restored, the batch stays open so that the old state stays durable.
             if notes is not None and not self.is_restoring:
                 self._commit(notes)
-        except NodeFailed as failure:
-            self._failure = failure
+        except (NodeFailed, SystemExit, KeyboardInterrupt) as error:
+            self._stop_at(error)
             raise
-        except (SystemExit, KeyboardInterrupt) as error:
-            # A reactor only logs these, and would then apply the half-done entry a second time.
-            index = self.last_applied + 1
-            self._failure = StateMachineFailed(
-                f"{class_name(error)} at entry {index}, {where(error)}; restart the node; "
-                f"{skip_remedy(index)}"
-            )
-            raise self._failure from error
         if self.sessions.evicted_count > self.sessions.warned_count:
             self.sessions.warn(self._clock())
         return Applied(self.last_applied, offset, first_result, results)
+
+    def _stop_at(self, error: BaseException) -> None:
+        """Apply nothing more after `error`, and raise `StateMachineFailed` for an interrupt.
+
+        A reactor only logs an interrupt, and would then apply the half-done entry a second time.
+        """
+        if isinstance(error, NodeFailed):
+            self._failure = error
+            return
+        index = self.last_applied + 1
+        self._failure = StateMachineFailed(
+            f"{class_name(error)} at entry {index}, {where(error)}; restart the node; "
+            f"{skip_remedy(index)}"
+        )
+        raise self._failure from error
 
     def _apply_run(
         self, records: bytes, offset: int, stop: int, results: list[Result] | None
