@@ -91,7 +91,7 @@ class Person:
     age: int
 
 @define
-class App(App, version=2, retired=["guests"]):
+class App(App, version=2, retired=["guests", "fill", "plan", "expire"]):
     people: Table[int, Person] = Factory(Table)
 
     @migration(2)
