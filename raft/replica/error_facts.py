@@ -15,7 +15,7 @@ import msgspec
 
 from raft.errors import CommandError, CommandFailed, RaftError, Refused, SessionExpired, from_wire
 
-HOST_ERRORS: Final = (MemoryError, KeyboardInterrupt)
+HOST_ERRORS: Final = (MemoryError, KeyboardInterrupt, SystemExit)
 """Exceptions that can arise in any code on a single host, and so say nothing about that code."""
 
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-f]+>")

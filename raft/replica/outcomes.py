@@ -9,8 +9,8 @@ This module alone decides what an exception from a state machine means:
   class name. A state machine with `stop_on_error = True` stops the node instead, and therefore
   every node.
 
-A result that cannot be encoded, whatever the exception, becomes `ResultDropped`, because the
-command was applied.
+A result that cannot be encoded becomes `ResultDropped`, because the command was applied. Only
+`HOST_ERRORS` stop the node there.
 """
 
 from __future__ import annotations

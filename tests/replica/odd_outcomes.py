@@ -108,7 +108,7 @@ ERRORS: dict[str, tuple[Callable[[], Any], str, str]] = {
     "surrogate": (lambda: CommandError("\ud800", "\udfff"), "\\ud800", "\\udfff"),
     "huge": (lambda: CommandError("taken", 1 << 64), "taken", str(1 << 64)),
     "unprintable": (lambda: CommandError(Unprintable(), "A1"), "CommandError", "A1"),
-    "exits": (lambda: subclass(reason=property(raises(SystemExit)), **SKIPPED)(), "Odd", ""),
+    "exits": (lambda: subclass(reason=property(raises(GeneratorExit)), **SKIPPED)(), "Odd", ""),
     "no attributes": (lambda: subclass(__getattribute__=raises(OSError), **SKIPPED)(), "Odd", ""),
     "missing fact": (lambda: subclass(facts=("seat",))("taken"), "taken", ""),
     "broken to_wire": (lambda: subclass(to_wire=lambda _: 3)("taken"), "taken", ""),
@@ -127,7 +127,7 @@ RESULTS: dict[str, Callable[[], Any]] = {
     "no attributes result": subclass(object, __getattribute__=raises(KeyError)),
     "hook fails": lambda: Hooked(KeyError),
     "hook reads": lambda: {1: Hooked(OSError)},
-    "hook exits": lambda: Hooked(SystemExit),
+    "hook exits": lambda: Hooked(GeneratorExit),
 }
 
 

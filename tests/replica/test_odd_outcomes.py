@@ -14,6 +14,7 @@ from raft.replica import Replica, Result
 from raft.replica.error_facts import digest_text, encoded_error
 from raft.testing import SimCluster
 from raft.transport.arguments import unpack_results
+from tests.replica import odd_outcomes as odd
 from tests.replica.odd_outcomes import CODEC, ERRORS, RESULTS, Hooked, Odd, log_of, subclass
 
 
@@ -69,10 +70,16 @@ def test_the_address_of_a_reason_is_no_part_of_the_digest() -> None:
     assert digest_text(one) == digest_text(other)
 
 
-def test_a_host_without_memory_stops_instead_of_diverging(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(RESULTS, "large", lambda: Hooked(MemoryError))
-    with pytest.raises(StateMachineFailed, match="MemoryError"):
-        Replica(Odd(), CODEC).apply(log_of("large"), deadline=float("inf"))
+@pytest.mark.parametrize("kind", [MemoryError, KeyboardInterrupt, SystemExit])
+def test_a_fault_of_the_host_during_encoding_stops_the_node_instead_of_diverging(
+    kind: type[BaseException], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    error = subclass(reason=property(odd.raises(kind)), **odd.SKIPPED)
+    monkeypatch.setitem(RESULTS, "result", lambda: Hooked(kind))
+    monkeypatch.setitem(ERRORS, "refusal", (error, "", ""))
+    for name in "result", "refusal":
+        with pytest.raises(StateMachineFailed, match=kind.__name__):
+            Replica(Odd(), CODEC).apply(log_of(name), deadline=float("inf"))
 
 
 def test_a_query_that_its_own_type_refuses_stops_no_node() -> None:
