@@ -102,6 +102,8 @@ async def test_a_migration_can_be_tried_first_and_a_long_one_costs_no_election(c
         "the migration divide() raised ZeroDivisionError"
     )
     assert failure in raft(*replay, code=1)
+    (tmp_path / "app.py").write_text(second.format(divisor="__import__('sys').exit()"))
+    assert "would stop every node: SystemExit" in raft(*replay, code=1)
     (tmp_path / "app.py").write_text(second.format(divisor="(row + 1)"))
     assert "The switch to this code succeeds" in raft(*replay)
 

@@ -10,7 +10,7 @@ from raft.errors import BadConfiguration, StateMachineFailed
 from raft.interfaces import HIGHEST_INDEX, ILongQueryStateMachine
 from raft.internal_interfaces import MigrationFailed
 from raft.replica import Replica, Result
-from raft.replica.outcomes import Outcomes
+from raft.replica.outcomes import Outcomes, where
 from raft.replica.replica import LONG
 from raft.replica.restoration import RestorationState
 
@@ -101,6 +101,10 @@ class ReplayingReplica(Replica):
         except MigrationFailed as error:
             raise StateMachineFailed(
                 f"the switch to this code's schema would not happen: {error}"
+            ) from error
+        except SystemExit as error:
+            raise StateMachineFailed(
+                f"the switch would stop every node: SystemExit was raised in {where(error)}"
             ) from error
 
     def ask(self, payload: bytes) -> Result:
