@@ -18,6 +18,7 @@ from zope.interface import directlyProvides, providedBy
 from raft.codec import Codec
 from raft.errors import CommandError, CommandFailed
 from raft.interfaces import Context, IEncodedStateMachine, Value
+from raft.machines.slices import unpacked
 from raft.replica.error_facts import HOST_ERRORS
 from raft.replica.machine import adapted
 from raft.replica.outcomes import LOCAL_ERRORS, Result, encoded_error, unencodable
@@ -230,5 +231,17 @@ class States:
         if one == other:
             return False
         if self.read is None and isinstance(one, bytes) and isinstance(other, bytes):
-            return sorted(one) != sorted(other)
+            return _unordered(one) != _unordered(other)
         return True
+
+
+def _unordered(snapshot: bytes) -> list[int]:
+    """Return the sorted bytes of a snapshot, without the lengths of its slices if it has any.
+
+    Those lengths depend on the order of the rows.
+    """
+    try:
+        contents: list[Any] = [each for (each,) in unpacked([snapshot], lambda view: [bytes(view)])]
+    except ValueError:
+        return sorted(snapshot)
+    return sorted(b"".join(contents))

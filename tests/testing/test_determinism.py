@@ -18,8 +18,10 @@ from zope.interface import implementer
 from raft.codec import Codec
 from raft.errors import BadCommand, BadConfiguration
 from raft.interfaces import Context, IVersionedStateMachine, Value
+from raft.machines.slices import packed
 from raft.testing import MachineFault, SimCluster, check_determinism
 from raft.testing.named import name_of
+from raft.testing.watched import States
 from tests import planted_machines as planted
 from tests.planted_machines import Jobs
 
@@ -243,3 +245,12 @@ def test_keys_that_came_back_as_text_are_named() -> None:
         check_determinism(ForgetsWhatKeysWere, commands, processes=0)
     with pytest.raises(MachineFault, match=hint):
         SimCluster(ForgetsWhatKeysWere, seed=1).storm(400, planted.commands)
+
+
+def test_rows_in_another_order_are_the_same_state_although_their_slices_have_other_lengths():
+    def snapshot(*slices):
+        return b"".join(chunk for rows in slices for chunk in packed(rows))
+
+    one = snapshot(["a", "b"], ["long", "longer"])
+    assert not States().differ(one, snapshot(["a", "long"], ["b", "longer"]))
+    assert States().differ(one, snapshot(["a", "long"], ["c", "longer"]))
