@@ -223,6 +223,7 @@ def _build_membership(
     node.turn.heard = node.clones.heard
     node.upgrades = Upgrades(context, network, node.waiters)
     node.divergence = DivergenceWatch(context, network, diverged)
+    node.turn.applying.is_incomparable = node.divergence.is_incomparable
     node.versions = MachineVersions(context, node.pending, network, node.upgrades, node.divergence)
     node.pending.first_schema = node.versions.first_schema
     said = {each.id: each.peer_address for each in node.settings.first_members}

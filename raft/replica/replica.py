@@ -763,7 +763,7 @@ class Replica:
             # While a backup is restored, the batch stays open so that the old state stays durable.
             if notes is not None and not self.is_restoring:
                 self._commit(notes)
-        except (NodeFailed, SystemExit, KeyboardInterrupt) as error:
+        except BaseException as error:
             self._stop_at(error)
             raise
         if self.sessions.evicted_count > self.sessions.warned_count:
@@ -771,12 +771,14 @@ class Replica:
         return Applied(self.last_applied, offset, first_result, results)
 
     def _stop_at(self, error: BaseException) -> None:
-        """Apply nothing more after `error`, and raise `StateMachineFailed` for an interrupt.
+        """Apply nothing more after a `NodeFailed`, or after an error that is no `Exception`.
 
-        A reactor only logs an interrupt, and would then apply the half-done entry a second time.
+        The latter becomes `StateMachineFailed`, because a reactor would only log it, and then apply
+        the half-done entry a second time.
         """
         if isinstance(error, NodeFailed):
             self._failure = error
+        if isinstance(error, Exception):
             return
         index = self.last_applied + 1
         self._failure = StateMachineFailed(
@@ -1183,6 +1185,7 @@ class Replica:
                 error=error,
             )
             self.skips.migration_failed(index, str(error))
+            self._slice_ends = True
             return self.skips.refused(self._outcomes, index)
         return NOTHING
 

@@ -18,7 +18,8 @@ other code.
 
 A switch whose migration raises counts as skipped, and the leader appends a skip entry for it once a
 majority has its digest. Otherwise corrected code would replay the switch successfully, and reach a
-different state. A leader on which alone the migration has failed is set aside as diverged instead.
+different state. Until that entry is committed, the outcome of the switch can still change, so no
+write behind it is acknowledged. A leader on which alone the migration has failed is set aside.
 Corrected code may have the same schema, so the leader cannot tell when all members run it. It
 therefore tries again only for `raft upgrade finalize`, also after restarts.
 """

@@ -150,6 +150,8 @@ class DivergenceWatch:
     """The nodes with a copied state: (incarnation, last entry for which they flagged it)."""
     _confirmed_index: int = 0
     """The last entry at which other nodes confirmed this node's digest."""
+    _incomparable_index: int = 0
+    """The last entry for which a peer had no digest, or one of another origin."""
     _asked_index: int = 0
     _ask_at: float = 0.0
     _snapshot_index: int = 0
@@ -203,6 +205,10 @@ class DivergenceWatch:
         """
         self._send_digest(index, asks=True)
 
+    def is_incomparable(self, index: int) -> bool:
+        """Return whether a peer has applied entry `index`, but had no digest to compare."""
+        return self._incomparable_index >= index
+
     def _send_digest(self, index: int, asks: bool = False) -> None:
         digest = self.context.replica.rolling
         value = digest.at(index)
@@ -234,6 +240,8 @@ class DivergenceWatch:
             if sender in narrowing.divergence_found.majority and message.index == narrowing.asked:
                 self._narrow(narrowing, message)
             return
+        if message.value is None or message.origin != context.replica.rolling.origin:
+            self._incomparable_index = max(self._incomparable_index, message.index)
         if message.value is not None:
             self._record(sender, message.index, message.origin, message.value)
             if message.copied:

@@ -445,6 +445,11 @@ def _of_machine(parts: Parts) -> dict[str, object]:
     machine = ITimerMachine(replica.machine, None)
     timer_count, failing_count = (None, None) if machine is None else machine.timer_counts()
     error = upgrades.switch_obstacle or replica.skips.migration_error
+    if parts.turn.applying.awaits_skip():
+        error += (
+            f"; requests wait until a majority has had this failure at entry "
+            f"{min(replica.skips.unconfirmed)}, so first start the voters that are down"
+        )
     found = {
         "switch": upgrades.has_switch and (bool(error) or SWITCH in upgrades.withheld()),
         "ticks": parts.ticks is not None and parts.ticks.is_paused,

@@ -8,7 +8,7 @@ from typing import Final
 
 from attrs import define
 
-from raft.core.roles import Follower
+from raft.core.roles import Follower, Leader
 from raft.errors import InvariantViolated
 from raft.node.context import NodeContext
 from raft.node.log.node_log import NodeLog
@@ -44,6 +44,7 @@ class Applying:
         seconds: the total time spent on runs of entries that did not fit into one turn.
         marked: called when the last applied entry requests a checksum of the state.
         is_watched: returns whether a query is waiting for the state to change.
+        is_incomparable: returns whether a peer has no digest to compare for an entry.
     """
 
     context: NodeContext
@@ -55,6 +56,7 @@ class Applying:
     seconds: float = 0.0
     marked: Callable[[], object] = bool
     is_watched: Callable[[], object] = bool
+    is_incomparable: Callable[[int], bool] = bool
     _begun: tuple[int, int, bytes, int] = NOTHING_BEGUN
     """(next index, end index, records, byte offset) of partly applied committed records."""
 
@@ -127,7 +129,7 @@ class Applying:
         self.snapshots.consider(last_applied)
         released = pending.order.early_bytes and pending.order.release()
         may_go_on = last_applied + 1 < end and not replica.restorations.is_waiting
-        if may_go_on or reads.queued or released or is_working:
+        if (may_go_on and not self.awaits_skip()) or reads.queued or released or is_working:
             context.turns.schedule()
 
     def _safe_end(self) -> int:
@@ -157,6 +159,24 @@ class Applying:
         replica.delays_switch = self._awaits_entries(math.inf)
         is_next = replica.delayed_index == replica.last_applied + 1 != replica.skips.next
         return min(end, replica.delayed_index) if replica.delays_switch and is_next else end
+
+    def awaits_skip(self) -> bool:
+        """Return whether applying waits until a failed switch has a committed skip entry.
+
+        Before that, the switch may yet succeed on a majority, or with corrected code, which would
+        change the results of the writes behind it. Only a node that would answer them waits.
+        """
+        context, unconfirmed = self.context, self.context.replica.skips.unconfirmed
+        if not unconfirmed:
+            return False
+        server, index = context.server, min(unconfirmed)
+        if 0 < self.log.encoding.skips.at(index) < server.apply_end:
+            return False
+        appended = self.pending.writes.appended
+        answers = type(server.state) is Leader or not all(each.answered for each in appended)
+        # In these cases no skip entry could be appended unless this node applies more entries.
+        is_stuck = context.storage.full or self.pending.is_behind or self.is_incomparable(index)
+        return answers and not is_stuck
 
     def _awaits_entries(self, most_bytes: float) -> bool:
         """Return whether committed entries are missing, and fewer bytes than that are unapplied."""
@@ -191,6 +211,8 @@ class Applying:
         context, writes = self.context, self.pending.writes
         replica, restorations = context.replica, context.replica.restorations
         while context.turns.is_open and replica.last_applied + 1 < end:
+            if replica.skips.unconfirmed and self.awaits_skip():
+                break
             # The cleanup of a snapshot could undo a restore, and a backup may need that snapshot.
             restorations.is_held, restorations.is_waiting = self.snapshots.is_taking, False
             following = replica.last_applied + 1
