@@ -18,7 +18,6 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from raft import interfaces
-from raft.codec import collector_paused
 from raft.errors import BadConfiguration, CommandError
 from raft.interfaces import Context, Value
 from raft.internal_interfaces import IClassMachine, MigrationFailed, NewerState
@@ -52,7 +51,8 @@ class _Callable:
 
     `strict` is a type that checks the arguments against the schema, or None if the method's own
     argument struct suffices. `has_hooks` says that the result of a command has validators or hooks,
-    under schema format 2.
+    under schema format 2. `reuses_row` says that a result needs no conversion if it is the row that
+    was stored last. A list given for a tuple could have changed since, which format 1 ignores.
     """
 
     operation: Operation
@@ -60,6 +60,7 @@ class _Callable:
     strict: Any
     result: Converter
     has_hooks: bool
+    reuses_row: bool
 
     @classmethod
     def of(cls, operation: Operation, schema: Schema | None = None) -> _Callable:
@@ -75,7 +76,9 @@ class _Callable:
         path = f"the result of {operation.name}()"
         result = kind(operation.result_type, path, use, operation.result, active.result)
         has_hooks = result.runs_code and schema is not None and schema.format > 1
-        return cls(operation, active.arguments, strict, result, has_hooks)
+        may_change = any(each.kind in ("list", "tuple") for each in operation.result.walk())
+        reuses_row = not may_change or (schema is not None and schema.format == 1)
+        return cls(operation, active.arguments, strict, result, has_hooks, reuses_row)
 
     def typed(self, given: Any) -> dict[str, Any]:
         """Convert the plain arguments `given` to their annotated types, and return them by name.
@@ -311,8 +314,7 @@ class ObjectMachine:
         self._activate_schema(during)
         self.context, self.is_migrating = context, True
         try:
-            # A collection of millions of new objects would hold the GIL for too long.
-            with collector_paused(), decimal.localcontext(DECIMALS):
+            with migrations.no_full_collections(), decimal.localcontext(DECIMALS):
                 work = partial(self._guarding_attributes, function, self._instance)
                 return self._state.migrate(during, work)
         except BaseException as error:
@@ -413,7 +415,7 @@ class ObjectMachine:
             result = method.operation.function(self._instance, **method.typed(given))
             # Many commands return the row that they have stored, and that is checked already.
             row, rules, plain = state.last_row
-            if row is not result or rules != method.result.rules:
+            if row is not result or rules != method.result.rules or not method.reuses_row:
                 plain = method.checked_result(result)
             return plain  # type: ignore[no-any-return]
         except Refusal as refusal:

@@ -10,6 +10,7 @@ import gc
 import inspect
 import traceback
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from types import FunctionType
 from typing import Any, Final, TypeVar
 
@@ -23,6 +24,8 @@ from raft.objects.values import BadValue
 Function = TypeVar("Function", bound=Callable[[Any], None])
 
 _VERSION: Final = "_raft_migration"
+_NEVER: Final = 1 << 30
+"""A threshold that the garbage collector does not reach."""
 
 
 def migration(version: int) -> Callable[[Function], Function]:
@@ -146,6 +149,22 @@ def check_versions(name: str, own: Schema, stored: Schema) -> None:
 def between(before: Schema, after: Schema) -> Schema:
     """Return the schema under which migrations run: the new one, with the retired fields."""
     return replace(after, state=before.state | after.state)
+
+
+@contextmanager
+def no_full_collections() -> Iterator[None]:
+    """Let the garbage collector examine only young objects, which frees most cyclic garbage.
+
+    A full collection of millions of rows would hold the GIL for too long.
+    """
+    before = gc.get_threshold()
+    gc.set_threshold(before[0], before[1], _NEVER)
+    try:
+        yield
+    finally:
+        # Otherwise another node of this process is migrating, and restores the thresholds.
+        if before[2] != _NEVER:
+            gc.set_threshold(*before)
 
 
 def failure_text(function: Any, error: Exception) -> str:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import gc
 import math
 
 import pytest
 from attrs import Factory, define, frozen
 
 from raft import Member
-from raft.errors import BadBackup, BadConfiguration, CommandError, RaftError, Refused
+from raft.errors import BadBackup, BadConfiguration, CommandError, RaftError, Refused, Timeout
 from raft.formats import records
 from raft.interfaces import IStateMachine
 from raft.internal_interfaces import NewerState
@@ -17,6 +18,7 @@ from raft.node.requests.waiters import Waiters
 from raft.objects import Coordinated, Replicated, Table, command, migration, query
 from raft.objects.schema import Schema
 from raft.replica import Replica
+from raft.replica.digest import Digest
 from raft.storage.memory import MemoryStorage
 from raft.testing import SimCluster
 from tests.node.deployment import Deployment, roll_out, skip_the_failure
@@ -848,7 +850,89 @@ def test_a_command_that_knows_only_the_migrated_field_is_refused(hotel):
     assert (hotel.read(["state"])[0], hotel.failures()) == (1, {})
 
 
-@pytest.mark.parametrize("kind", [SystemExit, KeyboardInterrupt])
+def migrate_under_writes(hotel, leader_code, follower_code):
+    """Ask for the switch with a write behind it, and return a list for that write's outcome."""
+    add(hotel, "Plato")
+    leader = hotel.leader
+    for id in sorted(hotel.nodes):
+        hotel.install(id, leader_code if id == leader else follower_code)
+        hotel.advance(2)
+    hotel.run(hotel.caller.transfer_leadership(leader))
+    hotel.advance(1)
+    node, outcome = hotel.nodes[leader], []
+    log = node.context.server.log
+    last = log.last_index
+    node.finalize_upgrade(5).addErrback(lambda _: None)
+    hotel.until(lambda: log.last_index > last)
+    node.write(["add", {"name": "Zeno", "age": 1}]).addBoth(outcome.append)
+    return outcome
+
+
+def test_no_write_behind_a_failed_migration_is_acknowledged_until_the_failure_is_final():
+    @define
+    class Exhausted(Renamed):
+        def person(self, name: str) -> Person:
+            raise MemoryError
+
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        outcome = migrate_under_writes(hotel, Renamed, Exhausted)
+        leader = hotel.nodes[hotel.leader]
+        hotel.until(lambda: len(hotel.failures()) == 2)
+        assert "first start the voters that are down" in leader.status()["migration_error"]
+        hotel.advance(30)
+        assert outcome[0].check(Timeout)
+        hotel.code = Corrected
+        restart_all(hotel)
+        assert (hotel.read(["state"])[0], hotel.failures()) == (1, {})
+
+
+@pytest.mark.parametrize("has_digests", [True, False])
+def test_writes_behind_a_migration_that_fails_everywhere_are_answered(has_digests, monkeypatch):
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        outcome = migrate_under_writes(hotel, Renamed, Renamed)
+        if not has_digests:
+            own, at = hotel.nodes[hotel.leader].replica.rolling, Digest.at
+            monkeypatch.setattr(Digest, "at", lambda self, i: at(self, i) if self is own else None)
+        hotel.advance(3)
+        assert outcome == [None]
+
+
+def test_a_migration_collects_its_cyclic_garbage(hotel):
+    freed, before = [], gc.get_threshold()
+
+    class Cycle:
+        def __del__(self):
+            freed.append(None)
+
+    @define
+    class Littering(Renamed):
+        def person(self, name: str) -> Person:
+            freed.clear()
+            for _ in range(50_000):
+                cycle = Cycle()
+                cycle.own = cycle
+            return Person("", str(len(freed) > 25_000))
+
+    roll_out(hotel, Littering)
+    assert (hotel.read(["state"]), gc.get_threshold()) == ([1, 0, ["True"]], before)
+
+
+def test_a_result_that_was_stored_and_then_changed_is_returned_as_changed():
+    @define
+    class Sorting(Replicated):
+        rows: Table[int, tuple[int, ...]] = Factory(Table)
+
+        @command
+        def sort(self) -> tuple[int, ...]:
+            self.rows[0] = items = [2, 1]
+            items.sort()
+            return items
+
+    with Deployment(Sorting, nodes=1) as cluster:
+        assert cluster.write(["sort"]) == [1, 2]
+
+
+@pytest.mark.parametrize("kind", [SystemExit, KeyboardInterrupt, GeneratorExit])
 def test_an_interrupted_migration_stops_the_node_and_runs_at_its_next_start(kind):
     signals = [kind()]
 
