@@ -246,5 +246,5 @@ def _stop_for_host_error(error: BaseException) -> None:
 
 def where(error: BaseException) -> str:
     """Return the file and line at which `error` was raised, without its possibly secret text."""
-    frames = traceback.extract_tb(vars(BaseException)["__traceback__"].__get__(error))
-    return f"{frames[-1].filename}:{frames[-1].lineno}" if frames else "?"
+    frames = list(traceback.walk_tb(vars(BaseException)["__traceback__"].__get__(error)))
+    return f"{frames[-1][0].f_code.co_filename}:{frames[-1][1]}" if frames else "?"

@@ -231,7 +231,7 @@ class States:
         if one == other:
             return False
         if self.read is None and isinstance(one, bytes) and isinstance(other, bytes):
-            return _unordered(one) != _unordered(other)
+            return sorted(one) != sorted(other) and _unordered(one) != _unordered(other)
         return True
 
 

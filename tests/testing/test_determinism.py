@@ -253,4 +253,5 @@ def test_rows_in_another_order_are_the_same_state_although_their_slices_have_oth
 
     one = snapshot(["a", "b"], ["long", "longer"])
     assert not States().differ(one, snapshot(["a", "long"], ["b", "longer"]))
+    assert not States().differ(b"\4\0\0\0\7\0\0\0", b"\7\0\0\0\4\0\0\0")
     assert States().differ(one, snapshot(["a", "long"], ["c", "longer"]))

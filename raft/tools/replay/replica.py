@@ -102,9 +102,11 @@ class ReplayingReplica(Replica):
             raise StateMachineFailed(
                 f"the switch to this code's schema would not happen: {error}"
             ) from error
-        except SystemExit as error:
+        except (Exception, KeyboardInterrupt):
+            raise
+        except BaseException as error:
             raise StateMachineFailed(
-                f"the switch would stop every node: SystemExit was raised in {where(error)}"
+                f"the switch would stop every node: {type(error).__name__} in {where(error)}"
             ) from error
 
     def ask(self, payload: bytes) -> Result:
