@@ -18,7 +18,6 @@ from zope.interface import directlyProvides, providedBy
 from raft.codec import Codec
 from raft.errors import CommandError, CommandFailed
 from raft.interfaces import Context, IEncodedStateMachine, Value
-from raft.machines.slices import unpacked
 from raft.replica.error_facts import HOST_ERRORS
 from raft.replica.machine import adapted
 from raft.replica.outcomes import LOCAL_ERRORS, Result, encoded_error, unencodable
@@ -236,12 +235,13 @@ class States:
 
 
 def _unordered(snapshot: bytes) -> list[int]:
-    """Return the sorted bytes of a snapshot, without the lengths of its slices if it has any.
+    """Return the sorted bytes of a snapshot, without the lengths if it consists of slices.
 
-    Those lengths depend on the order of the rows.
+    The built-in machines put a length before each slice, which depends on the order of the rows.
     """
-    try:
-        contents: list[Any] = [each for (each,) in unpacked([snapshot], lambda view: [bytes(view)])]
-    except ValueError:
-        return sorted(snapshot)
-    return sorted(b"".join(contents))
+    contents, end = [], 0
+    while end < len(snapshot):
+        start = end + 4
+        end = start + int.from_bytes(snapshot[end:start], "little")
+        contents.append(snapshot[start:end])
+    return sorted(b"".join(contents) if end == len(snapshot) else snapshot)
