@@ -177,7 +177,7 @@ def check(plan: SkipPlan, force: bool) -> None:
     """
     if (past := plan.past()) and not force:
         raise Refused(
-            f"entry {plan.index} was applied successfully by {', '.join(past)}: run the same "
+            f"entry {plan.index} was already applied by {', '.join(past)}: run the same "
             "release on the other nodes, or let them join again with empty data directories; "
             "--force skips it anyway, and any node that has applied it will stop"
         )

@@ -111,7 +111,7 @@ def test_where_a_server_has_applied_it_only_force_helps(
     """SM2: there it is no poison, and that server would stop."""
     asked.applied[B] = 57
     assert typed("57", "--yes") == 1
-    assert "raft: Entry 57 was applied successfully by b:" in (capsys.readouterr().err)
+    assert "raft: Entry 57 was already applied by b:" in (capsys.readouterr().err)
     assert asked.skipped == []
     assert typed("57", "--yes", "--force") == 0
     assert asked.skipped == [57]

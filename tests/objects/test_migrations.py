@@ -868,12 +868,13 @@ def migrate_under_writes(hotel, leader_code, follower_code):
     return outcome
 
 
-def test_no_write_behind_a_failed_migration_is_acknowledged_until_the_failure_is_final():
-    @define
-    class Exhausted(Renamed):
-        def person(self, name: str) -> Person:
-            raise MemoryError
+@define
+class Exhausted(Renamed):
+    def person(self, name: str) -> Person:
+        raise MemoryError
 
+
+def test_no_write_behind_a_failed_migration_is_acknowledged_until_the_failure_is_final():
     with Deployment(Hotel, upgrades="manual") as hotel:
         outcome = migrate_under_writes(hotel, Renamed, Exhausted)
         leader = hotel.nodes[hotel.leader]
@@ -895,6 +896,43 @@ def test_writes_behind_a_migration_that_fails_everywhere_are_answered(has_digest
             monkeypatch.setattr(Digest, "at", lambda self, i: at(self, i) if self is own else None)
         hotel.advance(3)
         assert outcome == [None]
+
+
+def test_the_status_calls_a_failure_not_final_after_the_leader_has_stepped_down():
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        migrate_under_writes(hotel, Renamed, Exhausted)
+        leader = hotel.nodes[hotel.leader]
+        hotel.advance(30)
+        assert "first start the voters that are down" in leader.status()["migration_error"]
+
+
+def test_nodes_that_disagree_about_a_migration_keep_serving_and_can_be_removed():
+    with Deployment(Hotel, nodes=2, upgrades="manual") as hotel:
+        outcome = migrate_under_writes(hotel, Renamed, Corrected)
+        hotel.advance(2.5)
+        assert outcome == [None]
+        leader = hotel.nodes[hotel.leader]
+        own = leader.replica.configuration.member(hotel.leader)
+        hotel.advance(3)
+        hotel.run(leader.set_configuration([own], replace=True))
+        hotel.advance(3)
+        assert not leader.replica.skips.unconfirmed
+
+
+def test_a_switch_that_is_not_applied_in_time_is_not_appended_again():
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        add(hotel, "Plato")
+        roll_out(hotel, Renamed)
+        hotel.read(["everyone"])
+        leader = hotel.nodes[hotel.leader]
+        disks = [disk for id, disk in hotel._disks.items() if id != hotel.leader]
+        for is_full in (True, False):
+            for disk in disks:
+                disk.full = is_full
+            if is_full:
+                leader.finalize_upgrade(60).addErrback(lambda _: None)
+            hotel.advance(20)
+        assert len(leader.status()["skipped"]) == 1
 
 
 def test_a_migration_collects_its_cyclic_garbage(hotel):

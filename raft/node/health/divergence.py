@@ -190,7 +190,9 @@ class DivergenceWatch:
             return
         if applied >= self._asked_index + PERIOD_ENTRIES or context.clock() >= self._ask_at:
             self._ask_at = context.clock() + PERIOD_SECONDS
-            if applied > self._asked_index or not self._all_compared():
+            # The skip of a failed switch needs a majority, which a change of members can bring.
+            is_awaited = bool(context.replica.skips.unconfirmed)
+            if applied > self._asked_index or is_awaited or not self._all_compared():
                 self._asked_index = applied
                 self.ask(applied)
 
@@ -206,8 +208,8 @@ class DivergenceWatch:
         self._send_digest(index, asks=True)
 
     def is_incomparable(self, index: int) -> bool:
-        """Return whether a peer has applied entry `index`, but had no digest to compare."""
-        return self._incomparable_index >= index
+        """Return whether digests are in dispute, or a peer that applied entry `index` had none."""
+        return self.dispute is not None or self._incomparable_index >= index
 
     def _send_digest(self, index: int, asks: bool = False) -> None:
         digest = self.context.replica.rolling

@@ -445,10 +445,10 @@ def _of_machine(parts: Parts) -> dict[str, object]:
     machine = ITimerMachine(replica.machine, None)
     timer_count, failing_count = (None, None) if machine is None else machine.timer_counts()
     error = upgrades.switch_obstacle or replica.skips.migration_error
-    if parts.turn.applying.awaits_skip():
+    if replica.skips.unconfirmed:
         error += (
-            f"; requests wait until a majority has had this failure at entry "
-            f"{min(replica.skips.unconfirmed)}, so first start the voters that are down"
+            f"; this failure at entry {min(replica.skips.unconfirmed)} is final only once a "
+            "majority has had it, so first start the voters that are down, with the same code"
         )
     found = {
         "switch": upgrades.has_switch and (bool(error) or SWITCH in upgrades.withheld()),

@@ -36,6 +36,7 @@ from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
 from raft.replica.backups import machine_chunks
 from raft.replica.schemas import fingerprint, switch_payload
+from raft.replica.skips import NEVER
 from raft.transport.handshake import Handshake
 from raft.transport.peer.network import PeerNetwork
 
@@ -82,6 +83,8 @@ class MachineVersions:
     _asked: tuple[int, int] = (0, 0)
     """(term, version) of the switch that this node has appended, until it is applied."""
     _not_before: float = 0.0
+    _switch_end: tuple[int, int] = (0, 0)
+    """(term, index) of an entry at or after the last switch that this node has appended."""
     _confirming: tuple[int, float] = (0, 0.0)
     """(index, deadline) of the failed switch for which a SKIP entry is in flight."""
     _compared_index: int = 0
@@ -278,11 +281,14 @@ class MachineVersions:
             return
         if server.configuration.target:
             self._check_newcomers(server.configuration.newcomers)
-        versions = self.context.replica.versions
-        if self.context.replica.skips.unconfirmed:
+        replica, versions = self.context.replica, self.context.replica.versions
+        if replica.skips.unconfirmed:
             self._confirm_failed_switch()
             return
         if not (self.upgrades.has_switch and self.upgrades.may_switch):
+            return
+        # A switch that has timed out may still be in the log. If it fails, so would a second one.
+        if (replica.last_applied_term, replica.last_applied) < self._switch_end:
             return
         if versions.newest > versions.active:
             version = self._next()
@@ -322,14 +328,20 @@ class MachineVersions:
         is_current = context.replica.last_applied_term == context.server.current_term
         if machine is None or not is_current or now < self._not_before:
             return
-        # An entry that is appended twice has no effect.
-        self._not_before = now + context.settings.timeout_seconds
+        term = context.server.current_term
+        self._not_before, self._switch_end = now + context.settings.timeout_seconds, (term, NEVER)
         _log.info("All members run code with a new schema; switching to it")
 
         def answer(_: object) -> None:
+            self._switch_answered(term)
             context.turns.review()
 
         self.pending.write(Batch([switch_payload(machine)], self._not_before, answer, Kind.SCHEMA))
+
+    def _switch_answered(self, term: int) -> None:
+        """Record that the switch of `term` is now either in the log, or will never be appended."""
+        if term == self.context.server.current_term:
+            self._switch_end = term, self.context.server.log.last_index
 
     def _next(self) -> int:
         """Return the highest state machine version that every member supports, or 0 if unknown.
@@ -357,7 +369,7 @@ class MachineVersions:
             if self._asked == asking:
                 self._asked = (0, 0)
             if isinstance(result, RaftError):
-                # Appending the switch twice is harmless, but retrying in every turn is not.
+                self._switch_answered(asking[0])
                 self._not_before = self.context.clock() + RETRY_SECONDS
                 _log.info(
                     "The switch to state machine version {version} is delayed: {error}",

@@ -105,7 +105,7 @@ class Skipping:
         )
         if index <= last_applied:
             raise Refused(
-                f"entry {index} cannot be skipped, because it was applied successfully: this node "
+                f"entry {index} cannot be skipped, because it was already applied: this node "
                 f"started with the state as of entry {last_applied}. If only a minority has "
                 "applied it, stop those nodes for the skip, and let them join again afterwards"
             )

@@ -44,7 +44,7 @@ class Applying:
         seconds: the total time spent on runs of entries that did not fit into one turn.
         marked: called when the last applied entry requests a checksum of the state.
         is_watched: returns whether a query is waiting for the state to change.
-        is_incomparable: returns whether a peer has no digest to compare for an entry.
+        is_incomparable: returns whether the digests of an entry may never give a majority.
     """
 
     context: NodeContext
@@ -129,7 +129,7 @@ class Applying:
         self.snapshots.consider(last_applied)
         released = pending.order.early_bytes and pending.order.release()
         may_go_on = last_applied + 1 < end and not replica.restorations.is_waiting
-        if (may_go_on and not self.awaits_skip()) or reads.queued or released or is_working:
+        if (may_go_on and not self._awaits_skip()) or reads.queued or released or is_working:
             context.turns.schedule()
 
     def _safe_end(self) -> int:
@@ -160,7 +160,7 @@ class Applying:
         is_next = replica.delayed_index == replica.last_applied + 1 != replica.skips.next
         return min(end, replica.delayed_index) if replica.delays_switch and is_next else end
 
-    def awaits_skip(self) -> bool:
+    def _awaits_skip(self) -> bool:
         """Return whether applying waits until a failed switch has a committed skip entry.
 
         Before that, the switch may yet succeed on a majority, or with corrected code, which would
@@ -174,7 +174,7 @@ class Applying:
             return False
         appended = self.pending.writes.appended
         answers = type(server.state) is Leader or not all(each.answered for each in appended)
-        # In these cases no skip entry could be appended unless this node applies more entries.
+        # In these cases a skip entry may never come, or only after this node applies more entries.
         is_stuck = context.storage.full or self.pending.is_behind or self.is_incomparable(index)
         return answers and not is_stuck
 
@@ -211,7 +211,7 @@ class Applying:
         context, writes = self.context, self.pending.writes
         replica, restorations = context.replica, context.replica.restorations
         while context.turns.is_open and replica.last_applied + 1 < end:
-            if replica.skips.unconfirmed and self.awaits_skip():
+            if replica.skips.unconfirmed and self._awaits_skip():
                 break
             # The cleanup of a snapshot could undo a restore, and a backup may need that snapshot.
             restorations.is_held, restorations.is_waiting = self.snapshots.is_taking, False

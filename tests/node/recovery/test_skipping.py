@@ -277,7 +277,7 @@ async def test_what_cannot_be_skipped_is_refused_with_the_reason(nodes: Nodes) -
     await fleet.stop()
     await fleet.start(Mended, hold=True)
     leader = await nodes.leader()
-    assert "it was applied successfully" in await refused(poison)
+    assert "it was already applied" in await refused(poison)
     await fleet.stop()
 
 
