@@ -215,7 +215,7 @@ def test_a_leader_skips_nothing_that_its_machine_has_applied_or_that_is_no_poiso
     world, wire, _, poison = poisoned()
     leader, follower = leader_of(wire), others(wire, leader_of(wire))[0]
     for index, told in (
-        (poison - 1, "cannot be skipped, because it was applied"),
+        (poison - 1, "cannot be skipped, because it was already applied"),
         (poison + 100, "is not committed"),
         (0, "must be the integer index of a log entry"),
     ):
