@@ -14,6 +14,7 @@ from raft.formats import records
 from raft.interfaces import IStateMachine
 from raft.internal_interfaces import NewerState
 from raft.node.bounds import Bounds
+from raft.node.health.divergence import MOST_COMPARED
 from raft.node.requests.waiters import Waiters
 from raft.objects import Coordinated, Replicated, Table, command, migration, query
 from raft.objects.schema import Schema
@@ -21,6 +22,7 @@ from raft.replica import Replica
 from raft.replica.digest import Digest
 from raft.storage.memory import MemoryStorage
 from raft.testing import SimCluster
+from raft.transport.wire import StateDigest
 from tests.node.deployment import Deployment, roll_out, skip_the_failure
 
 
@@ -895,6 +897,17 @@ def test_writes_behind_a_migration_that_fails_everywhere_are_answered(has_digest
             own, at = hotel.nodes[hotel.leader].replica.rolling, Digest.at
             monkeypatch.setattr(Digest, "at", lambda self, i: at(self, i) if self is own else None)
         hotel.advance(3)
+        assert outcome == [None]
+
+
+def test_a_leader_behind_its_followers_confirms_a_failed_migration():
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        outcome = migrate_under_writes(hotel, Renamed, Renamed)
+        leader = hotel.nodes[hotel.leader]
+        # Followers do not wait at the switch, and send a digest with each of their snapshots.
+        for index in range(1000, 1000 + MOST_COMPARED):
+            leader.divergence.heard(hotel.follower, StateDigest(index, 1))
+        hotel.advance(2.5)
         assert outcome == [None]
 
 

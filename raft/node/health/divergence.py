@@ -271,7 +271,8 @@ class DivergenceWatch:
         reports = self._reports.setdefault(index, {})
         reports[server] = incarnation, origin, value
         if len(self._reports) > MOST_COMPARED:
-            del self._reports[min(self._reports)]
+            # Drop the oldest, not the lowest: a leader may wait at an entry behind its followers.
+            del self._reports[next(iter(self._reports))]
 
     # Deciding which digest is right.
 
