@@ -25,6 +25,10 @@ class IClassMachine(ISchemaStateMachine):
         "Equal for two classes whose stored values pass through the same validators and hooks. It "
         "is empty if there are none."
     )
+    active_format: int = Attribute(
+        "The format of the schema in force. Snapshots and backups have it as their version, so "
+        "that txraft 0.1 refuses those that it cannot read."
+    )
     record_effects: Callable[[int, bytes, bool], None] = Attribute(
         "Set by the replica. It gets the index of each entry that changes the state, canonical "
         "bytes for those changes, and whether every member of the cluster records them."

@@ -27,6 +27,7 @@ from raft.objects.calls import BAD_ARGUMENT
 from raft.objects.changes import ChangeLog
 from raft.objects.methods import Refusal
 from raft.objects.plan import Operation, cached_names, plan_of
+from raft.objects.schema import FORMAT as SCHEMA_FORMAT
 from raft.objects.schema import Schema, Signature
 from raft.objects.shapes import BYTES, PLAIN_ERRORS, Shape, from_plain, strict_type, to_plain
 from raft.objects.state import END, FORMAT, NO_ROW, Content, State
@@ -140,7 +141,7 @@ class ObjectMachine:
     """
 
     machine_name = "objects"
-    machine_version = 1
+    machine_version = SCHEMA_FORMAT
     _finish: Callable[[], bytes] | None = None
     """The last step of each command, which may still refuse it; see `State.commit`."""
 
@@ -184,6 +185,11 @@ class ObjectMachine:
         return self._state.progress
 
     # Schemas.
+
+    @property
+    def active_format(self) -> int:
+        """See `IClassMachine`."""
+        return self.active.format if self.active_schema else 1
 
     def check_schema(self, schema: bytes) -> None:
         """See `ISchemaStateMachine`."""

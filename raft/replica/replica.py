@@ -277,8 +277,11 @@ class Replica:
     def machine_version(self) -> int:
         """The version of the state: the active version if the state machine is versioned.
 
-        Otherwise it is the state machine's own `machine_version` attribute, or 0.
+        For a replicated class it is the format of the schema in force. Otherwise it is the state
+        machine's own `machine_version` attribute, or 0.
         """
+        if self.class_machine is not None:
+            return self.class_machine.active_format
         return self.versions.active if self.versions.has_any else self._machine_version
 
     @property

@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
+from raft.errors import BadBackup
 from raft.testing.processes import twistd
 from tests.integration.releases import FORMER_COMMIT, MACHINES, restarted, unpacked
 
@@ -104,6 +105,7 @@ async def test_all_nodes_are_upgraded_restarted_and_taken_back(
     await install(is_new=True)
     await raft(cluster, "snapshot")
     assert "`raft upgrade finalize` makes the switch" in await raft(cluster, "status")
+    await raft(cluster, "backup", tmp_path / "before")
     await install(is_new=False)
     await install(is_new=True)
     assert await raft(cluster, "upgrade", "finalize") == "The upgrade is final.\n"
@@ -113,3 +115,17 @@ async def test_all_nodes_are_upgraded_restarted_and_taken_back(
     assert numbers(await client.read(query)) == written != []
     statuses = await cluster.wait_until_equal()
     assert {(each["upgrade"], *each["diverged"]) for each in statuses.values()} == {("",)}
+
+    await raft(cluster, "backup", tmp_path / "after")
+    await cluster.stop()
+    cluster = make_cluster(machine=machine)
+    (cluster.directory / "app.py").write_text(FORMER_CLASS)
+    for node in cluster.nodes.values():
+        node.program = former
+    await cluster.start()
+    client = connect(cluster, timeout_seconds=30.0)
+    with pytest.raises(BadBackup, match="it is of version"):
+        await client.restore(str(tmp_path / "after"))
+    await client.restore(str(tmp_path / "before"))
+    restored = numbers(await client.read(query))
+    assert restored == written[: len(restored)] != []

@@ -176,8 +176,10 @@ class MachineVersions:
         """Raise `BadBackup` if a connected member does not support the version of a backup.
 
         After the restore, every node's state would have that version until the leader switches
-        again.
+        again. The backup of a replicated class is left to `check_backup_schema`.
         """
+        if self.context.replica.class_machine is not None:
+            return
         version, versions = max(1, meta.machine_version), self.context.replica.versions
         if versions.has_any and version > versions.active and self.upgrades.is_manual:
             raise BadBackup(f"it is of version {version} of the state machine, {_NOT_FINAL}")
