@@ -132,6 +132,9 @@ class _Builder:
 
         def flatten(value: Any) -> Any:
             if type(value) is not kind:
+                if isinstance(value, bytearray | memoryview):
+                    # Its plain form would be base64 text.
+                    return flatten(bytes(value))
                 try:
                     converted = from_plain(to_plain(value), kind)
                 except PLAIN_ERRORS:
