@@ -149,6 +149,29 @@ async def test_a_stuck_leader_is_named_and_replaced_after_the_bound(make_cluster
     assert f"at index {call['index']}, which is longer than" in cluster.node(leader).log
 
 
+async def test_the_status_says_that_reads_fail_while_a_majority_is_in_a_call(make_cluster, connect):
+    cluster = make_cluster(machine="busy_machines:Slow", settings={"request_timeout": 1.0})
+    leader = await cluster.start()
+    others = [id for id in cluster.nodes if id != leader]
+
+    async def have_reported() -> bool:
+        members = (await cluster.status(leader, SECONDS))["members"]
+        return all(each["uptime_seconds"] is not None for each in members)
+
+    async def failing() -> Any:
+        status = await cluster.status(leader, SECONDS)
+        return None if status["reads_work"] else status["outage"]
+
+    async def works() -> bool:
+        return (await cluster.status(leader, SECONDS))["writes_work"]
+
+    await cluster.until(have_reported, SECONDS, "a member sends no report")
+    await connect(cluster, timeout_seconds=SECONDS).write(["slow", 6, "followers", *others])
+    outage = await cluster.until(failing, 6, "the status says that reads work")
+    assert outage["cause"] == f"the majority needs a node in a slow call ({', '.join(others)})"
+    await cluster.until(works, SECONDS, "the outage does not end")
+
+
 async def test_the_restore_of_a_state_on_disk_costs_no_leader(make_cluster, connect) -> None:
     settings = TIMINGS | {"trailing_bytes": 0}
     cluster = make_cluster(machine="busy_machines:SlowToRestore", settings=settings)

@@ -16,7 +16,7 @@ from raft.errors import NotAppended, cause_of
 from raft.formats.records import Kind, encode_sessions
 from raft.node.context import NodeContext
 from raft.node.health.client_port import ClientPortCheck
-from raft.node.health.reports import Outage, Reports
+from raft.node.health.reports import NodeReport, Outage, Reports
 from raft.node.log.node_log import NodeLog
 from raft.node.requests.answers import nobody
 from raft.node.requests.batches import Batch
@@ -107,10 +107,14 @@ class Outages:
         report = self.reports.newest.get(server.leader_id)
         if report is None or report.role != "leader":
             return None
-        call = report.condition.slow_call
-        if call and call.is_running and call.seconds >= self.context.settings.timeout_seconds:
+        if self._is_blocked(report):
             return Outage("slow", f"the leader, {server.leader_id}, is in a slow call")
         return report.outage
+
+    def _is_blocked(self, report: NodeReport) -> bool:
+        """Return whether a member's running call has outlasted the request timeout."""
+        call, timeout = report.condition.slow_call, self.context.settings.timeout_seconds
+        return call is not None and call.is_running and call.seconds >= timeout
 
     @property
     def _has_old_leader(self) -> bool:
@@ -126,6 +130,9 @@ class Outages:
             return Outage(
                 "expired" if self.has_expired() else "client-port", f"{id} leads, and {closed}"
             )
+        if blocked := self._blocked_quorum():
+            # Such a member confirms no read either.
+            return Outage("slow", f"the majority needs a node in a slow call ({blocked})")
         writes, now = self.pending.writes, context.clock()
         # A new leader answers no read before it has applied an entry of its term.
         is_new = context.replica.last_applied < leader.first_index
@@ -147,6 +154,13 @@ class Outages:
         if seconds >= context.settings.timeout_seconds:
             return Outage("slow", f"the last writes took {seconds:.1f} s", reads_work=True)
         return None
+
+    def _blocked_quorum(self) -> str:
+        """Return the voters in a slow call if the others are no majority, or else ""."""
+        reports, configuration = self.reports, self.context.server.configuration
+        voters = (configuration.voters | configuration.outgoing) - set(reports.away())
+        busy = {id for id in voters & reports.newest.keys() if self._is_blocked(reports.newest[id])}
+        return "" if configuration.majority(voters - busy) else ", ".join(sorted(busy))
 
     def _lacks_entries(self, id: str) -> bool:
         server = self.context.server
