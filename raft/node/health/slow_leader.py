@@ -104,9 +104,16 @@ class SlowLeader:
             id
             for id in sorted(server.configuration.voters - {server.id})
             if reports.is_near(id) and (report := reports.newest.get(id)) and report.is_fit
-            if report.last_applied is None or report.last_applied >= index
+            if self._has_applied(id, report.last_applied, index)
         ]
         return max(fit, key=server.match_index, default=None)
+
+    def _has_applied(self, id: str, reported: int | None, index: int) -> bool:
+        if reported is not None:
+            return reported >= index
+        # txraft 0.1 does not report this. If the voter runs a later release, its report is stale.
+        handshake = self.reports.network.handshake_of(id)
+        return handshake is None or not handshake.release
 
     async def _transfer_leadership(self, kind: str, transfer_target: str) -> None:
         id, recent = (

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 import pytest_twisted
+from msgspec.structs import replace
 from twisted.internet.defer import gatherResults
 
 from raft.core.server import Options
@@ -126,3 +127,13 @@ async def test_a_stop_answers_the_writes_that_are_under_way(
 
 def outcome_of(written: Any) -> Any:
     return written.addErrback(lambda failure: failure.value)
+
+
+async def test_a_report_from_before_an_upgrade_makes_no_successor(nodes: Nodes) -> None:
+    await nodes.found(**CALM)
+    leader = await nodes.leader()
+    reports, choose = leader.self_check.reports, leader.self_check.slow_leader._transfer_target
+    await until(lambda: choose(1))
+    for id, report in reports.newest.items():
+        reports.newest[id] = replace(report, last_applied=None)
+    assert choose(1) is None
