@@ -34,7 +34,7 @@ from raft.objects.machine import ObjectMachine, named_call
 from raft.objects.methods import Method
 from raft.objects.plan import Operation, StateField
 from raft.objects.schema import Schema
-from raft.objects.shapes import from_plain, projected
+from raft.objects.shapes import projected
 from raft.objects.timers import Timers
 from raft.objects.values import BadValue, plain_of
 from raft.replica.error_facts import class_name
@@ -109,11 +109,16 @@ class CoordinatedMachine(ObjectMachine):
             self._operations_of.setdefault(key, []).append(operation)
         members: list[Operation | StateField] = [*self.plan.operations.values(), *self.plan.fields]
         for each in members:
-            is_verb = isinstance(each, Operation) and each.stored_name in RESERVED & _VERBS
-            if each.name in RESERVED or is_verb:
+            if each.name in RESERVED:
                 raise BadConfiguration(
                     f"{self.plan.name}.{each.name}: a Coordinated class needs this name itself; "
                     "choose another one"
+                )
+            if isinstance(each, Operation) and each.stored_name in RESERVED & _VERBS:
+                raise BadConfiguration(
+                    f"{self.plan.name}.{each.name}: a Coordinated class needs its first name, "
+                    f"{each.stored_name}, itself; add a method with another name, and remove this "
+                    "one before the class becomes Coordinated"
                 )
 
     def _use_role_hook(self, role_of: Callable[[Any], str]) -> None:
@@ -168,7 +173,7 @@ class CoordinatedMachine(ObjectMachine):
         try:
             arguments = projected(operation.encoder.arguments(args, named), method.arguments)
             if method.strict is not None:
-                from_plain(arguments, method.strict)
+                method.check_strictly(arguments)
         except (BadCommand, ValidationError) as error:
             types = ", ".join(f"{at}: {each.shape}" for at, each in method.arguments.fields.items())
             text = (

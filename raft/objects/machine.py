@@ -33,7 +33,7 @@ from raft.objects.shapes import BYTES, PLAIN_ERRORS, Shape, from_plain, strict_t
 from raft.objects.state import END, FORMAT, NO_ROW, Content, State
 from raft.objects.table import MISSING
 from raft.objects.validators import describe_validators
-from raft.objects.values import DECIMALS, BadValue, Converter, Use
+from raft.objects.values import DECIMALS, BadValue, Converter, Use, has_lookup_hook
 
 _log = Logger()
 
@@ -54,6 +54,7 @@ class _Callable:
     argument struct suffices. `has_hooks` says that the result of a command has validators or hooks,
     under schema format 2. `reuses_row` says that a result needs no conversion if it is the row that
     was stored last. A list given for a tuple could have changed since, which format 1 ignores.
+    `looked_up` has the annotations of the arguments whose enums may accept further values.
     """
 
     operation: Operation
@@ -62,6 +63,7 @@ class _Callable:
     result: Converter
     has_hooks: bool
     reuses_row: bool
+    looked_up: dict[str, Any]
 
     @classmethod
     def of(cls, operation: Operation, schema: Schema | None = None) -> _Callable:
@@ -72,14 +74,23 @@ class _Callable:
             active, use = schema.commands[operation.stored_name], Use.RESULT
             if schema.format == 1:
                 own, kind = format_1.shape_of(own), format_1.InstanceConverter
-        is_flat = sum(each.kind == "record" for each in own.walk()) == 1
+        is_flat = sum(each.kind == "record" for each in active.arguments.walk()) == 1
         strict = None if is_flat and active.arguments == own else strict_type(active.arguments)
+        looked_up = _looked_up(operation, active.arguments, schema) if is_flat and schema else {}
         path = f"the result of {operation.name}()"
         result = kind(operation.result_type, path, use, operation.result, active.result)
         has_hooks = result.runs_code and schema is not None and schema.format > 1
         may_change = any(each.kind in ("list", "tuple") for each in operation.result.walk())
         reuses_row = not may_change or (schema is not None and schema.format == 1)
-        return cls(operation, active.arguments, strict, result, has_hooks, reuses_row)
+        return cls(operation, active.arguments, strict, result, has_hooks, reuses_row, looked_up)
+
+    def check_strictly(self, given: Any) -> None:
+        """Raise one of `PLAIN_ERRORS` if code with the schema's own types would refuse `given`."""
+        if self.looked_up and isinstance(given, dict):
+            # That code has no `strict`, and so consults the `_missing_` of its enums.
+            hints = (each for each in self.looked_up.items() if each[0] in given)
+            given = given | {name: to_plain(from_plain(given[name], hint)) for name, hint in hints}
+        from_plain(given, self.strict)
 
     def typed(self, given: Any) -> dict[str, Any]:
         """Convert the plain arguments `given` to their annotated types, and return them by name.
@@ -88,7 +99,7 @@ class _Callable:
         """
         try:
             if self.strict is not None:
-                from_plain(given, self.strict)
+                self.check_strictly(given)
             return _asdict(_convert(given, self.operation.arguments.struct, builtin_types=BYTES))
         except PLAIN_ERRORS:
             at = f"{self.operation.stored_name}({self._wrong_argument(given)})"
@@ -121,6 +132,17 @@ class _Callable:
             except PLAIN_ERRORS:
                 return name
         return ""
+
+
+def _looked_up(operation: Operation, arguments: Shape, schema: Schema) -> dict[str, Any]:
+    """Return the annotations of those `arguments` in force whose enums have a `_missing_`."""
+    return {
+        name: hint
+        for name, hint in operation.arguments.struct.__annotations__.items()
+        if name in arguments.fields and has_lookup_hook(hint)
+        # The schema may have a Literal instead. Format 1 does not tell the two apart.
+        if schema.format == 1 or any(each.names for each in arguments.fields[name].shape.walk())
+    }
 
 
 @implementer(
@@ -290,7 +312,8 @@ class ObjectMachine:
             self.changes.reset(context.index, self.changes.history)
         if before.format < after.format:
             effects += self._tolerate_stored_values()
-            self._state.decode_fields_again(self._tolerated)
+        if after.format > 1:
+            self._state.decode_fields_again()
         if context is not None and effects:
             self.record_effects(context.index, effects, True)
 

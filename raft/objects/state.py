@@ -15,8 +15,9 @@ has the schema's JSON.
 from __future__ import annotations
 
 import decimal
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from itertools import compress
 from operator import attrgetter, is_not
 from typing import Any, Final, TypeVar
 
@@ -33,7 +34,7 @@ from raft.objects.plan import Plan, StateField
 from raft.objects.schema import Schema
 from raft.objects.shapes import to_plain
 from raft.objects.table import MISSING, SortedRows, Storage, Table
-from raft.objects.values import DECIMALS, BadValue, Converter, Use
+from raft.objects.values import DECIMALS, BadValue, Converter, Use, lists_in
 from raft.scanning import Steps
 
 FORMAT: Final = "objects 1"
@@ -43,8 +44,8 @@ SLICE_ROWS: Final = 200
 NO_ROW: Final[tuple[Any, Any, Any]] = (MISSING, None, None)
 
 T = TypeVar("T")
-Savepoint = tuple[int, tuple[Any, ...]]
-"""The length of the undo log, and the values of all fields."""
+Savepoint = tuple[int, tuple[Any, ...], list[tuple[list[Any], list[Any]]]]
+"""The length of the undo log, the values of all fields, and each list in them with a copy."""
 
 _assign: Final = object.__setattr__
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -284,11 +285,16 @@ class State:
 
     def savepoint(self) -> Savepoint:
         """Return a savepoint within the running command, for `roll_back`."""
-        return len(self.undo or ()), self._read(self._instance)
+        values = self._read(self._instance)
+        # A list that was given for a tuple can change in place until the command commits.
+        assigned = compress(values, map(is_not, values, self._values))
+        return len(self.undo or ()), values, [(each, each[:]) for each in lists_in(assigned)]
 
     def roll_back(self, savepoint: Savepoint | None = None) -> None:
         """Undo the running command, or its part after a savepoint."""
-        undo, (kept, values) = self.undo or [], savepoint or (0, self._values)
+        undo, (kept, values, lists) = self.undo or [], savepoint or (0, self._values, [])
+        for each, items in lists:
+            each[:] = items
         while len(undo) > kept:
             storage, key, row, _ = undo.pop()
             storage.rows.exchange(key, row)
@@ -482,15 +488,18 @@ class State:
             if each.is_active:
                 each.drop_unknown_fields()
 
-    def decode_fields_again(self, unreadable: Collection[str]) -> None:
-        """Give each field but the `unreadable` ones the object that a snapshot would yield.
+    def decode_fields_again(self) -> None:
+        """After a switch, give each valid field the object that a snapshot would yield.
 
-        Schema format 1 ran hooks in the application's decimal context, and a hook may compute an
-        attribute that is not stored.
+        A record's new field holds its default as it is written, such as 0 for a float. Also, schema
+        format 1 ran hooks in the application's decimal context, and a hook may compute an attribute
+        that is not stored.
         """
         for each, value in zip(self._scalars, self._values, strict=False):
-            converter = self._converters.get(each.stored_name)
-            if converter is not None and converter.runs_code and each.stored_name not in unreadable:
+            if (converter := self._converters.get(each.stored_name)) is None:
+                continue
+            check = partial(_with_default_decimals, converter.check_stored)
+            if not _raised(each.name, check, map(converter.encode, [value])):
                 decoded = _with_default_decimals(converter.decode, converter.encode(value))
                 _assign(self._instance, each.name, decoded)
         self._values = self._read(self._instance)

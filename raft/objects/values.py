@@ -10,7 +10,7 @@ import decimal
 import enum
 import math
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -46,6 +46,7 @@ _FINAL: Final[dict[type, type]] = {
     types.UUIDType: UUID,
     types.DateType: date,
 }
+_IMMUTABLE: Final = frozenset({*_FINAL.values(), float, datetime})
 DECIMALS: Final = decimal.Context(
     prec=28,
     rounding=decimal.ROUND_HALF_EVEN,
@@ -59,6 +60,8 @@ DECIMALS: Final = decimal.Context(
 """Python's default context. The application may change that of its thread, on one node only."""
 HOOKS: Final = ("__post_init__", "__attrs_post_init__")
 _RECORD_MARKS: Final = ("__attrs_attrs__", "__dataclass_fields__", "__struct_fields__")
+_BUFFERS: Final = (bytearray, memoryview)
+"""Their plain form is base64, which would pass for a string."""
 _MINUTE: Final = timedelta(minutes=1)
 _to_builtins: Final = msgspec.to_builtins
 encode_as_given: Final = msgspec.msgpack.Encoder().encode
@@ -132,9 +135,8 @@ class _Builder:
 
         def flatten(value: Any) -> Any:
             if type(value) is not kind:
-                if isinstance(value, bytearray | memoryview):
-                    # Its plain form would be base64 text.
-                    return flatten(bytes(value))
+                if isinstance(value, _BUFFERS):
+                    return self._unexpected(value, kind.__name__, path)
                 try:
                     converted = from_plain(to_plain(value), kind)
                 except PLAIN_ERRORS:
@@ -153,7 +155,7 @@ class _Builder:
                 return value
             # Accept what the plain type does, because a Literal may be widened to that type.
             with suppress(*PLAIN_ERRORS):
-                if type(plain := to_plain(value)) in kinds:
+                if type(plain := to_plain(value)) in kinds and not isinstance(value, _BUFFERS):
                     return plain
             return self._unexpected(value, "a Literal", path)
 
@@ -300,7 +302,7 @@ def plain_of(value: object, path: str, depth: int) -> Any:
             f"put the fields of {type(value).__name__} that you need into a list or a dict"
         )
     if not isinstance(value, tuple | list | dict):
-        return bytes(value) if isinstance(value, bytearray | memoryview) else to_plain(value)
+        return bytes(value) if isinstance(value, _BUFFERS) else to_plain(value)
     if depth < 1:
         raise BadValue(f"{path}: its lists and dicts nest too deeply; pass it as a string")
     if not isinstance(value, dict):
@@ -310,6 +312,26 @@ def plain_of(value: object, path: str, depth: int) -> Any:
         (plain_of(key, path, 0), plain_of(each, path, depth - 1)) for key, each in value.items()
     ]
     return dict(sorted(pairs, key=lambda pair: (type(pair[0]).__name__, pair[0])))
+
+
+def lists_in(values: Iterable[object]) -> list[list[Any]]:
+    """Return the lists among `values`, and those at any depth of their sequences and records."""
+    seen: dict[int, Any] = {}
+    waiting = list(values)
+    while waiting:
+        if type(value := waiting.pop()) in _IMMUTABLE or id(value) in seen:
+            continue
+        seen[id(value)] = value
+        if isinstance(value, tuple | list):
+            waiting += value
+        else:
+            waiting += [getattr(value, each, None) for each in _field_names(type(value))]
+    return [each for each in seen.values() if isinstance(each, list)]
+
+
+def _field_names(kind: Any) -> Iterable[str]:
+    fields = next((getattr(kind, each) for each in _RECORD_MARKS if hasattr(kind, each)), ())
+    return [getattr(each, "name", each) for each in fields]
 
 
 def content_of(flat: object) -> bytes:
@@ -360,6 +382,13 @@ def record_classes(annotation: Any) -> list[type]:
 def has_post_init(annotation: Any) -> bool:
     """Return whether decoding a value runs application code that may change it."""
     return any(hasattr(kind, hook) for kind in record_classes(annotation) for hook in HOOKS)
+
+
+def has_lookup_hook(annotation: Any) -> bool:
+    """Return whether an enum in the annotation accepts further values through `_missing_`."""
+    kinds = (info.cls for info in parts_of(annotation) if isinstance(info, types.EnumType))
+    bases = (base for kind in kinds for base in kind.__mro__ if base is not enum.Enum)
+    return any("_missing_" in vars(each) for each in bases)
 
 
 def runs_code(annotation: Any) -> bool:

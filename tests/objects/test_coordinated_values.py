@@ -316,26 +316,3 @@ def test_there_is_no_timer_to_cancel_before_the_switch():
         assert cluster.write(["pay"]) is False
         cluster.advance(3)
         assert (cluster.failures(), cluster.problems()) == ({}, [])
-
-
-@define
-class Frames(Replicated):
-    texts: Table[int, str] = Factory(Table)
-    frames: Table[int, bytes | None] = Factory(Table)
-
-    @command
-    def put(self, table: str, is_view: bool) -> None:
-        getattr(self, table)[1] = memoryview(b"hello") if is_view else bytearray(b"hello")
-
-    @query
-    def frame(self) -> bytes | None:
-        return self.frames[1]
-
-
-@pytest.mark.parametrize("is_view", [False, True])
-def test_a_buffer_counts_as_bytes_and_never_becomes_base64(is_view):
-    with Deployment(Frames, nodes=1) as cluster:
-        with pytest.raises(CommandFailed, match="BadValue"):
-            cluster.write(["put", {"table": "texts", "is_view": is_view}])
-        cluster.write(["put", {"table": "frames", "is_view": is_view}])
-        assert cluster.read(["frame", {}]) == b"hello"
