@@ -44,7 +44,7 @@ class Context(Protocol):
 
     @property
     def index(self) -> int:
-        """The command's log index."""
+        """The command's log index. It begins again in a new cluster that restores a backup."""
 
     @property
     def term(self) -> int:
