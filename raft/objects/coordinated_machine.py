@@ -34,7 +34,7 @@ from raft.objects.machine import ObjectMachine, named_call
 from raft.objects.methods import Method
 from raft.objects.plan import Operation, StateField
 from raft.objects.schema import Schema
-from raft.objects.shapes import projected
+from raft.objects.shapes import from_plain, projected
 from raft.objects.timers import Timers
 from raft.objects.values import BadValue, plain_of
 from raft.replica.error_facts import class_name
@@ -173,7 +173,7 @@ class CoordinatedMachine(ObjectMachine):
         try:
             arguments = projected(operation.encoder.arguments(args, named), method.arguments)
             if method.strict is not None:
-                method.check_strictly(arguments)
+                from_plain(arguments, method.strict)
         except (BadCommand, ValidationError) as error:
             types = ", ".join(f"{at}: {each.shape}" for at, each in method.arguments.fields.items())
             text = (
@@ -213,14 +213,15 @@ class CoordinatedMachine(ObjectMachine):
         job = plain_of(value, "a job", DEPTH_LIMIT - 1)
         self._operations.append(["put", _name(queue), job, options])
 
-    def run_nested(self, command: Callable[[], Any]) -> Any:
+    def begin_nested(self) -> Callable[[], None]:
         """See `ObjectMachine`."""
-        count = len(self._operations)
-        try:
-            return super().run_nested(command)
-        except BaseException:
+        count, undo_fields = len(self._operations), super().begin_nested()
+
+        def undo() -> None:
+            undo_fields()
             del self._operations[count:]
-            raise
+
+        return undo
 
     # Commands.
 

@@ -33,7 +33,7 @@ from raft.objects.shapes import BYTES, PLAIN_ERRORS, Shape, from_plain, strict_t
 from raft.objects.state import END, FORMAT, NO_ROW, Content, State
 from raft.objects.table import MISSING
 from raft.objects.validators import describe_validators
-from raft.objects.values import DECIMALS, BadValue, Converter, Use, has_lookup_hook
+from raft.objects.values import DECIMALS, BadValue, Converter, Use
 
 _log = Logger()
 
@@ -54,7 +54,6 @@ class _Callable:
     argument struct suffices. `has_hooks` says that the result of a command has validators or hooks,
     under schema format 2. `reuses_row` says that a result needs no conversion if it is the row that
     was stored last. A list given for a tuple could have changed since, which format 1 ignores.
-    `looked_up` has the annotations of the arguments whose enums may accept further values.
     """
 
     operation: Operation
@@ -63,7 +62,6 @@ class _Callable:
     result: Converter
     has_hooks: bool
     reuses_row: bool
-    looked_up: dict[str, Any]
 
     @classmethod
     def of(cls, operation: Operation, schema: Schema | None = None) -> _Callable:
@@ -74,23 +72,14 @@ class _Callable:
             active, use = schema.commands[operation.stored_name], Use.RESULT
             if schema.format == 1:
                 own, kind = format_1.shape_of(own), format_1.InstanceConverter
-        is_flat = sum(each.kind == "record" for each in active.arguments.walk()) == 1
+        is_flat = sum(each.kind == "record" for each in own.walk()) == 1
         strict = None if is_flat and active.arguments == own else strict_type(active.arguments)
-        looked_up = _looked_up(operation, active.arguments, schema) if is_flat and schema else {}
         path = f"the result of {operation.name}()"
         result = kind(operation.result_type, path, use, operation.result, active.result)
         has_hooks = result.runs_code and schema is not None and schema.format > 1
         may_change = any(each.kind in ("list", "tuple") for each in operation.result.walk())
         reuses_row = not may_change or (schema is not None and schema.format == 1)
-        return cls(operation, active.arguments, strict, result, has_hooks, reuses_row, looked_up)
-
-    def check_strictly(self, given: Any) -> None:
-        """Raise one of `PLAIN_ERRORS` if code with the schema's own types would refuse `given`."""
-        if self.looked_up and isinstance(given, dict):
-            # That code has no `strict`, and so consults the `_missing_` of its enums.
-            hints = (each for each in self.looked_up.items() if each[0] in given)
-            given = given | {name: to_plain(from_plain(given[name], hint)) for name, hint in hints}
-        from_plain(given, self.strict)
+        return cls(operation, active.arguments, strict, result, has_hooks, reuses_row)
 
     def typed(self, given: Any) -> dict[str, Any]:
         """Convert the plain arguments `given` to their annotated types, and return them by name.
@@ -99,7 +88,7 @@ class _Callable:
         """
         try:
             if self.strict is not None:
-                self.check_strictly(given)
+                from_plain(given, self.strict)
             return _asdict(_convert(given, self.operation.arguments.struct, builtin_types=BYTES))
         except PLAIN_ERRORS:
             at = f"{self.operation.stored_name}({self._wrong_argument(given)})"
@@ -132,17 +121,6 @@ class _Callable:
             except PLAIN_ERRORS:
                 return name
         return ""
-
-
-def _looked_up(operation: Operation, arguments: Shape, schema: Schema) -> dict[str, Any]:
-    """Return the annotations of those `arguments` in force whose enums have a `_missing_`."""
-    return {
-        name: hint
-        for name, hint in operation.arguments.struct.__annotations__.items()
-        if name in arguments.fields and has_lookup_hook(hint)
-        # The schema may have a Literal instead. Format 1 does not tell the two apart.
-        if schema.format == 1 or any(each.names for each in arguments.fields[name].shape.walk())
-    }
 
 
 @implementer(
@@ -401,19 +379,19 @@ class ObjectMachine:
             self.record_effects(context.index, effects, self.active.format > 1)
         return result
 
-    def run_nested(self, command: Callable[[], Any]) -> Any:
-        """Run a command within another one, and undo its changes if it raises."""
+    def begin_nested(self) -> Callable[[], None]:
+        """Begin a command within another one; return a function that undoes it if it raises."""
         if self.is_migrating:
             raise BadValue("a migration cannot call a command, whose body may change later")
         if self.active.format == 1:
-            return command()
+            return lambda: None
         savepoint = self._state.savepoint()
-        try:
-            return command()
-        except BaseException:
+
+        def undo() -> None:
             self._state.roll_back(savepoint)
             self._drop_cached_properties()
-            raise
+
+        return undo
 
     def query(self, query: Value) -> Value:
         """Answer a query of the class, or the query for recent changes."""

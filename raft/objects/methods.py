@@ -105,7 +105,13 @@ class Method(Generic[P, R]):
             return self.function(instance, *args, **named)
         if machine.context is None:
             raise TypeError(f"{self.name} is a command; call it through a proxy, or from a command")
-        return machine.run_nested(partial(self.function, instance, *args, **named))
+        # The call is made here, since a further frame would lower the depth that a recursion has.
+        undo = machine.begin_nested()
+        try:
+            return self.function(instance, *args, **named)
+        except BaseException:
+            undo()
+            raise
 
     def __call__(self, instance: Any, /, *args: P.args, **named: P.kwargs) -> R:
         """Call the method through its class, as in `Base.method(self)`."""

@@ -17,7 +17,6 @@ from __future__ import annotations
 import decimal
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from itertools import compress
 from operator import attrgetter, is_not
 from typing import Any, Final, TypeVar
 
@@ -34,7 +33,7 @@ from raft.objects.plan import Plan, StateField
 from raft.objects.schema import Schema
 from raft.objects.shapes import to_plain
 from raft.objects.table import MISSING, SortedRows, Storage, Table
-from raft.objects.values import DECIMALS, BadValue, Converter, Use, lists_in
+from raft.objects.values import DECIMALS, BadValue, Converter, Use
 from raft.scanning import Steps
 
 FORMAT: Final = "objects 1"
@@ -45,7 +44,7 @@ NO_ROW: Final[tuple[Any, Any, Any]] = (MISSING, None, None)
 
 T = TypeVar("T")
 Savepoint = tuple[int, tuple[Any, ...], list[tuple[list[Any], list[Any]]]]
-"""The length of the undo log, the values of all fields, and each list in them with a copy."""
+"""The length of the undo log, the values of all fields, and each list among them with a copy."""
 
 _assign: Final = object.__setattr__
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -287,8 +286,9 @@ class State:
         """Return a savepoint within the running command, for `roll_back`."""
         values = self._read(self._instance)
         # A list that was given for a tuple can change in place until the command commits.
-        assigned = compress(values, map(is_not, values, self._values))
-        return len(self.undo or ()), values, [(each, each[:]) for each in lists_in(assigned)]
+        # Searching inside the values would make each inner command as slow as a commit.
+        lists = [(each, each[:]) for each in values if type(each) is list]
+        return len(self.undo or ()), values, lists
 
     def roll_back(self, savepoint: Savepoint | None = None) -> None:
         """Undo the running command, or its part after a savepoint."""

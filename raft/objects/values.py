@@ -10,7 +10,7 @@ import decimal
 import enum
 import math
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -46,7 +46,6 @@ _FINAL: Final[dict[type, type]] = {
     types.UUIDType: UUID,
     types.DateType: date,
 }
-_IMMUTABLE: Final = frozenset({*_FINAL.values(), float, datetime})
 DECIMALS: Final = decimal.Context(
     prec=28,
     rounding=decimal.ROUND_HALF_EVEN,
@@ -314,26 +313,6 @@ def plain_of(value: object, path: str, depth: int) -> Any:
     return dict(sorted(pairs, key=lambda pair: (type(pair[0]).__name__, pair[0])))
 
 
-def lists_in(values: Iterable[object]) -> list[list[Any]]:
-    """Return the lists among `values`, and those at any depth of their sequences and records."""
-    seen: dict[int, Any] = {}
-    waiting = list(values)
-    while waiting:
-        if type(value := waiting.pop()) in _IMMUTABLE or id(value) in seen:
-            continue
-        seen[id(value)] = value
-        if isinstance(value, tuple | list):
-            waiting += value
-        else:
-            waiting += [getattr(value, each, None) for each in _field_names(type(value))]
-    return [each for each in seen.values() if isinstance(each, list)]
-
-
-def _field_names(kind: Any) -> Iterable[str]:
-    fields = next((getattr(kind, each) for each in _RECORD_MARKS if hasattr(kind, each)), ())
-    return [getattr(each, "name", each) for each in fields]
-
-
 def content_of(flat: object) -> bytes:
     """Encode a value for exact comparison, in which 0.0 and -0.0 differ, and NaN equals NaN."""
     return encode_as_given(to_plain(flat))
@@ -382,13 +361,6 @@ def record_classes(annotation: Any) -> list[type]:
 def has_post_init(annotation: Any) -> bool:
     """Return whether decoding a value runs application code that may change it."""
     return any(hasattr(kind, hook) for kind in record_classes(annotation) for hook in HOOKS)
-
-
-def has_lookup_hook(annotation: Any) -> bool:
-    """Return whether an enum in the annotation accepts further values through `_missing_`."""
-    kinds = (info.cls for info in parts_of(annotation) if isinstance(info, types.EnumType))
-    bases = (base for kind in kinds for base in kind.__mro__ if base is not enum.Enum)
-    return any("_missing_" in vars(each) for each in bases)
 
 
 def runs_code(annotation: Any) -> bool:

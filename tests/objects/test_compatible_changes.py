@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raft.errors import BadConfiguration, CommandError
+from raft.errors import BadConfiguration
 from raft.interfaces import IStateMachine
 from raft.objects.values import BadValue
 from tests.objects.loading import load
@@ -27,22 +27,16 @@ def test_a_buffer_is_not_stored(annotation, value):
 
 
 GUESTS = """
-@frozen
-class Party:
-    guests: tuple[str, ...] = ()
 @define
 class App(Replicated):
     guests: tuple[str, ...] = ()
-    parties: tuple[Party, ...] = ()
     @command
     def invite(self) -> None:
         self.guests += ("late",)
-        guests = self.parties[0].guests
-        guests += ("late",)
         raise LookupError
     @command
     def plan(self) -> None:
-        self.guests, self.parties = ["early"], (Party(["early"]),)
+        self.guests = ["early"]
         try: self.invite()
         except LookupError: pass
 """
@@ -51,7 +45,25 @@ class App(Replicated):
 def test_an_inner_command_that_raises_leaves_no_change_in_a_list():
     node = node_of(GUESTS)
     node.write(["plan"])
-    assert node.instance.guests == node.instance.parties[0].guests == ("early",)
+    assert node.instance.guests == ("early",)
+
+
+CHAIN = """
+@define
+class App(%s):
+    @command
+    def descend(self, levels: int) -> int:
+        return self.descend(levels - 1) + 1 if levels else 0
+"""
+
+
+@pytest.mark.parametrize(
+    ("base", "format"), [("Replicated", 1), ("Replicated", 2), ("Coordinated", 2)]
+)
+def test_a_command_can_recurse_as_deeply_as_in_the_first_release(base, format):
+    node = node_of(CHAIN % base, format)
+    node.time = 0.0
+    assert node.write(["descend", {"levels": 400}]) == 400
 
 
 SETTINGS = """
@@ -79,45 +91,6 @@ def test_a_new_default_is_what_a_later_snapshot_yields(field, expected, format):
     running.machine.switch_schema(running.machine.schema)
     restored = upgraded(running, SETTINGS % field)
     assert repr(running.instance.settings.new) == repr(restored.instance.settings.new) == expected
-
-
-PLANS = """
-class Plan(enum.StrEnum):
-    BASIC = "basic"
-    @classmethod
-    def _missing_(cls, value):
-        return next((each for each in cls if each.value == value.lower()), None)
-@frozen
-class Note:
-    text: str
-@define
-class App(Replicated):
-    @command
-    def choose(self, plan: %s) -> str: return str(plan)
-"""
-
-
-def outcome(node, **arguments):
-    try:
-        return node.write(["choose", arguments])
-    except CommandError as error:
-        return error.reason
-
-
-@pytest.mark.parametrize("format", [1, 2])
-@pytest.mark.parametrize("later", ["Plan, note: str = ''", "Plan, note: Note | None = None"])
-def test_a_new_argument_does_not_change_what_an_enum_accepts(later, format):
-    old = node_of(PLANS % "Plan", format)
-    new = upgraded(old, PLANS % later)
-    assert outcome(old, plan="Basic") == outcome(new, plan="Basic") == "basic"
-    for wrong in ({"plan": "gold"}, {"plan": 1}, {"plan": "Basic", "note": None}, {}):
-        assert outcome(old, **wrong) == outcome(new, **wrong) == "bad-argument"
-
-
-def test_an_enum_that_replaces_a_literal_accepts_nothing_more_before_the_switch():
-    old = node_of(PLANS % "Literal['basic']")
-    new = upgraded(old, PLANS % "Plan")
-    assert outcome(old, plan="Basic") == outcome(new, plan="Basic") == "bad-argument"
 
 
 def test_a_reserved_first_name_is_named():

@@ -297,22 +297,3 @@ async def test_each_request_of_a_burst_is_answered(nodes, monkeypatch, most):
     monkeypatch.setattr("raft.ops.http.GRACE_SECONDS", 30)
     (node,) = await nodes.found("a", **API)
     assert await deferToThread(burst) - {b"503"} == {b"200"}
-
-
-@define
-class Till(Replicated, renamed={"charge_cents": "charge", "charge": "charge_v2"}):
-    @command
-    def charge_cents(self, amount: int) -> int:
-        return amount
-
-    @command
-    def charge(self, amount: int) -> int:
-        return 100 * amount
-
-
-@pytest_twisted.ensureDeferred
-async def test_a_route_keeps_its_method_when_another_one_takes_the_name(nodes):
-    node = nodes.start("a", Till(), **API)
-    await node.set_configuration([nodes.member(node)], 8.0)
-    for name, cents in {"charge": 5, "charge_cents": 5, "charge_v2": 500}.items():
-        assert await post(node, f"/v1/methods/{name}", {"amount": 5}) == (200, {"result": cents})

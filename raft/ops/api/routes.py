@@ -143,9 +143,9 @@ def routes_of(machine: object) -> dict[str, Route]:
         "/v1/sessions/close": Route("close", "Close a session.", SessionName, bool, _session_id),
     }
     for each in plan.operations.values() if (plan := plan_in(machine)) else ():
-        routes.setdefault(f"/v1/methods/{each.name}", _method(each))
-        # A renamed method keeps its original path, even if another method has that name now.
-        routes[f"/v1/methods/{each.stored_name}"] = _method(each)
+        # A renamed method also stays reachable under its original path.
+        for name in (each.name, each.stored_name):
+            routes.setdefault(f"/v1/methods/{name}", _method(each))
     return routes
 
 
