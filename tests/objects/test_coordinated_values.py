@@ -106,6 +106,9 @@ def test_a_cluster_becomes_coordinated_after_restoring_an_empty_backup(writes_fi
         with cluster.blocking_coordination().lock("import") as hold:
             assert hold.token > 1 << 32
         cluster.advance(15)
+        # The lock's lease keeps entries coming, so a follower may be one behind.
+        nodes = cluster.nodes.values()
+        cluster.until(lambda: len({each.replica.last_applied for each in nodes}) == 1)
         states = {b"".join(each.replica.machine.snapshot()) for each in cluster.nodes.values()}
         assert (len(states), cluster.failures()) == (1, {})
 
