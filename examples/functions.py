@@ -24,7 +24,10 @@ async def main(_reactor: object, directory: str) -> None:
 
     index = raft.status("b")["last_applied"]
     assert isinstance(index, int)
-    print((await raft.get_entry("b", index))["command"])
+    # The leader appends entries of its own, so the write need not be the last one.
+    while (entry := await raft.get_entry("b", index))["kind"] != "command":
+        index -= 1
+    print(entry["command"])
 
     for name in ("a", "b", "c"):
         await raft.stop_node(name)

@@ -58,7 +58,8 @@ async def test_a_peer_is_a_name_or_a_name_with_an_endpoint(names: tuple[str, ...
         assert await asked == [b"v"]
         assert isinstance(await outcome(raft.read(peer, 1, consistency="any")), errors.BadCommand)
         last: Any = raft.status(there[0])["commit_index"]
-        entry = await raft.get_entry(peer, last)
+        while (entry := await raft.get_entry(peer, last))["kind"] in ("quota", "version"):
+            last -= 1
         assert entry["command"] == ["append", f"k{number}", b"v"]
         assert isinstance(await outcome(raft.get_entry(peer, 10**9)), errors.NotFound)
         refused = await outcome(raft.write(peer, ["nonsense"]))
