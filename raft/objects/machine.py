@@ -321,9 +321,10 @@ class ObjectMachine:
         self._activate_schema(during)
         self.context, self.is_migrating = context, True
         try:
-            with migrations.no_full_collections(), decimal.localcontext(DECIMALS):
+            with decimal.localcontext(DECIMALS):
                 work = partial(self._guarding_attributes, function, self._instance)
-                return self._state.migrate(during, work)
+                migrate = partial(self._state.migrate, during, work)
+                return migrations.without_full_collections(migrate)
         except BaseException as error:
             self._activate_schema(before)
             is_local = isinstance(error, MemoryError | RecursionError | OSError)

@@ -10,7 +10,6 @@ import gc
 import inspect
 import traceback
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
 from types import FunctionType
 from typing import Any, Final, TypeVar
 
@@ -151,16 +150,16 @@ def between(before: Schema, after: Schema) -> Schema:
     return replace(after, state=before.state | after.state)
 
 
-@contextmanager
-def no_full_collections() -> Iterator[None]:
-    """Let the garbage collector examine only young objects, which frees most cyclic garbage.
+def without_full_collections(work: Callable[[], bytes]) -> bytes:
+    """Call `work` while the garbage collector examines only young objects.
 
-    A full collection of millions of rows would hold the GIL for too long.
+    That frees most cyclic garbage. A full collection of millions of rows would hold the GIL for too
+    long. This is no `contextmanager`, which cannot pass on an exception that is a frozen dataclass.
     """
     before = gc.get_threshold()
     gc.set_threshold(before[0], before[1], _NEVER)
     try:
-        yield
+        return work()
     finally:
         # Otherwise another node of this process is migrating, and restores the thresholds.
         if before[2] != _NEVER:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import math
+from dataclasses import dataclass
 
 import pytest
 from attrs import Factory, define, frozen
@@ -173,6 +174,24 @@ def test_after_a_migration_has_raised_the_cluster_goes_on_as_before(hotel, cure)
         restart_all(hotel)
         assert hotel.read(["state"]) == [1, 0, ["Lovelace", "Turing"]]
     assert (hotel.failures(), hotel.problems()) == ({}, [])
+
+
+def test_the_status_names_a_frozen_exception_of_a_migration(hotel):
+    @dataclass(frozen=True)
+    class NoSurname(Exception):
+        number: int
+
+    @define
+    class Failing(Hotel, version=2):
+        @migration(2)
+        def check_names(self) -> None:
+            raise NoSurname(1)
+
+    add(hotel, "Plato")
+    roll_out(hotel, Failing)
+    hotel.advance(5)
+    error = hotel.nodes[hotel.leader].status()["migration_error"]
+    assert "check_names() raised NoSurname in " in error
 
 
 def test_a_failed_migration_stays_failed_when_all_nodes_get_corrected_code_at_once(hotel):
