@@ -253,6 +253,28 @@ def test_corrected_code_waits_for_a_skip_that_a_new_leader_has_yet_to_commit(ste
         add(hotel, "Alan Turing")
 
 
+def test_a_start_does_not_trust_a_skip_that_is_not_committed():
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        add(hotel, "Plato")
+        roll_out(hotel, Renamed)
+        hotel.advance(20)
+        leader, others = hotel.leader, sorted(hotel.nodes.keys() - {hotel.leader})
+        log = hotel.nodes[leader].context.server.log
+        skip_index = log.last_index + 2
+        hotel.caller.finalize_upgrade(1).addErrback(lambda _: None)
+        hotel.until(lambda: log.last_index == skip_index)
+        for id in others:
+            hotel.crash(id)
+        hotel.advance(0.05)
+        hotel.crash(leader)
+        for id in [*others, leader]:
+            hotel.install(id, Corrected)
+            hotel.advance(5)
+        assert hotel.failures() == {}
+        assert hotel.read(["state"]) == [1, 0, [""]]
+        assert len({each.status()["digest"] for each in hotel.nodes.values()}) == 1
+
+
 def test_corrected_code_waits_for_the_skip_while_its_disk_is_full():
     with Deployment(Hotel, upgrades="manual") as hotel:
         add(hotel, "Plato")

@@ -88,6 +88,9 @@ def _is_usable(stored: Checkpoint, replica: Replica, recovered: Recovered) -> bo
     index = stored.last_index
     if replica.is_durable or index <= replica.last_applied:
         return False
+    # A skip entry beyond the checkpoint may be uncommitted, and another leader may replace it.
+    if any(replica.last_applied < named <= index < at for at, named in recovered.skips.items()):
+        return False
     # If a command was skipped after this node had applied it, the state is meant to change.
     skipped = replica.skips.done | {each for each in recovered.skips.values() if each <= index}
     term = next((run.term for run in recovered.runs if index < run.end), None)
