@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import inspect
+import os
+import threading
 from collections.abc import Iterator, Mapping
 from functools import cached_property
 from types import CellType
@@ -37,6 +39,15 @@ RESERVED: Final = frozenset("active_version changes context next_change observe 
 """The names that `Replicated` and the proxies use."""
 
 _UNORDERED: Final = frozenset({"None", "record", "union"})
+
+_planning: Final = threading.RLock()
+"""The analysis iterates over the attributes of a class, so no other thread may add its plan."""
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(
+        before=_planning.acquire,
+        after_in_parent=_planning.release,
+        after_in_child=_planning.release,
+    )
 
 
 @frozen
@@ -124,7 +135,8 @@ def plan_of(kind: Any) -> Plan:
     Raises `BadConfiguration`, with the remedy, if the class cannot be replicated.
     """
     if "_class_plan" not in vars(kind):
-        kind._class_plan = _plan(kind)
+        with _planning:
+            kind._class_plan = vars(kind).get("_class_plan") or _plan(kind)
     plan: Plan = kind._class_plan
     return plan
 

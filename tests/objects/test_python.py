@@ -5,6 +5,7 @@ from __future__ import annotations
 import decimal
 import math
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from decimal import Decimal
 from zoneinfo import ZoneInfo
@@ -578,3 +579,19 @@ def test_an_empty_backup_that_a_validator_refused_in_an_old_log_stays_a_refusal(
         list(strict.checking(iter(chunks)))
     with pytest.raises(ValueError, match="must be >= 1"):
         strict.restore(iter(chunks))
+
+
+def test_threads_can_make_the_first_proxies_of_a_class_at_once():
+    source = storing("int", "1") + "".join(
+        f"    @command\n    def put{number}(self) -> None: ...\n" for number in range(20)
+    )
+    interval = sys.getswitchinterval()
+    sys.setswitchinterval(1e-5)
+    try:
+        with ThreadPoolExecutor(8) as pool:
+            for _ in range(20):
+                remote = type("Remote", (BlockingProxy, load(source).App), {})
+                proxies = pool.map(remote, [node_of(source)] * 8)
+                assert [each.put() for each in list(proxies)] == [None] * 8
+    finally:
+        sys.setswitchinterval(interval)
