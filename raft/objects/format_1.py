@@ -17,6 +17,7 @@ faults of that format stay until the leader switches to format 2. The difference
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from types import CellType
 from typing import Any
@@ -35,6 +36,7 @@ class InstanceConverter(Converter):
     def __init__(self, annotation: Any, path: str, use: Use, own: Shape, active: Shape) -> None:
         super().__init__(annotation, path, use, shape_of(own), shape_of(active))
         self._needs_decoding = True
+        self._is_only_wider = _is_only_wider(own, active)
         self._has_lists = any(each.kind == "list" for each in own.walk())
         if use is Use.STORED and not self.is_in_force and (normal := self.normalizer()) is not None:
             # A field that this code has added must not show what a stored subclass has left.
@@ -44,18 +46,35 @@ class InstanceConverter(Converter):
     def checked(self, value: object) -> tuple[Any, bytes, Any]:
         """See `Converter`."""
         plain = to_plain(value)
-        if self._older is not None:
-            plain = projected(plain, self._active)
+        known = plain if self._older is None else projected(plain, self._active)
+        if not self._is_only_wider:
+            plain = known
         # Code with the schema's own type encodes first, and both must raise the same class.
         content = encode_as_given(plain)
         if self._older is not None:
-            from_plain(plain, self._older)
+            from_plain(known, self._older)
         return plain, content, self.decode(content)
 
     def canonical(self, content: bytes) -> bytes:
         """See `Converter`. Lists are sorted too, because a tuple may have been built from a set."""
         content = self.sorted_again(content)
         return encode_as_given(_sorted(msgpack.decode(content))) if self._has_lists else content
+
+
+def _is_only_wider(own: Shape, active: Shape) -> bool:
+    """Return whether `own` has wider types than `active`, and no further fields.
+
+    Such code keeps a value's further attributes, as the code of `active` does. After the changes
+    that txraft 0.1 allowed, it dropped them, and nodes must still agree with it.
+    """
+
+    def names(shape: Shape) -> Counter[str]:
+        return Counter(name for each in shape.walk() for name in each.fields)
+
+    def types(shape: Shape) -> Counter[object]:
+        return Counter((each.kind, *sorted(each.limits.items())) for each in shape.walk())
+
+    return names(own) == names(active) and types(own) != types(active)
 
 
 def _sorted(plain: Any) -> Any:

@@ -18,6 +18,7 @@ from typing import Any, Final
 from uuid import UUID
 
 import msgspec
+from msgspec import UNSET
 from msgspec import inspect as types
 
 from raft.canonical import NAN
@@ -77,7 +78,7 @@ class Use(enum.Enum):
     STORED = "It must come back equal, or with the same plain form."
     ARGUMENT = "It may also be in its plain form, such as a string for a UUID."
     TIMER = "Like an argument, but no set, whose order would depend on each node's classes."
-    RESULT = "It may also be of a subclass, which is cut to the annotated class."
+    RESULT = "It may also be a dict or another record, which is cut to the annotated class."
     ANSWER = "The result of a query, which only one node computes, may also be a set."
 
 
@@ -226,10 +227,25 @@ class _Builder:
         for each in info.fields:
             member = self.of(each.type, f"{path}.{each.name}")[1]
             fields.append((each.name, each.encode_name, _final_type(each.type), member))
+        # msgspec leaves out the value `UNSET`, and does not report it as a field's default.
+        optional = {
+            each.name
+            for each in info.fields
+            if not each.required and each.default is each.default_factory is msgspec.NODEFAULT
+        }
+
+        def cut(other: Any) -> Any:
+            """Keep only the annotated fields of a dict or another record, as later code will."""
+            if not isinstance(other, dict):
+                other = {at: getattr(other, name, UNSET) for name, at, _, _ in fields}
+            given = ((at, member, other.get(at, UNSET)) for _, at, _, member in fields)
+            return {at: member(found) for at, member, found in given if found is not UNSET}
 
         def flatten(value: Any) -> Any:
             if type(value) is not kind:
                 if not isinstance(value, kind):
+                    if self._use is Use.RESULT and (isinstance(value, dict) or _is_record(value)):
+                        return cut(value)
                     return self._unexpected(value, kind.__name__, path)
                 if not cuts:
                     raise BadValue(
@@ -239,7 +255,10 @@ class _Builder:
             flat = {}
             for name, stored_name, final, member in fields:
                 found = getattr(value, name)
-                flat[stored_name] = found if type(found) is final else member(found)
+                if type(found) is final:
+                    flat[stored_name] = found
+                elif found is not UNSET or name not in optional:
+                    flat[stored_name] = member(found)
             return flat
 
         if not self._drops_defaults:
@@ -272,6 +291,10 @@ def _class_of(info: Any) -> type:
     return kind
 
 
+def _is_record(value: object) -> bool:
+    return any(hasattr(value, each) for each in _RECORD_MARKS)
+
+
 def _default_of(field: Any) -> Any:
     has_factory = field.default_factory is not msgspec.NODEFAULT
     return field.default_factory() if has_factory else field.default
@@ -295,7 +318,7 @@ def plain_of(value: object, path: str, depth: int) -> Any:
     """
     if isinstance(value, set | frozenset):
         raise BadValue(f"{path}: a set has another order on each node, so sort it")
-    if any(hasattr(value, each) for each in _RECORD_MARKS):
+    if _is_record(value):
         raise BadValue(
             f"{path} must be a plain value, and a record's fields may differ between releases; "
             f"put the fields of {type(value).__name__} that you need into a list or a dict"

@@ -100,3 +100,73 @@ def test_a_reserved_first_name_is_named():
     )
     with pytest.raises(BadConfiguration, match=r"App\.record: .* its first name, usage,"):
         IStateMachine(module.App())
+
+
+RECEIPTS = """
+@frozen
+class Receipt:
+    note: %s
+@frozen
+class CardReceipt(Receipt):
+    card: str = ""
+@frozen
+class Order:
+    note: str
+    card: str
+@define
+class App(Replicated):
+    @command
+    def pay(self) -> Receipt: return %s
+"""
+
+
+@pytest.mark.parametrize(("format", "further"), [(1, {"card": "visa"}), (2, {})])
+@pytest.mark.parametrize(
+    "result",
+    [
+        "CardReceipt('thanks', 'visa')",
+        "Order('thanks', 'visa')",
+        "dict(note='thanks', card='visa')",
+    ],
+)
+def test_a_wider_type_does_not_change_a_result_with_further_fields(result, format, further):
+    former = node_of(RECEIPTS % ("str", result), format)
+    wider = upgraded(former, RECEIPTS % ("str | None", result))
+    assert former.write(["pay"]) == wider.write(["pay"]) == {"note": "thanks", **further}
+
+
+def test_a_new_field_cuts_a_result_as_in_the_first_release():
+    result = "dict(note='thanks', card='visa')"
+    former = node_of(RECEIPTS % ("str", result), 1)
+    larger = upgraded(former, RECEIPTS % ("str\n    tip: int = 0", result))
+    assert larger.write(["pay"]) == {"note": "thanks"}
+
+
+QUOTAS = """
+from msgspec import UNSET, UnsetType
+@dataclasses.dataclass(frozen=True)
+class Account:
+    name: str
+    quota: int | UnsetType = UNSET
+@define
+class App(Replicated):
+    first: Account | None = None
+    accounts: Table[int, Account] = Factory(Table)
+    @command
+    def open(self, name: str) -> Account:
+        self.first = self.accounts[1] = Account(name or UNSET)
+        return self.first
+"""
+
+
+@pytest.mark.parametrize("format", [1, 2])
+def test_a_field_that_is_unset_is_left_out(format):
+    node = node_of(QUOTAS, format)
+    assert node.write(["open", {"name": "a"}]) == {"name": "a"}
+    restored = upgraded(node, QUOTAS).instance
+    assert repr(restored.first) == repr(restored.accounts[1]) == "Account(name='a', quota=UNSET)"
+
+
+def test_a_required_field_cannot_be_unset():
+    with pytest.raises(BadValue, match="name: expected str, got UnsetType"):
+        node_of(QUOTAS).write(["open", {"name": ""}])
