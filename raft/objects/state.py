@@ -44,7 +44,7 @@ NO_ROW: Final[tuple[Any, Any, Any]] = (MISSING, None, None)
 
 T = TypeVar("T")
 Savepoint = tuple[int, tuple[Any, ...], list[tuple[list[Any], int]]]
-"""The length of the undo log, the values of all fields, and each list among them with its length."""
+"""The length of the undo log, the values of all fields, and the lists among them with lengths."""
 
 _assign: Final = object.__setattr__
 _encode: Final = msgspec.msgpack.Encoder().encode
