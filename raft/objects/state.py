@@ -43,8 +43,8 @@ SLICE_ROWS: Final = 200
 NO_ROW: Final[tuple[Any, Any, Any]] = (MISSING, None, None)
 
 T = TypeVar("T")
-Savepoint = tuple[int, tuple[Any, ...], list[tuple[list[Any], int]]]
-"""The length of the undo log, the values of all fields, and the lists among them with lengths."""
+Savepoint = tuple[int, tuple[Any, ...], list[tuple[list[Any], list[Any]]]]
+"""The length of the undo log, the values of all fields, and each list among them with a copy."""
 
 _assign: Final = object.__setattr__
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -285,16 +285,16 @@ class State:
     def savepoint(self) -> Savepoint:
         """Return a savepoint within the running command, for `roll_back`."""
         values = self._read(self._instance)
-        # `+=` extends a list that was given for a tuple in place, until the command commits.
-        # Copying the values, or searching inside them, would make inner commands slow.
-        lists = [(each, len(each)) for each in values if type(each) is list]
+        # A list that was given for a tuple can change in place until the command commits.
+        # Searching inside the values would make each inner command as slow as a commit.
+        lists = [(each, each[:]) for each in values if type(each) is list]
         return len(self.undo or ()), values, lists
 
     def roll_back(self, savepoint: Savepoint | None = None) -> None:
         """Undo the running command, or its part after a savepoint."""
         undo, (kept, values, lists) = self.undo or [], savepoint or (0, self._values, [])
-        for each, length in lists:
-            del each[length:]
+        for each, items in lists:
+            each[:] = items
         while len(undo) > kept:
             storage, key, row, _ = undo.pop()
             storage.rows.exchange(key, row)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import tracemalloc
-
 import pytest
 
 from raft.errors import BadConfiguration
@@ -172,15 +170,3 @@ def test_a_field_that_is_unset_is_left_out(format):
 def test_a_required_field_cannot_be_unset():
     with pytest.raises(BadValue, match="name: expected str, got UnsetType"):
         node_of(QUOTAS).write(["open", {"name": ""}])
-
-
-def test_an_inner_command_does_not_copy_a_list_in_a_field():
-    node = node_of(GUESTS)
-    node.instance.guests = ["early"] * 100_000
-    tracemalloc.start()
-    try:
-        node.machine.begin_nested()
-        peak_bytes = tracemalloc.get_traced_memory()[1]
-    finally:
-        tracemalloc.stop()
-    assert peak_bytes < 100_000

@@ -7,6 +7,7 @@ import sys
 import pytest
 from attrs import Factory, define
 
+from raft.codec import Codec
 from raft.errors import BadConfiguration, CommandError, CommandFailed, LeaseLost, LimitReached
 from raft.interfaces import IStateMachine
 from raft.objects import Coordinated, DeferredProxy, Replicated, Table, command, query
@@ -116,6 +117,25 @@ def test_the_number_of_timers_has_a_limit(theatre, monkeypatch):
         theatre.run(theatre.hall.reserve(seat, "Ada"))
     with pytest.raises(LimitReached, match="timers"):
         theatre.run(theatre.hall.reserve("C", "Ada"))
+
+
+def test_a_timer_with_a_name_above_the_size_limit_of_commands_fires():
+    @define
+    class Alarm(Coordinated):
+        rings: int = 0
+
+        @command
+        def set(self) -> None:
+            self.start_timer("x" * 512, 1, self.ring)
+
+        @command
+        def ring(self) -> int:
+            self.rings += 1
+            return self.rings
+
+    with Deployment(Alarm, codec=Codec(limit_bytes=256)) as cluster:
+        cluster.write(["set"])
+        assert (cluster.failures(), cluster.write(["ring"])) == ({}, 2)
 
 
 @pytest.mark.parametrize("seconds", [-1, float("nan"), float("inf")])

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from attrs import define
 
+from raft.codec import PLAIN
 from raft.errors import RaftError
 from raft.internal_interfaces import ITimerMachine
 from raft.node.requests.answers import Outcome
@@ -56,7 +57,8 @@ class DueTimers:
             self._wake_in(self._not_before - now)
         else:
             self._is_in_flight = True
-            payloads = [context.replica.codec.encode(each) for each in commands]
+            # The size limit for clients' commands may be below the length of a timer's name.
+            payloads = [PLAIN.encode(each) for each in commands]
             deadline = now + context.server.options.election_timeout_seconds
             answered = partial(self._answered, len(payloads), self.turn.applying.seconds)
             self.turn.pending.write(Batch(payloads, deadline, answered))
