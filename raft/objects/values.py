@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
+from functools import cache, partial
 from typing import Any, Final
 from uuid import UUID
 
@@ -30,6 +31,7 @@ from raft.objects.shapes import (
     from_plain,
     projected,
     scalar_type,
+    shape_of,
     strict_type,
     to_plain,
 )
@@ -234,18 +236,14 @@ class _Builder:
             if not each.required and each.default is each.default_factory is msgspec.NODEFAULT
         }
 
-        def cut(other: Any) -> Any:
-            """Keep only the annotated fields of a dict or another record, as later code will."""
-            if not isinstance(other, dict):
-                other = {at: getattr(other, name, UNSET) for name, at, _, _ in fields}
-            given = ((at, member, other.get(at, UNSET)) for _, at, _, member in fields)
-            return {at: member(found) for at, member, found in given if found is not UNSET}
+        shape = cache(partial(shape_of, info.cls, path))
 
         def flatten(value: Any) -> Any:
             if type(value) is not kind:
                 if not isinstance(value, kind):
                     if self._use is Use.RESULT and (isinstance(value, dict) or _is_record(value)):
-                        return cut(value)
+                        # Later code cuts it to the schema in force, and must get the same.
+                        return projected(to_plain(value), shape())
                     return self._unexpected(value, kind.__name__, path)
                 if not cuts:
                     raise BadValue(

@@ -32,7 +32,8 @@ class App(Replicated):
     guests: tuple[str, ...] = ()
     @command
     def invite(self) -> None:
-        self.guests += ("late",)
+        self.guests += ("also",)
+        self.guests.sort()
         raise LookupError
     @command
     def plan(self) -> None:
@@ -113,6 +114,7 @@ class CardReceipt(Receipt):
 class Order:
     note: str
     card: str
+    def tip(self): ...
 @define
 class App(Replicated):
     @command
@@ -135,9 +137,10 @@ def test_a_wider_type_does_not_change_a_result_with_further_fields(result, forma
     assert former.write(["pay"]) == wider.write(["pay"]) == {"note": "thanks", **further}
 
 
-def test_a_new_field_cuts_a_result_as_in_the_first_release():
-    result = "dict(note='thanks', card='visa')"
-    former = node_of(RECEIPTS % ("str", result), 1)
+@pytest.mark.parametrize("format", [1, 2])
+def test_a_new_field_cuts_a_result_as_in_the_first_release(format):
+    result = "Order('thanks', 'visa')"
+    former = node_of(RECEIPTS % ("str", result), format)
     larger = upgraded(former, RECEIPTS % ("str\n    tip: int = 0", result))
     assert larger.write(["pay"]) == {"note": "thanks"}
 
