@@ -69,6 +69,9 @@ class DueTimers:
         # Only the time to apply counts, because smaller batches would not commit any faster.
         seconds = max(self.turn.applying.seconds - before + now - context.server.now, 1e-6)
         self._most = max(1, min(8 * count, MOST_TIMERS, int(count * BATCH_SECONDS / seconds)))
+        if isinstance(result, RaftError):
+            # A batch that has timed out is not applied yet, so its time is unknown.
+            self._most = 1
         if isinstance(result, RaftError) or result[0][0]:
             self._not_before = now + BACKOFF_SECONDS
 
