@@ -124,6 +124,8 @@ class BlockingClient:
         )
         self._codec = ClientCodec(codec)
         self._has_sessions = sessions
+        self._may_resume = session is not None
+        """Whether the program has given or taken the session, and so relies on its numbers."""
         self._is_monotonic = monotonic
         self._is_closed = False
         self._process = self._new_state(session)
@@ -382,6 +384,7 @@ class BlockingClient:
         It is None while no session is open. Pass it as `session` to the client of the restarted
         program.
         """
+        self._may_resume = True
         return self._state.writes.session
 
     @property
@@ -398,6 +401,7 @@ class BlockingClient:
         """Open a session unless one is open already; return the value of `session`."""
         if not self._has_sessions:
             raise BadConfiguration("sessions: open_session requires sessions=True")
+        self._may_resume = True
         with self._time(timeout) as remaining:
             return self._state.writes.open(remaining)
 

@@ -2,7 +2,8 @@
 
 A method must get the values that its caller gave, so a call has all given arguments. But a node
 refuses an argument or field that its schema does not have yet. If the refused value is a default,
-the call is sent again without it.
+the call is sent again without it. A command that can be sent only once leaves out its defaults from
+the start; the schema guards them.
 """
 
 from __future__ import annotations
@@ -37,13 +38,12 @@ class Call:
 
     Attributes:
         request: the plain value to send.
-        tries: how often it was sent again because the cluster was not ready.
     """
 
-    __slots__ = ("_others", "request", "tries")
+    __slots__ = ("_others", "request")
 
     def __init__(self, request: list[Any], others: dict[str, list[Any]]) -> None:
-        self.request, self._others, self.tries = request, others, 0
+        self.request, self._others = request, others
 
     def try_another_form(self, error: CommandError) -> bool:
         """Rewrite `request` with another encoding of the argument that a node has refused.
@@ -84,9 +84,18 @@ class CallEncoder:
             for name, each in signature.parameters.items()
             if each.default is not each.empty
         }
+        # A default arrives as it is written, so 0 cannot stand for a given 0.0.
+        self._omits = {
+            name
+            for name, default in self._defaults.items()
+            if is_command and content_of(signature.parameters[name].default) == default
+        }
 
-    def call(self, args: tuple[object, ...], named: Mapping[str, object]) -> Call:
-        """Return a call with these arguments; raise `BadCommand` for a bad one."""
+    def call(self, args: tuple[object, ...], named: Mapping[str, object], may_repeat: bool) -> Call:
+        """Return a call with these arguments; raise `BadCommand` for a bad one.
+
+        Unless `may_repeat`, a command has only one form.
+        """
         given = dict(zip(self._full, args, strict=False), **named)
         plain = self._checked(given, args, named)
         others: dict[str, list[Any]] = {}
@@ -100,7 +109,10 @@ class CallEncoder:
         for name, default in self._defaults.items():
             if name in given and content_of(self._full[name](given[name])) == default:
                 others.setdefault(name, []).append(_LEFT_OUT)
-        return Call([self._stored_name, plain], others)
+                if name in self._omits and not may_repeat:
+                    del plain[name]
+        is_only_form = self._is_command and not may_repeat
+        return Call([self._stored_name, plain], {} if is_only_form else others)
 
     def arguments(self, args: tuple[object, ...], named: Mapping[str, object]) -> dict[str, Any]:
         """Return the plain form of a timer's arguments; raise `BadCommand` for a bad one."""

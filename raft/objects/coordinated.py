@@ -56,7 +56,7 @@ class Coordinated(Replicated):
 
         Args:
             name: the timer's name, at most 512 bytes.
-            seconds: the delay, from 0 to 3,650 days. Time without a leader does not count.
+            seconds: the delay, from 0 to ten years. Time without a leader does not count.
             call: the command, such as `self.expire`.
             *args: its arguments.
             **named: its arguments by name.

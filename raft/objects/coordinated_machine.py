@@ -74,9 +74,8 @@ class _Coordination(CoordinationMachine):
 
     def check(self, conditions: list[Any]) -> None:
         """Raise `CommandError` unless all conditions are true; change nothing."""
-        if not self.is_ready:
-            raise CommandError("not-ready", "the cluster was just restored; try again in a second")
-        if not transactions.are_true(self._current, conditions):
+        # It is not ready after a restore or a recovery, which ends all leases.
+        if not (self.is_ready and transactions.are_true(self._current, conditions)):
             raise CommandError("no-lease", "the lock or the job is no longer this caller's")
 
 

@@ -72,7 +72,20 @@ def migrations_of(kind: Any) -> dict[int, Any]:
                 f"{kind.__name__}.{name}(): an override or a decorator hides this migration; write "
                 f"@migration({missed[0]}) as the first line above the method"
             )
+    _check_bases(kind)
     return dict(sorted(found.items()))
+
+
+def _check_bases(kind: Any) -> None:
+    """Raise `BadConfiguration` if a base class's migration hides that of an unrelated one."""
+    first: dict[str, type] = {}
+    for base in kind.__mro__:
+        for name in (name for name, member in vars(base).items() if _is_marked(member)):
+            if not issubclass(owner := first.setdefault(name, base), base):
+                raise BadConfiguration(
+                    f"{kind.__name__}.{name}(): the migration of {owner.__name__} hides that of "
+                    f"{base.__name__}; override it in {kind.__name__}, and call both there"
+                )
 
 
 def _is_marked(member: object) -> bool:

@@ -4,6 +4,10 @@ A proxy class inherits from one of these and from the replicated class, in this 
 applied exactly once, and queries are linearizable. A call raises the method's `Refusal`,
 `BadCommand` for a bad argument, `CommandFailed` if the method raised something else, and otherwise
 what the client or node raises. After any `Refused` error nothing has changed.
+
+A refused command that is sent again is a second write. Later calls could overtake it, and it takes
+another number of the session, which a program that resumes the session would use again. So only a
+`BlockingProxy` repeats a command in another form, and only if its client's session is not saved.
 """
 
 from __future__ import annotations
@@ -42,7 +46,6 @@ from raft.objects.shapes import PLAIN_ERRORS, from_plain
 
 PAUSE_SECONDS: Final = 0.1
 """The backoff of `next_change` while the cluster has no leader."""
-READY_TRIES: Final = 50
 
 _UNCHANGED: Final[Any] = UNSET
 _OF_COORDINATION: Final = {"no-lease": LeaseLost, "full": LimitReached}
@@ -205,17 +208,13 @@ class _Proxy(Remote):
             text = f"the result of {operation.name}() does not fit this code: {error}"
             raise kind(text) from error
 
-    def _retry_seconds(self, error: CommandError, call: Call) -> float:
-        """Return how long to wait before a refused call is sent again, or raise its typed error."""
+    def _rewrite(self, error: CommandError, call: Call) -> None:
+        """Prepare a refused call to be sent in another form, or raise its typed error."""
         if call.try_another_form(error):
-            return 0.0
-        if self._is_coordinated:
-            # After a restore, locks and queues are not ready for a moment.
-            if error.reason == "not-ready" and call.tries < READY_TRIES:
-                call.tries += 1
-                return PAUSE_SECONDS
-            if error.reason in _OF_COORDINATION and error.reason not in self._plan.refusals:
-                raise _OF_COORDINATION[error.reason](error.detail) from None
+            return
+        is_of_coordination = self._is_coordinated and error.reason not in self._plan.refusals
+        if is_of_coordination and error.reason in _OF_COORDINATION:
+            raise _OF_COORDINATION[error.reason](error.detail) from None
         raise self._plan.typed(error) from None
 
     def _change_request(self, after: Change | None) -> Any:
@@ -277,7 +276,7 @@ class DeferredProxy(_Proxy, ReturnsDeferreds):
     def _call(self, name: str, /, *args: object, **named: object) -> Deferred[Any]:
         operation = self._operation(name)
         try:
-            return self._sent(operation, operation.encoder.call(args, named))
+            return self._sent(operation, operation.encoder.call(args, named, may_repeat=False))
         except BadCommand as error:
             return fail(error)
 
@@ -290,8 +289,7 @@ class DeferredProxy(_Proxy, ReturnsDeferreds):
     def _failed(self, failure: Failure, operation: Operation, call: Call) -> Any:
         if not isinstance(error := failure.value, CommandError):
             return failure
-        if seconds := self._retry_seconds(error, call):
-            return deferLater(self._via.reactor, seconds, self._sent, operation, call)
+        self._rewrite(error, call)
         return self._sent(operation, call)
 
     def next_change(self, after: Change | None = None) -> Deferred[Change]:
@@ -317,14 +315,13 @@ class AsyncProxy(_Proxy, ReturnsCoroutines):
 
     async def _call(self, name: str, /, *args: object, **named: object) -> Any:
         operation = self._operation(name)
-        call = operation.encoder.call(args, named)
+        call = operation.encoder.call(args, named, may_repeat=False)
         while True:
             try:
                 sent: Awaitable[Any] = self._send(operation, call)
                 return self._result(await sent, operation)
             except CommandError as error:
-                if seconds := self._retry_seconds(error, call):
-                    await self._sleep(seconds)
+                self._rewrite(error, call)
 
     async def next_change(self, after: Change | None = None) -> Change:
         """Return the changes since `after`, or at once the current revision if it is None.
@@ -348,13 +345,12 @@ class BlockingProxy(_Proxy):
 
     def _call(self, name: str, /, *args: object, **named: object) -> Any:
         operation = self._operation(name)
-        call = operation.encoder.call(args, named)
+        call = operation.encoder.call(args, named, not getattr(self._via, "_may_resume", False))
         while True:
             try:
                 return self._result(self._send(operation, call), operation)
             except CommandError as error:
-                if seconds := self._retry_seconds(error, call):
-                    self._sleep(seconds)
+                self._rewrite(error, call)
 
     def next_change(self, after: Change | None = None) -> Change:
         """Return the changes since `after`, or at once the current revision if it is None.

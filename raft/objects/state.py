@@ -318,7 +318,8 @@ class State:
             self.undo = written = _WrittenTables(self)
             for storage in self._tables.values():
                 storage.decode = storage.counting_decode  # type: ignore[method-assign]
-            run()
+            if run() is not None:
+                raise BadValue("it must return None; a coroutine or a generator would not run")
             self._refuse_retired(written.tables, during)
             effects = self.commit()[1]
             tables = sorted(each.field.stored_name for each in written.tables if each.is_active)

@@ -78,7 +78,7 @@ class Use(enum.Enum):
     """The purpose of a value, which decides how far the value may differ from its annotation."""
 
     STORED = "It must come back equal, or with the same plain form."
-    ARGUMENT = "It may also be in its plain form, such as a string for a UUID."
+    ARGUMENT = "It may also be in its plain form, or of a subclass that adds no field."
     TIMER = "Like an argument, but no set, whose order would depend on each node's classes."
     RESULT = "It may also be a dict or another record, which is cut to the annotated class."
     ANSWER = "The result of a query, which only one node computes, may also be a set."
@@ -237,6 +237,10 @@ class _Builder:
         }
 
         shape = cache(partial(shape_of, info.cls, path))
+        stored_names = {each.encode_name for each in info.fields}
+
+        def is_whole_argument(value: Any) -> bool:
+            return self._use is Use.ARGUMENT and to_plain(value).keys() <= stored_names
 
         def flatten(value: Any) -> Any:
             if type(value) is not kind:
@@ -245,7 +249,7 @@ class _Builder:
                         # Later code cuts it to the schema in force, and must get the same.
                         return projected(to_plain(value), shape())
                     return self._unexpected(value, kind.__name__, path)
-                if not cuts:
+                if not (cuts or is_whole_argument(value)):
                     raise BadValue(
                         f"{path}: a {type(value).__name__} would come back as a {kind.__name__}; "
                         f"give {kind.__name__} the fields of its subclasses, as optional ones"
@@ -314,6 +318,8 @@ def plain_of(value: object, path: str, depth: int) -> Any:
     A record is refused, because no schema says which of its fields all nodes have. The keys of a
     dict are sorted, because their order may come from such fields.
     """
+    if isinstance(value, enum.Enum):
+        return plain_of(value._value_, path, depth)
     if isinstance(value, set | frozenset):
         raise BadValue(f"{path}: a set has another order on each node, so sort it")
     if _is_record(value):

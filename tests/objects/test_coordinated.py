@@ -2,16 +2,27 @@
 
 from __future__ import annotations
 
+import enum
 import sys
 
 import pytest
 from attrs import Factory, define
+from twisted.internet.defer import gatherResults
 
 from raft.codec import Codec
-from raft.errors import BadConfiguration, CommandError, CommandFailed, LeaseLost, LimitReached
+from raft.errors import (
+    BadConfiguration,
+    CommandError,
+    CommandFailed,
+    LeaseLost,
+    LimitReached,
+    Timeout,
+)
 from raft.interfaces import IStateMachine
 from raft.objects import Coordinated, DeferredProxy, Replicated, Table, command, query
 from raft.objects import timers as timers_module
+from raft.objects.coordinated_machine import CoordinatedMachine
+from raft.objects.values import BadValue, plain_of
 from raft.replica.machine import CommandContext
 from raft.testing import SimCluster, check_determinism
 from tests.node.deployment import Deployment, roll_out, skip_the_failure
@@ -386,3 +397,78 @@ def test_jobs_can_be_put_from_the_switch_on():
         machine.switch_to(schema, context)
     machine.apply(["flood", {"count": 1}], context)
     assert sum(machine.query(["queue", "mail"]).values()) == 1
+
+
+@define
+class Journal(Coordinated):
+    lines: tuple[str, ...] = ()
+
+    @command
+    def note(self, line: str) -> None:
+        self.lines += (line,)
+
+    @command
+    def mail(self, line: str) -> None:
+        self.lines += (line,)
+        self.enqueue("mail", line)
+
+    @query
+    def show(self) -> list[str]:
+        return list(self.lines)
+
+
+class LaterJournal(Journal):
+    @command
+    def note(self, line: str, author: str = "") -> None: ...
+
+
+class RemoteJournal(DeferredProxy, LaterJournal):
+    pass
+
+
+def test_a_call_with_a_new_default_is_one_write_in_its_order():
+    with Deployment(Journal) as cluster:
+        first = cluster.run(cluster.caller.open_session()).next_sequence
+        journal = RemoteJournal(cluster.caller)
+        cluster.run(gatherResults([journal.note("a", author=""), journal.note("b")]))
+        assert cluster.read(["show"]) == ["a", "b"]
+        assert cluster.caller.session.next_sequence == first + 2
+
+
+def test_a_call_that_is_refused_after_a_restore_is_not_written_again(tmp_path, monkeypatch):
+    with Deployment(Journal, nodes=1) as cluster:
+        hold = cluster.run(cluster.coordination().lock("l").acquire())
+        cluster.run(cluster.caller.backup(tmp_path / "backup"))
+        monkeypatch.setattr(CoordinatedMachine, "wants_tick", lambda *_: False)
+        cluster.run(cluster.caller.restore(tmp_path / "backup", replace=True))
+        cluster.caller = cluster.client()
+        journal = RemoteJournal(cluster.caller)
+        with pytest.raises(LeaseLost):
+            cluster.run(journal.using(holding=hold).note("a"))
+        first = cluster.caller.session.next_sequence
+        with pytest.raises(CommandError, match="not-ready"):
+            cluster.run(journal.mail("b"))
+        assert (cluster.caller.session.next_sequence, cluster.read(["show"])) == (first + 1, [])
+
+
+def test_batches_of_timers_do_not_grow_while_they_time_out(theatre, monkeypatch):
+    for seat in range(100):
+        theatre.hall.reserve(str(seat), "Ada", 5)
+    theatre.advance(1)
+    pending, sizes = theatre.nodes[theatre.leader].pending, []
+
+    def time_out(_, batch):
+        sizes.append(len(batch.payloads))
+        batch.answer(Timeout("the followers are busy"))
+
+    monkeypatch.setattr(type(pending), "write", time_out)
+    theatre.advance(6)
+    assert len(sizes) > 3
+    assert set(sizes) == {1}
+
+
+def test_a_job_holds_no_set_inside_an_enum_member():
+    role = enum.Enum("Role", {"ADMIN": frozenset("ab"), "GUEST": "guest"})
+    assert plain_of([role.GUEST], "a job", 5) == ["guest"]
+    with pytest.raises(BadValue, match="sort it"):
+        plain_of([role.ADMIN], "a job", 5)

@@ -9,6 +9,7 @@ import sys
 from contextlib import contextmanager
 
 import pytest
+from attrs import define
 from click.testing import CliRunner
 
 from raft import Member
@@ -16,6 +17,7 @@ from raft.aio import AsyncClient, AsyncCoordination
 from raft.blocking import BlockingClient, BlockingCoordination
 from raft.cli.main import raft as command_line
 from raft.errors import CommandError, LeaseLost, Unauthorized
+from raft.objects import BlockingProxy, Coordinated, command
 from raft.testing.processes import ProcessCluster
 from tests.contract.callers import until
 from tests.integration.load import newcomer
@@ -205,3 +207,23 @@ def test_a_new_node_gets_timers_jobs_and_locks_from_a_snapshot(tmp_path):
         tickets.using(holding=hold).pay(pending)
         expired = tickets.reserve("A3", EMAIL, 0.1)
         assert [mail(tickets, c) for _ in range(3)] == [paid, pending, expired]
+
+
+@define
+class LaterTickets(Coordinated):
+    @command
+    def pay(self, order: str, note: str = "") -> None: ...
+
+
+class RemoteLaterTickets(BlockingProxy, LaterTickets): ...
+
+
+@pytest.mark.parametrize("how", ["open_session", "session", "resumed"])
+def test_a_call_takes_one_number_of_a_saved_session(how, tmp_path):
+    with running(tmp_path) as cluster, connect(BlockingClient, cluster) as client:
+        order = RemoteTickets(client).reserve("A1", EMAIL)
+        saved = client.open_session() if how == "open_session" else client.session
+        with BlockingClient(cluster.addresses, session=saved) as resumed:
+            caller = resumed if how == "resumed" else client
+            RemoteLaterTickets(caller).pay(order, note="")
+            assert caller.session.next_sequence == saved.next_sequence + 1

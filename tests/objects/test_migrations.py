@@ -1134,3 +1134,40 @@ def test_finalize_does_not_deny_a_switch_that_may_happen(timeout):
         hotel.cut_off(leader := hotel.leader)
         with pytest.raises(RaftError, match="may or may not"):
             hotel.run(hotel.nodes[leader].finalize_upgrade(timeout))
+
+
+def test_a_migration_cannot_hide_that_of_an_unrelated_base():
+    class Guests(Replicated):
+        @migration(2)
+        def migrate(self) -> None: ...
+
+    class Rooms(Replicated):
+        @migration(2)
+        def migrate(self) -> None: ...
+
+    @define
+    class Both(Guests, Rooms, version=2): ...
+
+    @define
+    class Joined(Guests, Rooms, version=2):
+        @migration(2)
+        def migrate(self) -> None:
+            Guests.migrate(self)
+            Rooms.migrate(self)
+
+    with pytest.raises(BadConfiguration, match="the migration of Guests hides that of Rooms"):
+        IStateMachine(Both())
+    assert IStateMachine(Joined()).plan.migrations == {2: Joined.migrate}
+
+
+def test_a_migration_whose_body_does_not_run_fails(hotel):
+    @define
+    class Lazy(Hotel, version=2, retired=["guests"]):
+        @migration(2)
+        async def move_guests(self):
+            yield
+
+    roll_out(hotel, Lazy)
+    hotel.advance(5)
+    assert "must return None" in hotel.nodes[hotel.leader].status()["migration_error"]
+    assert len(hotel.read(["everyone"])) == 1

@@ -595,3 +595,12 @@ def test_threads_can_make_the_first_proxies_of_a_class_at_once():
                 assert [each.put() for each in list(proxies)] == [None] * 8
     finally:
         sys.setswitchinterval(interval)
+
+
+def test_an_argument_may_be_of_a_subclass_that_adds_no_field():
+    source = (
+        f"{EVENTS}@frozen\nclass Seen(Event): ...\n@define\nclass App(Replicated):\n    @command\n"
+    )
+    source += "    def put(self, event: Event) -> str: return event.by\n"
+    proxy, module = proxy_of(source, node_of(source))
+    assert proxy.put(module.Seen("a")) == "a"
