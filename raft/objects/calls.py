@@ -84,12 +84,6 @@ class CallEncoder:
             for name, each in signature.parameters.items()
             if each.default is not each.empty
         }
-        # A default arrives as it is written, so 0 cannot stand for a given 0.0.
-        self._omits = {
-            name
-            for name, default in self._defaults.items()
-            if is_command and content_of(signature.parameters[name].default) == default
-        }
 
     def call(self, args: tuple[object, ...], named: Mapping[str, object], may_repeat: bool) -> Call:
         """Return a call with these arguments; raise `BadCommand` for a bad one.
@@ -101,6 +95,7 @@ class CallEncoder:
         others: dict[str, list[Any]] = {}
         if not (self._short or self._defaults):
             return Call([self._stored_name, plain], others)
+        is_only_form = self._is_command and not may_repeat
         for name, shorten in self._short.items():
             if name in given:
                 full, short = plain[name], to_plain(shorten(given[name]))
@@ -109,10 +104,17 @@ class CallEncoder:
         for name, default in self._defaults.items():
             if name in given and content_of(self._full[name](given[name])) == default:
                 others.setdefault(name, []).append(_LEFT_OUT)
-                if name in self._omits and not may_repeat:
+                if is_only_form and self._is_like_default(name, given[name]):
                     del plain[name]
-        is_only_form = self._is_command and not may_repeat
         return Call([self._stored_name, plain], {} if is_only_form else others)
+
+    def _is_like_default(self, name: str, given: object) -> bool:
+        """Return whether the default, which arrives as it is written, can stand for an equal value.
+
+        The default 0 of a `Decimal` cannot stand for `Decimal(0)`.
+        """
+        default = self._signature.parameters[name].default
+        return type(given) is type(default) or content_of(default) == self._defaults[name]
 
     def arguments(self, args: tuple[object, ...], named: Mapping[str, object]) -> dict[str, Any]:
         """Return the plain form of a timer's arguments; raise `BadCommand` for a bad one."""
