@@ -472,3 +472,16 @@ def test_a_job_holds_no_set_inside_an_enum_member():
     assert plain_of([role.GUEST], "a job", 5) == ["guest"]
     with pytest.raises(BadValue, match="sort it"):
         plain_of([role.ADMIN], "a job", 5)
+
+
+def test_timers_fire_in_batches_although_commits_outlast_the_election_timeout(theatre, monkeypatch):
+    for seat in range(100):
+        theatre.hall.reserve(str(seat), "Ada", 5)
+    theatre.advance(1)
+    pending = theatre.nodes[theatre.leader].pending
+    write, reactor = type(pending).write, theatre.nodes[theatre.leader].reactor
+    monkeypatch.setattr(
+        type(pending), "write", lambda *words: reactor.callLater(0.4, write, *words)
+    )
+    theatre.advance(10)
+    assert theatre.timers() == {}

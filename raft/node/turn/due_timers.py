@@ -24,6 +24,8 @@ MOST_TIMERS: Final = 1000
 WAKE_SECONDS: Final = 2.0
 """A timer due this soon gets its own wake-up, since an idle node takes one turn per second."""
 BACKOFF_SECONDS: Final = 0.1
+TIMEOUT_SECONDS: Final = 10.0
+"""Long enough for slow disks, because a batch that times out cannot be measured."""
 
 
 @define(eq=False)
@@ -59,7 +61,7 @@ class DueTimers:
             self._is_in_flight = True
             # The size limit for clients' commands may be below the length of a timer's name.
             payloads = [PLAIN.encode(each) for each in commands]
-            deadline = now + context.server.options.election_timeout_seconds
+            deadline = now + TIMEOUT_SECONDS
             answered = partial(self._answered, len(payloads), self.turn.applying.seconds)
             self.turn.pending.write(Batch(payloads, deadline, answered))
 
