@@ -26,6 +26,7 @@ from raft.objects.values import (
     final_type,
     flattener,
     has_post_init,
+    stands_for,
 )
 
 BAD_ARGUMENT: Final = "bad-argument"
@@ -104,17 +105,10 @@ class CallEncoder:
         for name, default in self._defaults.items():
             if name in given and content_of(self._full[name](given[name])) == default:
                 others.setdefault(name, []).append(_LEFT_OUT)
-                if is_only_form and self._is_like_default(name, given[name]):
+                written = self._signature.parameters[name].default
+                if is_only_form and stands_for(written, given[name], default):
                     del plain[name]
         return Call([self._stored_name, plain], {} if is_only_form else others)
-
-    def _is_like_default(self, name: str, given: object) -> bool:
-        """Return whether the default, which arrives as it is written, can stand for an equal value.
-
-        The default 0 of a `Decimal` cannot stand for `Decimal(0)`.
-        """
-        default = self._signature.parameters[name].default
-        return type(given) is type(default) or content_of(default) == self._defaults[name]
 
     def arguments(self, args: tuple[object, ...], named: Mapping[str, object]) -> dict[str, Any]:
         """Return the plain form of a timer's arguments; raise `BadCommand` for a bad one."""

@@ -290,7 +290,8 @@ def spelled_out(plain: Any, prefix: str = "") -> Any:
 def differences(stored: Shape, own: Shape, path: str, is_exact: bool = True) -> Iterator[str]:
     """Yield the incompatibilities that keep code with the shape `own` from replaying `stored`.
 
-    Unless `is_exact`, a default may change from 0 to 0.0, as schema format 1 allowed.
+    Unless `is_exact`, a default may change from 0 to 0.0, and an enum beside a float may gain a
+    member, as schema format 1 allowed.
     """
     if own.kind == "union":
         yield from _union_differences(stored, own, path, is_exact)
@@ -327,6 +328,10 @@ def _union_differences(stored: Shape, own: Shape, path: str, is_exact: bool) -> 
     # A number that was converted to the former type would now keep its own.
     takes_over = {"float": {"int", "enum"}, "Decimal": {"int", "float", "enum"}}
     gained = {each.kind for each in own.items if each.kind not in kinds and not _is_text(each)}
+    values = {value for each in before for value in each.values}
+    enums = (each for each in own.items if each.names and not _is_text(each))
+    if is_exact and any(not values.issuperset(each.values) for each in enums):
+        gained.add("enum")
     # msgspec applies the limits of one member to all members for the same type.
     plain = [_plain_type(each) for each in own.items]
     limited = (_plain_type(each) for each in own.items if each.limits and each not in before)

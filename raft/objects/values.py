@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
-from functools import cache, partial
 from typing import Any, Final
 from uuid import UUID
 
@@ -31,7 +30,6 @@ from raft.objects.shapes import (
     from_plain,
     projected,
     scalar_type,
-    shape_of,
     strict_type,
     to_plain,
 )
@@ -80,7 +78,7 @@ class Use(enum.Enum):
     STORED = "It must come back equal, or with the same plain form."
     ARGUMENT = "It may also be in its plain form, or of a subclass that adds no field."
     TIMER = "Like an argument, but no set, whose order would depend on each node's classes."
-    RESULT = "It may also be a dict or another record, which is cut to the annotated class."
+    RESULT = "It may also be a dict or of a subclass, which is cut to the annotated class."
     ANSWER = "The result of a query, which only one node computes, may also be a set."
 
 
@@ -110,7 +108,8 @@ class _Builder:
             case types.UnionType():
                 return (), self._union(info, path)
             case types.DataclassType() | types.StructType():
-                return (_class_of(info),), self._record(info, path)
+                plain = (dict,) if self._use is Use.RESULT else ()
+                return (_class_of(info), *plain), self._record(info, path)
             case types.LiteralType():
                 kinds = tuple(dict.fromkeys(map(type, info.values)))
                 return kinds, self._literal(kinds, path)
@@ -120,14 +119,16 @@ class _Builder:
     def _unexpected(self, value: object, expected: str, path: str) -> object:
         """Handle a value that is not of the annotated type: raise `BadValue`, or return it.
 
-        It is refused if it is to be stored, or if it is a set outside a query's result. Otherwise
-        the decoder decides later.
+        It is refused if it is to be stored, or if it is a set outside a query's result. So is
+        another record in a command's result, whose fields no schema has. Otherwise the decoder
+        decides later.
         """
         if self._use is Use.TIMER:
             # A record may be given as a dict, which may hold a set.
             plain_of(value, path, DEPTH_LIMIT)
         is_set = isinstance(value, set | frozenset)
-        if self._use is Use.STORED or (is_set and self._use is not Use.ANSWER):
+        is_other_record = self._use is Use.RESULT and _is_record(value)
+        if self._use is Use.STORED or is_other_record or (is_set and self._use is not Use.ANSWER):
             remedy = "; a set has another order on each node, so sort it" if is_set else ""
             raise BadValue(f"{path}: expected {expected}, got {type(value).__name__}{remedy}")
         return value
@@ -236,18 +237,17 @@ class _Builder:
             if not each.required and each.default is each.default_factory is msgspec.NODEFAULT
         }
 
-        shape = cache(partial(shape_of, info.cls, path))
-        stored_names = {each.encode_name for each in info.fields}
+        members = {stored_name: member for _, stored_name, _, member in fields}
 
         def is_whole_argument(value: Any) -> bool:
-            return self._use is Use.ARGUMENT and to_plain(value).keys() <= stored_names
+            return self._use is Use.ARGUMENT and to_plain(value).keys() <= members.keys()
 
         def flatten(value: Any) -> Any:
             if type(value) is not kind:
                 if not isinstance(value, kind):
-                    if self._use is Use.RESULT and (isinstance(value, dict) or _is_record(value)):
+                    if self._use is Use.RESULT and isinstance(value, dict):
                         # Later code cuts it to the schema in force, and must get the same.
-                        return projected(to_plain(value), shape())
+                        return {at: each(value[at]) for at, each in members.items() if at in value}
                     return self._unexpected(value, kind.__name__, path)
                 if not (cuts or is_whole_argument(value)):
                     raise BadValue(
@@ -266,11 +266,32 @@ class _Builder:
         if not self._drops_defaults:
             return flatten
         defaults = {
-            each.encode_name: content_of(member(default))
+            each.encode_name: (each.name, default, content_of(member(default)))
             for each, (*_, member) in zip(info.fields, fields, strict=True)
             if (default := _default_of(each)) is not msgspec.NODEFAULT
         }
-        return lambda value: _without_defaults(flatten(value), defaults)
+
+        def is_default(value: Any, stored_name: str, flat: Any) -> bool:
+            if stored_name not in defaults:
+                return False
+            name, default, content = defaults[stored_name]
+            given = getattr(value, name, None)
+            return content_of(flat) == content and stands_for(default, given, content)
+
+        def shorten(value: Any) -> Any:
+            if not isinstance(flat := flatten(value), dict):
+                return flat
+            return {at: each for at, each in flat.items() if not is_default(value, at, each)}
+
+        return shorten
+
+
+def stands_for(default: object, given: object, content: bytes) -> bool:
+    """Return whether a default can replace a given value, if both convert to `content`.
+
+    A default arrives as it is written, so the default 0 of a `Decimal` cannot replace `Decimal(0)`.
+    """
+    return type(given) is type(default) or content_of(default) == content
 
 
 def final_type(annotation: Any) -> type | None:
@@ -302,16 +323,6 @@ def _default_of(field: Any) -> Any:
     return field.default_factory() if has_factory else field.default
 
 
-def _without_defaults(flat: Any, defaults: dict[str, bytes]) -> Any:
-    if not isinstance(flat, dict):
-        return flat
-    return {
-        name: each
-        for name, each in flat.items()
-        if name not in defaults or content_of(each) != defaults[name]
-    }
-
-
 def plain_of(value: object, path: str, depth: int) -> Any:
     """Return the plain form of a value without an annotation, which may nest `depth` levels.
 
@@ -328,6 +339,8 @@ def plain_of(value: object, path: str, depth: int) -> Any:
             f"put the fields of {type(value).__name__} that you need into a list or a dict"
         )
     if not isinstance(value, tuple | list | dict):
+        if (normal := _NORMAL.get(type(value))) is not None:
+            value = normal(value, path)
         return bytes(value) if isinstance(value, _BUFFERS) else to_plain(value)
     if depth < 1:
         raise BadValue(f"{path}: its lists and dicts nest too deeply; pass it as a string")

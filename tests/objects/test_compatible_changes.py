@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from datetime import datetime, timedelta, timezone
+
 import pytest
 
 from raft.errors import BadConfiguration
 from raft.interfaces import IStateMachine
-from raft.objects.values import BadValue
+from raft.objects.values import BadValue, plain_of
 from tests.objects.loading import load
 from tests.objects.shop import Direct
-from tests.objects.test_python import IMPORTS, node_of, storing
+from tests.objects.test_python import IMPORTS, node_of, proxy_of, storing
 
 
 def upgraded(node, source):
@@ -114,7 +116,6 @@ class CardReceipt(Receipt):
 class Order:
     note: str
     card: str
-    def tip(self): ...
 @define
 class App(Replicated):
     @command
@@ -122,15 +123,11 @@ class App(Replicated):
 """
 
 
+DICT = "dict(note='thanks', card='visa')"
+
+
 @pytest.mark.parametrize(("format", "further"), [(1, {"card": "visa"}), (2, {})])
-@pytest.mark.parametrize(
-    "result",
-    [
-        "CardReceipt('thanks', 'visa')",
-        "Order('thanks', 'visa')",
-        "dict(note='thanks', card='visa')",
-    ],
-)
+@pytest.mark.parametrize("result", ["CardReceipt('thanks', 'visa')", DICT])
 def test_a_wider_type_does_not_change_a_result_with_further_fields(result, format, further):
     former = node_of(RECEIPTS % ("str", result), format)
     wider = upgraded(former, RECEIPTS % ("str | None", result))
@@ -139,10 +136,37 @@ def test_a_wider_type_does_not_change_a_result_with_further_fields(result, forma
 
 @pytest.mark.parametrize("format", [1, 2])
 def test_a_new_field_cuts_a_result_as_in_the_first_release(format):
-    result = "Order('thanks', 'visa')"
-    former = node_of(RECEIPTS % ("str", result), format)
-    larger = upgraded(former, RECEIPTS % ("str\n    tip: int = 0", result))
+    former = node_of(RECEIPTS % ("str", DICT), format)
+    larger = upgraded(former, RECEIPTS % ("str\n    tip: int = 0", DICT))
     assert larger.write(["pay"]) == {"note": "thanks"}
+
+
+@pytest.mark.parametrize("annotation", ["Receipt", "Receipt | None"])
+@pytest.mark.parametrize(
+    ("result", "text"), [("Order((), 'visa')", "got Order"), ("dict(note={'a'})", "sort it")]
+)
+def test_a_result_that_nodes_could_encode_differently_is_refused(annotation, result, text):
+    source = RECEIPTS.replace("-> Receipt", f"-> {annotation}") % ("tuple[str, ...]", result)
+    with pytest.raises(BadValue, match=text):
+        node_of(source).write(["pay"])
+
+
+LEVELS = """
+class Level(enum.IntEnum):
+    OFF = -1
+    %s
+@define
+class App(Replicated):
+    limit: %s | Level = Level.OFF
+"""
+
+
+def test_a_new_member_cannot_take_a_number_that_was_a_float():
+    upgraded(node_of(LEVELS % ("", "None")), LEVELS % ("AUTO = 0", "None"))
+    upgraded(node_of(LEVELS % ("", "float"), 1), LEVELS % ("AUTO = 0", "float"))
+    upgraded(node_of(LEVELS % ("", "float")), LEVELS % ("", "float | None"))
+    with pytest.raises(BadConfiguration, match="would read stored values differently"):
+        upgraded(node_of(LEVELS % ("", "float")), LEVELS % ("AUTO = 0", "float"))
 
 
 QUOTAS = """
@@ -173,3 +197,16 @@ def test_a_field_that_is_unset_is_left_out(format):
 def test_a_required_field_cannot_be_unset():
     with pytest.raises(BadValue, match="name: expected str, got UnsetType"):
         node_of(QUOTAS).write(["open", {"name": ""}])
+
+
+def test_a_default_of_another_type_does_not_replace_a_given_value():
+    source = "@frozen\nclass Line:\n    factor: Decimal = 1\n@define\nclass App(Replicated):\n"
+    source += "    @command\n    def add(self, line: Line) -> str: return repr(line.factor)\n"
+    proxy, module = proxy_of(source, node_of(source))
+    assert proxy.add(module.Line(module.Decimal(1))) == "Decimal('1')"
+    assert proxy.add(module.Line()) == "1"
+
+
+def test_a_job_keeps_a_date_whose_offset_has_seconds():
+    at = datetime(1970, 6, 1, tzinfo=timezone(-timedelta(minutes=44, seconds=30)))
+    assert datetime.fromisoformat(plain_of(at, "a job", 1)) == at

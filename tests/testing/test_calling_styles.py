@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from raft.aio import AsyncCoordination
-from raft.errors import AlreadyHeld, LeaseLost, Timeout, WrongThread
+from raft.errors import AlreadyHeld, CommandError, LeaseLost, Timeout, WrongThread
 from raft.objects import AsyncProxy, BlockingProxy
 from raft.testing import InProcessCluster, SimCluster
 from raft.testing.cluster.threads import STEP_SECONDS
@@ -170,15 +170,21 @@ def test_a_blocking_proxy_waits_for_a_change_that_a_timer_makes(either):
 
 
 @pytest.mark.parametrize("style", ["blocking", "asyncio"])
-def test_a_proxy_waits_in_the_time_of_the_cluster_after_a_restore(cluster, style, tmp_path):
+def test_a_job_is_refused_after_a_restore_until_the_queues_are_ready(cluster, style, tmp_path):
     client, path = cluster.client(), str(tmp_path / "backup")
     BlockingHall(cluster).flood(1)
     cluster.run(client.backup(path))
     # After the restore, the leader's next tick makes the queues ready.
-    ready_at = cluster.nodes[cluster.leader].ticks._not_before = cluster.seconds + 3
+    cluster.nodes[cluster.leader].ticks._not_before = cluster.seconds + 3
     cluster.run(client.restore(path, replace=True))
-    if style == "blocking":
-        BlockingHall(cluster).flood(1)
-    else:
-        asyncio.run(AsyncHall(cluster).flood(1))
-    assert cluster.seconds > ready_at
+
+    def flood():
+        if style == "blocking":
+            BlockingHall(cluster).flood(1)
+        else:
+            asyncio.run(AsyncHall(cluster).flood(1))
+
+    with pytest.raises(CommandError, match="not-ready"):
+        flood()
+    cluster.advance(4)
+    flood()
