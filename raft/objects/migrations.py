@@ -66,25 +66,25 @@ def migrations_of(kind: Any) -> dict[int, Any]:
                 f"switched to version {version}, because a migration never runs twice"
             )
         found[version] = member
-    for name, member in (each for base in kind.__mro__ for each in vars(base).items()):
-        if missed := sorted(set(_versions_within(member)) - found.keys()):
-            raise BadConfiguration(
-                f"{kind.__name__}.{name}(): an override or a decorator hides this migration; write "
-                f"@migration({missed[0]}) as the first line above the method"
-            )
-    _check_bases(kind)
+    _check_hidden(kind, found)
     return dict(sorted(found.items()))
 
 
-def _check_bases(kind: Any) -> None:
-    """Raise `BadConfiguration` if a base class's migration hides that of an unrelated one."""
-    first: dict[str, type] = {}
-    for base in kind.__mro__:
-        for name in (name for name, member in vars(base).items() if _is_marked(member)):
-            if not issubclass(owner := first.setdefault(name, base), base):
+def _check_hidden(kind: Any, found: Mapping[int, Any]) -> None:
+    """Raise `BadConfiguration` for a migration that neither runs nor is replaced by a subclass."""
+    members = [(base, name, member) for base in kind.__mro__ for name, member in vars(base).items()]
+    for base, name, member in members:
+        for version in sorted(_versions_within(member)):
+            if version not in found:
                 raise BadConfiguration(
-                    f"{kind.__name__}.{name}(): the migration of {owner.__name__} hides that of "
-                    f"{base.__name__}; override it in {kind.__name__}, and call both there"
+                    f"{kind.__name__}.{name}(): an override or a decorator hides this migration; "
+                    f"write @migration({version}) as the first line above the method"
+                )
+            owners = [owner for owner, _, each in members if each is found[version]]
+            if not any(issubclass(owner, base) for owner in owners):
+                raise BadConfiguration(
+                    f"{kind.__name__}.{name}(): the migration of {owners[0].__name__} hides that "
+                    f"of {base.__name__}; override it in {kind.__name__}, and call both there"
                 )
 
 

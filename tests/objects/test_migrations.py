@@ -1148,6 +1148,15 @@ def test_a_migration_cannot_hide_that_of_an_unrelated_base():
     @define
     class Both(Guests, Rooms, version=2): ...
 
+    class Helped(Replicated):
+        def migrate(self) -> None: ...
+
+        @migration(2)
+        def convert(self) -> None: ...
+
+    @define
+    class WithHelper(Helped, Rooms, version=2): ...
+
     @define
     class Joined(Guests, Rooms, version=2):
         @migration(2)
@@ -1157,6 +1166,8 @@ def test_a_migration_cannot_hide_that_of_an_unrelated_base():
 
     with pytest.raises(BadConfiguration, match="the migration of Guests hides that of Rooms"):
         IStateMachine(Both())
+    with pytest.raises(BadConfiguration, match="the migration of Helped hides that of Rooms"):
+        IStateMachine(WithHelper())
     assert IStateMachine(Joined()).plan.migrations == {2: Joined.migrate}
 
 
