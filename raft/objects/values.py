@@ -263,11 +263,13 @@ class _Builder:
                     flat[stored_name] = member(found)
             return flat
 
-        if not self._drops_defaults:
-            return flatten
+        return self._without_defaults(info, members, flatten) if self._drops_defaults else flatten
+
+    @staticmethod
+    def _without_defaults(info: Any, members: dict[str, Flatten], flatten: Flatten) -> Flatten:
         defaults = {
-            each.encode_name: (each.name, default, content_of(member(default)))
-            for each, (*_, member) in zip(info.fields, fields, strict=True)
+            each.encode_name: (each.name, default, content_of(members[each.encode_name](default)))
+            for each in info.fields
             if (default := _default_of(each)) is not msgspec.NODEFAULT
         }
 

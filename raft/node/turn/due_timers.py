@@ -11,7 +11,6 @@ from typing import Any, Final
 
 from attrs import define
 
-from raft.codec import PLAIN
 from raft.errors import RaftError
 from raft.internal_interfaces import ITimerMachine
 from raft.node.requests.answers import Outcome
@@ -60,7 +59,7 @@ class DueTimers:
         else:
             self._is_in_flight = True
             # The size limit for clients' commands may be below the length of a timer's name.
-            payloads = [PLAIN.encode(each) for each in commands]
+            payloads = [context.replica.codec.encode_result(each) for each in commands]
             deadline = now + TIMEOUT_SECONDS
             answered = partial(self._answered, len(payloads), self.turn.applying.seconds)
             self.turn.pending.write(Batch(payloads, deadline, answered))
