@@ -466,6 +466,9 @@ class Converter:
             if type(value) is self._final:
                 plain = _to_builtins(value, builtin_types=BYTES)
                 return plain, encode_as_given(plain), value
+            if self._older is not None:
+                # Earlier code ignores the further keys of a dict, so they must not be checked.
+                value = projected(value, self._active)
             plain = _to_builtins(self._flatten(value), builtin_types=BYTES)
             if self._older is not None:
                 plain = projected(plain, self._active)

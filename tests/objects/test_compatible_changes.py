@@ -141,6 +141,13 @@ def test_a_new_field_cuts_a_result_as_in_the_first_release(format):
     assert larger.write(["pay"]) == {"note": "thanks"}
 
 
+def test_a_key_of_a_result_is_ignored_until_its_field_is_in_force():
+    result = "dict(note='thanks', tags={'a'})"
+    former = node_of(RECEIPTS % ("str", result))
+    larger = upgraded(former, RECEIPTS % ("str\n    tags: tuple[str, ...] = ()", result))
+    assert former.write(["pay"]) == larger.write(["pay"]) == {"note": "thanks"}
+
+
 @pytest.mark.parametrize("annotation", ["Receipt", "Receipt | None"])
 @pytest.mark.parametrize(
     ("result", "text"), [("Order((), 'visa')", "got Order"), ("dict(note={'a'})", "sort it")]
