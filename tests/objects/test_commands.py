@@ -235,5 +235,5 @@ class BlockingRows(BlockingProxy, Rows): ...
 def test_a_stored_row_that_is_returned_is_checked_by_the_type_of_the_result() -> None:
     rows = BlockingRows(Direct(Rows()))
     assert (rows.same(1.5), rows.other(1.5)) == (Wide(1.5), Wide(2.5))
-    with pytest.raises(BadValue, match=r"see the result of narrowed\(\)\.number"):
+    with pytest.raises(BadValue, match=r"narrowed\(\): expected Narrow, got Wide"):
         rows.narrowed(1.5)
