@@ -37,7 +37,7 @@ class InstanceConverter(Converter):
         super().__init__(annotation, path, use, shape_of(own), shape_of(active))
         self._needs_decoding = True
         self._is_only_wider = _is_only_wider(own, active)
-        self._has_lists = any(each.kind == "list" for each in own.walk())
+        self._has_lists = any(each.kind == "list" for each in active.walk())
         if use is Use.STORED and not self.is_in_force and (normal := self.normalizer()) is not None:
             # A field that this code has added must not show what a stored subclass has left.
             decode = self.decode

@@ -24,8 +24,8 @@ class Refusal(Refused):
 
     Make a subclass an attrs class or a dataclass to give it fields. A proxy raises it with the same
     class and values. Of any other subclass it keeps the `args` as strings, and the attributes that
-    are plain values or annotated parameters of `__init__`. Define or import it in the module of the
-    replicated class, so that the schema guards it.
+    are plain values or annotated parameters of `__init__`. Define or import it at the top level of
+    the replicated class's module, so that the schema guards it.
     """
 
     def __str__(self) -> str:

@@ -29,7 +29,7 @@ from raft.objects.shapes import (
     strict_type,
     to_plain,
 )
-from raft.objects.values import Use, flattener
+from raft.objects.values import BadValue, Use, flattener
 
 _ATTRIBUTES: Final = "attributes"
 _PLAIN: Final = (type(None), bool, int, float, str)
@@ -62,6 +62,15 @@ class RefusalType:
 
     def detail(self, refusal: Refusal, shape: Shape, format: int) -> str:
         """Encode a refusal's fields as JSON, leaving out those that the active schema lacks."""
+        try:
+            return self._detail(refusal, shape, format)
+        except PLAIN_ERRORS as error:
+            if format == 1 or isinstance(error, BadValue | RecursionError):
+                raise
+            # Nodes with wider types refuse it in another step, and must raise the same class.
+            raise BadValue(f"{self.kind.__name__}: its fields are no valid {shape}") from error
+
+    def _detail(self, refusal: Refusal, shape: Shape, format: int) -> str:
         struct = self.fields.struct
         if not _has_fields(self.kind):
             plain: Any = {"args": [str(each) for each in refusal.args]} if refusal.args else {}

@@ -400,11 +400,17 @@ def field_differences(stored: Field, own: Field, path: str, is_exact: bool = Tru
             yield f"{path} had the default {stored.default!r}, and has {now}"
 
 
+def with_plain_keys(value: dict[Any, Any]) -> dict[Any, Any]:
+    """Return a dict that stands for a record, with each enum key replaced by its value."""
+    return {key._value_ if isinstance(key, enum.Enum) else key: each for key, each in value.items()}
+
+
 def projected(value: Any, shape: Shape) -> Any:
     """Return a plain value without the fields that `shape` lacks."""
     is_map, is_array = isinstance(value, dict), isinstance(value, list | tuple)
     match shape.kind:
         case "record" if is_map:
+            value = with_plain_keys(value)
             return {
                 name: projected(value[name], field.shape)
                 for name, field in shape.fields.items()

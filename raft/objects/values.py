@@ -32,6 +32,7 @@ from raft.objects.shapes import (
     scalar_type,
     strict_type,
     to_plain,
+    with_plain_keys,
 )
 
 Flatten = Callable[[Any], Any]
@@ -247,6 +248,7 @@ class _Builder:
                 if not isinstance(value, kind):
                     if self._use is Use.RESULT and isinstance(value, dict):
                         # Later code cuts it to the schema in force, and must get the same.
+                        value = with_plain_keys(value)
                         return {at: each(value[at]) for at, each in members.items() if at in value}
                     return self._unexpected(value, kind.__name__, path)
                 if not (cuts or is_whole_argument(value)):

@@ -217,3 +217,42 @@ def test_a_default_of_another_type_does_not_replace_a_given_value():
 def test_a_job_keeps_a_date_whose_offset_has_seconds():
     at = datetime(1970, 6, 1, tzinfo=timezone(-timedelta(minutes=44, seconds=30)))
     assert datetime.fromisoformat(plain_of(at, "a job", 1)) == at
+
+
+def test_a_result_may_be_a_dict_with_enum_keys():
+    result = "{enum.Enum('Key', {'NOTE': 'note'}).NOTE: 'thanks'}"
+    former = node_of(RECEIPTS % ("str = ''", result))
+    wider = upgraded(former, RECEIPTS % ("str | None = ''", result))
+    assert former.write(["pay"]) == wider.write(["pay"]) == {"note": "thanks"}
+
+
+TAKEN = """
+@frozen
+class User:
+    name: str
+@define
+class Taken(Refusal):
+    by: %s
+@define
+class App(Replicated):
+    @command
+    def take(self) -> None: raise Taken(User("Ada"))
+"""
+
+
+def test_a_wrong_field_of_a_refusal_fails_alike_with_a_wider_type():
+    former = node_of(TAKEN % "str")
+    for node in (former, upgraded(former, TAKEN % "str | User")):
+        with pytest.raises(BadValue):
+            node.write(["take"])
+
+
+def test_a_new_tuple_field_does_not_change_the_effects_of_schema_format_1():
+    place = "@frozen\nclass Place:\n    at: tuple[float, float]\n"
+    former = node_of(storing("Place", "Place((2.0, 1.0))", place), 1)
+    place += "    tags: tuple[str, ...] = ()\n"
+    effects = []
+    for node in (former, upgraded(former, storing("Place", "Place((2.0, 1.0))", place))):
+        node.machine.record_effects = lambda _, content, __: effects.append(content)
+        node.write(["put"])
+    assert effects[0] == effects[1]
