@@ -16,6 +16,7 @@ from raft.cli.tables import print_table
 from raft.errors import CommandError, CommandFailed
 
 PAGE: Final = 1000
+COMMAND_WIDTH: Final = 100
 HEADS: Final = ("name", "seconds", "command", "failures", "error")
 
 
@@ -52,7 +53,10 @@ def _connect(cluster: Cluster) -> Iterator[BlockingClient]:
 @click.option("--after", metavar="NAME", help="Begin after this timer.")
 @cluster_options
 def list_(cluster: Cluster, as_json: bool, failing: bool, limit: int, after: str | None) -> None:
-    """List the timers by name, with the seconds until each is due."""
+    """List the timers by name, with the seconds until each is due.
+
+    Long commands are shortened; --json shows them whole.
+    """
     rows: list[list[Any]] = []
     with _connect(cluster) as client:
         now: Any = client.leader_status()["cluster_time"]
@@ -68,12 +72,17 @@ def list_(cluster: Cluster, as_json: bool, failing: bool, limit: int, after: str
         click.echo(to_json([dict(zip(HEADS, row, strict=True)) for row in rows], indent=2))
         return
     shown = [
-        [name, "paused" if left is None else left, to_json(command), count or "", error]
+        [name, "paused" if left is None else left, _shortened(command), count or "", error]
         for name, left, command, count, error in rows
     ]
     print_table(HEADS, shown)
     if len(rows) == limit:
         click.echo("There may be more: give --after or --limit.", err=True)
+
+
+def _shortened(command: object) -> str:
+    text = to_json(command)
+    return text if len(text) <= COMMAND_WIDTH else f"{text[: COMMAND_WIDTH - 3]}..."
 
 
 @timers.command()

@@ -86,6 +86,9 @@ async def test_an_operator_handles_timers_locks_and_queues(cluster):
     assert "there is no timer waiting" in raft("timers", "cancel", "waiting", code=1)
     assert json.loads(raft("timers", "list", "--json")) == []
     assert "shares" in raft("coordination", "queues")
+    raft("write", ["later", {"name": "n" * 200, "seconds": 600}])
+    assert raft("timers", "list").count("n" * 200) == 1
+    assert raft("timers", "list", "--json").count("n" * 200) == 2
     assert raft("lock", "import", "--", "echo", "locked") == "locked\n"
 
 
