@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec
 
 from attrs import define, field
 
+from raft.errors import BadConfiguration
 from raft.objects.replicated import Replicated
 from raft.objects.table import Table
 
@@ -36,6 +37,7 @@ class Coordinated(Replicated):
         from raft.objects.coordinated_machine import CoordinatedMachine
 
         if not isinstance(machine := self._machine, CoordinatedMachine):
+            _check_bases(type(self))
             object.__setattr__(self, "_machine", machine := CoordinatedMachine(self))
         return machine
 
@@ -79,6 +81,16 @@ class Coordinated(Replicated):
             attempts: how often it is offered before it counts as failed.
         """
         _running(self).enqueue(queue, value, delay, attempts)
+
+
+def _check_bases(kind: type) -> None:
+    """Raise `BadConfiguration` if `Coordinated` hides a method of another base class."""
+    for base in kind.__mro__[kind.__mro__.index(Coordinated) + 1 :]:
+        for name in sorted({"cancel_timer", "enqueue", "start_timer"} & vars(base).keys()):
+            raise BadConfiguration(
+                f"{base.__name__}.{name}: a Coordinated class needs this name itself; "
+                "choose another one"
+            )
 
 
 def _running(instance: Coordinated) -> CoordinatedMachine:

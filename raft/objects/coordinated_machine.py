@@ -197,10 +197,9 @@ class CoordinatedMachine(ObjectMachine):
             return None
         # A method may have several names, of which other releases have only those in force.
         named = self._operations_of.get((id(method.function), method.is_command), ())
-        for each in named:
-            if each.stored_name in self._commands:
-                return each
-        return named[0] if named else None
+        in_force = [each for each in named if each.stored_name in self._commands]
+        same = (each for each in in_force if each.name == method.name)
+        return next(chain(same, in_force, named), None)
 
     def enqueue(self, queue: str, value: object, delay: float, attempts: int) -> None:
         """See `Coordinated.enqueue`."""

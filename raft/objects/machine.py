@@ -427,11 +427,21 @@ class ObjectMachine:
                 plain = method.checked_result(result)
             return plain  # type: ignore[no-any-return]
         except Refusal as refusal:
-            known = self.plan.refusal_type(type(refusal))
-            shape = self.active.refusals.get(known.stored_name, known.fields.shape)
-            detail = known.detail(refusal, shape, self.active.format)
-            self._last_refusal = error = CommandError(known.stored_name, detail)
+            self._last_refusal = error = self._error_for(refusal)
             raise error from None
+
+    def _error_for(self, refusal: Refusal) -> CommandError:
+        known = self.plan.refusal_type(type(refusal))
+        shape = self.active.refusals.get(known.stored_name, known.fields.shape)
+        try:
+            detail = known.detail(refusal, shape, self.active.format)
+        except BadValue as error:
+            if self.active.format == 1 or known.stored_name in self.active.refusals:
+                raise
+            # No schema has its fields, so they may fit on other nodes. The digest has its name.
+            self._explain(error)
+            detail = ""
+        return CommandError(known.stored_name, detail)
 
     def is_refusal(self, error: Exception) -> bool:
         """Return whether `error` is the `CommandError` made from the latest `Refusal` raised."""

@@ -64,6 +64,11 @@ class Method(Generic[P, R]):
         update_wrapper(self, function)
 
     def __set_name__(self, owner: type, name: str) -> None:
+        if self.name not in ("", name):
+            # A call through a second name must use that name, as a later release may separate them.
+            setattr(owner, name, alias := Method(self.function, self.is_command))
+            alias.__set_name__(owner, name)
+            return
         replaced, self._owner, self.name = self._owner, owner, name
         if replaced is None or replaced.__name__ != owner.__name__ or replaced in owner.__mro__:
             return

@@ -143,6 +143,9 @@ def plan_of(kind: Any) -> Plan:
 
 def _plan(kind: Any) -> Plan:
     name, renamed = kind.__name__, kind._renamed
+    for each in ("_renamed", "_retired", "_version"):
+        if inspect.ismemberdescriptor(getattr(kind, each)):
+            raise BadConfiguration(f"{name}.{each}: this name is reserved; choose another one")
     fields = tuple(_state_fields(kind))
     methods = inspect.getmembers(kind, lambda each: isinstance(each, Method))
     operations = {at: _operation(kind, at, method) for at, method in methods}

@@ -73,7 +73,10 @@ class Replicated:
 
     @property
     def active_version(self) -> int:
-        """The `version` to behave as. It is the previous one until all nodes run the new code."""
+        """The `version` to behave as. It is the previous one until all nodes run the new code.
+
+        A proxy has only the version of its own code; ask the cluster through a query.
+        """
         return self._version if self._machine is None else self._machine.active.version
 
     def observe(self, clock: Any, callback: Callable[[Change], object]) -> Callable[[], None]:

@@ -135,7 +135,10 @@ class Schema(Struct, frozen=True, omit_defaults=True):
             yield f"its version was {stored.version}, and is {self.version}"
         for version in sorted({*stored.migrations} - {*self.migrations}):
             # Without it, an older backup would be mistaken for a migrated one.
-            yield f"the migration to version {version} is gone (its body may become a `raise`)"
+            yield (
+                f"the migration to version {version} is gone (keep it, with the body "
+                "`raise NotImplementedError`)"
+            )
         for name, field in stored.state.items():
             if name in self.state:
                 yield from field_differences(field, self.state[name], name, is_exact)

@@ -6,7 +6,7 @@ from datetime import datetime, timedelta, timezone
 
 import pytest
 
-from raft.errors import BadConfiguration
+from raft.errors import BadConfiguration, CommandError
 from raft.interfaces import IStateMachine
 from raft.objects.values import BadValue, plain_of
 from tests.objects.loading import load
@@ -245,6 +245,27 @@ def test_a_wrong_field_of_a_refusal_fails_alike_with_a_wider_type():
     for node in (former, upgraded(former, TAKEN % "str | User")):
         with pytest.raises(BadValue):
             node.write(["take"])
+
+
+NESTED = """
+@define
+class App(Replicated):
+    @define
+    class Occupied(Refusal):
+        by: %s
+    @command
+    def take(self) -> None: raise self.Occupied(None)
+"""
+
+
+def test_a_refusal_outside_the_schema_is_a_refusal_whatever_its_fields_are():
+    former = node_of(NESTED % "str")
+    for node in (former, upgraded(former, NESTED % "str | None")):
+        with pytest.raises(CommandError) as caught:
+            node.write(["take"])
+        assert caught.value.reason == "Occupied"
+    with pytest.raises(CommandError, match="Occupied"):
+        proxy_of(NESTED % "str", former)[0].take()
 
 
 def test_a_new_tuple_field_does_not_change_the_effects_of_schema_format_1():

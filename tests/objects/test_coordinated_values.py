@@ -289,6 +289,52 @@ def test_the_order_of_a_jobs_keys_and_an_alias_of_a_timers_command_change_nothin
         assert cluster.failures() == {}
 
 
+def orders(is_separate):
+    @define
+    class Orders(Coordinated):
+        ended: str = ""
+
+        @command
+        def order(self) -> None:
+            self.start_timer("order", 60, self.expire)
+
+        @command
+        def cancel(self) -> None:
+            self.ended = "cancelled"
+
+        if is_separate:
+
+            @command
+            def expire(self) -> None:
+                self.ended = "cancelled"
+        else:
+            expire = cancel
+
+    return Orders
+
+
+def test_a_timer_keeps_the_name_by_which_its_command_was_given():
+    with Deployment(orders(is_separate=False)) as cluster:
+        cluster.write(["order"])
+        cluster.install(cluster.follower, orders(is_separate=True))
+        cluster.write(["order"])
+        assert cluster.read(["$timers", False, 1])[0][2] == ["expire", {}]
+        cluster.advance(65)
+        assert len({each.status()["digest"] for each in cluster.nodes.values()}) == 1
+        assert cluster.failures() == {}
+
+
+def test_a_method_of_a_mixin_that_coordinated_would_hide_is_refused():
+    class Outbox:
+        def enqueue(self, text): ...
+
+    @define
+    class Orders(Coordinated, Outbox): ...
+
+    with pytest.raises(BadConfiguration, match=r"Outbox\.enqueue: a Coordinated class needs"):
+        IStateMachine(Orders())
+
+
 def test_a_timer_is_not_cancelled_by_a_name_of_another_type():
     @define
     class Orders(Coordinated):

@@ -101,6 +101,8 @@ def schema_of(source: str) -> bytes:
         ("a: Table[str | None, int] = Factory(Table)", "keys must have an order"),
         ("a: Table[Plain, int] = Factory(Table)", "StrEnum"),
         ("using: int = 0", "reserved"),
+        ("_retired: int = 0", "Hall._retired: this name is reserved"),
+        ("_version: int = 0", "Hall._version: this name is reserved"),
         ("@command\n    def f(self, a) -> None: ...", "annotate a"),
         ("@command\n    def f(self): ...", "annotate its result"),
         ("@command\n    def f(self, *a: int) -> None: ...", "cannot be passed by name"),
