@@ -8,7 +8,6 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from datetime import date, time, timedelta
 from decimal import Decimal
-from functools import cached_property
 from itertools import pairwise
 from types import CodeType
 from typing import Any, Final
@@ -19,7 +18,7 @@ from raft.errors import BadConfiguration
 from raft.interfaces import IStateMachine
 from raft.objects import migrations
 from raft.objects.methods import Method
-from raft.objects.plan import Plan
+from raft.objects.plan import Plan, cached_names
 from raft.objects.schema import Schema
 from raft.objects.table import Table
 
@@ -71,8 +70,7 @@ def looks_like_state(plan: Plan, kind: type, name: str) -> bool:
         name.startswith("_") and not all(e.is_hidden for e in plan.fields)
     ):
         return False
-    is_cached = isinstance(getattr(kind, name, None), cached_property)
-    return not is_cached and all(each.name != name for each in plan.fields)
+    return all(each.name != name for each in plan.fields) and name not in cached_names(kind)
 
 
 def role_hook(instance: Any) -> Callable[[Any], str] | None:

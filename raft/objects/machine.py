@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import decimal
 from collections.abc import Callable, Collection, Iterator
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -23,15 +22,15 @@ from raft.interfaces import Context, Value
 from raft.internal_interfaces import IClassMachine, MigrationFailed, NewerState
 from raft.machines.slices import unpacked
 from raft.objects import changes, class_checks, format_1, migrations
+from raft.objects.attributes import Attributes
 from raft.objects.calls import BAD_ARGUMENT
 from raft.objects.changes import ChangeLog
 from raft.objects.methods import Refusal
-from raft.objects.plan import Operation, cached_names, plan_of
+from raft.objects.plan import Operation, plan_of
 from raft.objects.schema import FORMAT as SCHEMA_FORMAT
 from raft.objects.schema import Schema, Signature
 from raft.objects.shapes import BYTES, PLAIN_ERRORS, Shape, from_plain, strict_type, to_plain
 from raft.objects.state import END, FORMAT, NO_ROW, Content, State
-from raft.objects.table import MISSING
 from raft.objects.validators import describe_validators
 from raft.objects.values import DECIMALS, BadValue, Converter, Use
 
@@ -159,7 +158,7 @@ class ObjectMachine:
         self.active: Schema = plan.schema
         self.changes = ChangeLog()
         self._instance = instance
-        self._cached_names = cached_names(type(instance))
+        self._attributes = Attributes(plan, instance)
         self._state = State(plan, instance)
         self._stored_names = {each.name: each.stored_name for each in plan.fields}
         operations = plan.operations.values()
@@ -283,7 +282,7 @@ class ObjectMachine:
         effects = self._migrate(due, migrations.between(before, after), context) if due else b""
         self._activate_schema(after)
         self._state.use_schema(after, resets=is_first)
-        self._drop_cached_properties()
+        self._attributes.drop_cached()
         self.active_schema = schema
         has_erased = not is_first and not before.state.keys() <= after.state.keys()
         if context is not None and after.format > 1 and (has_erased or due):
@@ -317,12 +316,12 @@ class ObjectMachine:
         function = self.plan.migrations[version]
         # It sees the `active_version` of its own release, also if that one is left out.
         during = msgspec.structs.replace(during, version=version)
-        self._drop_cached_properties()
+        self._attributes.drop_cached()
         self._activate_schema(during)
         self.context, self.is_migrating = context, True
         try:
             with decimal.localcontext(DECIMALS):
-                work = partial(self._guarding_attributes, function, self._instance)
+                work = partial(self._attributes.guarding, function, self._instance)
                 migrate = partial(self._state.migrate, during, work)
                 return migrations.without_full_collections(migrate)
         except BaseException as error:
@@ -333,7 +332,7 @@ class ObjectMachine:
             raise MigrationFailed(migrations.failure_text(function, error)) from error
         finally:
             self.context, self.is_migrating = None, False
-            self._drop_cached_properties()
+            self._attributes.drop_cached()
 
     def _activate_schema(self, active: Schema) -> None:
         self.active = active
@@ -346,8 +345,10 @@ class ObjectMachine:
         self._run_command: Callable[[_Callable, Any], Value] = self._run
         if active.format == 1 and self.plan.repaired_cells:
             self._run_command = self._run_without_super
-        elif active.format > 1 and (self._cached_names or hasattr(self._instance, "__dict__")):
-            self._run_command = partial(self._guarding_attributes, self._run)
+        if active.format == 1 and self._attributes.has_dict:
+            self._run_command = partial(self._attributes.noting, self._run_command)
+        elif active.format > 1 and self._attributes.needs_guard:
+            self._run_command = partial(self._attributes.guarding, self._run)
 
     # Commands and queries.
 
@@ -390,7 +391,7 @@ class ObjectMachine:
 
         def undo() -> None:
             self._state.roll_back(savepoint)
-            self._drop_cached_properties()
+            self._attributes.drop_cached()
 
         return undo
 
@@ -406,7 +407,10 @@ class ObjectMachine:
             self._undo_assignments()
         try:
             with decimal.localcontext(DECIMALS):
-                result = self._run(method, given)
+                if self._attributes.has_dict:
+                    result = self._attributes.noting(self._run, method, given)
+                else:
+                    result = self._run(method, given)
         except BadValue as error:
             self._explain(error)
             raise
@@ -449,37 +453,6 @@ class ObjectMachine:
 
     def _run_without_super(self, method: _Callable, given: Any) -> Value:
         return format_1.without_super(self.plan.repaired_cells, lambda: self._run(method, given))
-
-    def _guarding_attributes(self, work: Callable[..., Value], *words: Any) -> Value:
-        """Call `work`; raise `BadValue` if it assigns a public attribute that is not a field.
-
-        Such assignments are undone. Cached properties are cleared before and after the call.
-        """
-        self._drop_cached_properties()
-        attributes: dict[str, Any] = getattr(self._instance, "__dict__", {})
-        plan, kind = self.plan, type(self._instance)
-        before = dict(attributes)
-        try:
-            result = work(*words)
-        finally:
-            self._drop_cached_properties()
-            assigned = sorted(
-                name
-                for name, value in attributes.items()
-                if before.get(name, MISSING) is not value and name not in self._stored_names
-                if class_checks.looks_like_state(plan, kind, name)
-            )
-            for name in assigned:
-                del attributes[name]
-            attributes.update((name, before[name]) for name in assigned if name in before)
-        if assigned:
-            raise BadValue(f"{plan.name}.{assigned[0]} {class_checks.NO_FIELD}")
-        return result
-
-    def _drop_cached_properties(self) -> None:
-        for name in self._cached_names:
-            with suppress(AttributeError):
-                object.__delattr__(self._instance, name)
 
     def _explain(self, error: BaseException) -> None:
         """Log the text of a `BadValue` once, as the caller learns only the exception's class."""
@@ -567,7 +540,7 @@ class ObjectMachine:
         self._activate_schema(stored)
         former = self._state.replace(stored, content.tables, scalars)
         self.active_schema, self._tolerated = head.schema, head.tolerated
-        self._drop_cached_properties()
+        self._attributes.drop_cached()
         self.changes.reset(head.revision, head.history)
         for rows in former:
             yield from rows.dropping()

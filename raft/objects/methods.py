@@ -61,6 +61,7 @@ class Method(Generic[P, R]):
         self.name = ""
         self.repaired_cells: list[tuple[CellType, type]] = []
         self._owner: type | None = None
+        self._first_owner: type | None = None
         update_wrapper(self, function)
 
     def __set_name__(self, owner: type, name: str) -> None:
@@ -70,6 +71,9 @@ class Method(Generic[P, R]):
             alias.__set_name__(owner, name)
             return
         replaced, self._owner, self.name = self._owner, owner, name
+        # From CPython 3.14 on, annotations are evaluated later, in the namespace of this class. The
+        # garbage collector would empty that once attrs has replaced the class.
+        self._first_owner = self._first_owner or owner
         if replaced is None or replaced.__name__ != owner.__name__ or replaced in owner.__mro__:
             return
         # attrs has made the class anew. It repairs `super()` only in the functions that it sees.

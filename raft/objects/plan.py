@@ -6,7 +6,7 @@ import inspect
 import os
 import threading
 from collections.abc import Iterator, Mapping
-from functools import cached_property
+from functools import partialmethod, singledispatchmethod
 from types import CellType
 from typing import Annotated, Any, Final, get_args, get_origin
 
@@ -38,6 +38,7 @@ from raft.objects.values import parts_of
 RESERVED: Final = frozenset("active_version changes context next_change observe using".split())
 """The names that `Replicated` and the proxies use."""
 
+_METHODS: Final = (classmethod, partialmethod, singledispatchmethod)
 _UNORDERED: Final = frozenset({"None", "record", "union"})
 
 _planning: Final = threading.RLock()
@@ -198,15 +199,25 @@ def _check_names(kind: Any, stored: Mapping[str, str]) -> None:
 
 
 def cached_names(kind: type) -> list[str]:
-    """Return the names of a class's cached properties."""
+    """Return the names of a class's cached properties, except those that a field overrides."""
     fields, names = attrs.fields_dict(kind) if attrs.has(kind) else {}, []
     for members in map(vars, kind.__mro__):
-        names += [name for name, each in members.items() if isinstance(each, cached_property)]
+        names += [name for name, each in members.items() if _is_cache(each)]
         # attrs turns them into slots, which a generated `__getattr__` fills.
         if "__getattr__" in members and "__attrs_attrs__" in members:
-            slots = members.get("__slots__", ())
-            names += [name for name in slots if name not in fields and not name.startswith("__")]
-    return names
+            names += members.get("__slots__", ())
+    return [name for name in names if name not in fields and not name.startswith("__")]
+
+
+def _is_cache(member: object) -> bool:
+    """Return whether a member of a class keeps its value in the instance, under its own name.
+
+    Besides the `cached_property` of any library, that is assumed of a descriptor that is no method
+    and has no setter.
+    """
+    is_method = callable(member) or isinstance(member, _METHODS)
+    is_named_so = type(member).__name__ == "cached_property"
+    return is_named_so or (inspect.ismethoddescriptor(member) and not is_method)
 
 
 def _state_fields(kind: Any) -> Iterator[StateField]:

@@ -114,13 +114,20 @@ class RefusalType:
         values = msgspec.structs.asdict(decoded)
         if _has_fields(self.kind):
             return self.kind(**values)
-        # The parameters of its `__init__` need not be its `args`.
-        refusal, hints = self.kind.__new__(self.kind), self._parameters()
-        refusal.args = values["args"]
+        refusal, hints = self._with_args(values["args"]), self._parameters()
         for name, plain in msgspec.json.decode(detail).get(_ATTRIBUTES, {}).items():
             with suppress(*PLAIN_ERRORS):
                 plain = msgspec.convert(plain, hints.get(name, Any), strict=not _is_special(plain))
             vars(refusal)[name] = plain
+        return refusal
+
+    def _with_args(self, args: tuple[str, ...]) -> Refusal:
+        """Return an instance with these `args`, from `__init__` if they are its parameters."""
+        with suppress(Exception):
+            if (refusal := self.kind(*args)).args == args:
+                return refusal
+        refusal = self.kind.__new__(self.kind)
+        refusal.args = args
         return refusal
 
 

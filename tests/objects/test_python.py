@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import decimal
+import gc
 import math
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -175,6 +176,73 @@ def test_a_command_may_assign_only_fields_and_private_attributes():
     with pytest.raises(BadValue, match=r"App\.total is no field"):
         node.write(["set", {"name": "total"}])
     assert vars(node.instance) == {"a": 2, "_local": 1}
+
+
+LAZY = """
+class lazy:
+    def __init__(self, function):
+        self.function = function
+    def __get__(self, instance, owner):
+        if instance is None:
+            return self
+        vars(instance)[self.function.__name__] = value = self.function(instance)
+        return value
+class cached_property(lazy):
+    def __get__(self, instance, owner):
+        if instance is None:
+            return self
+        name = self.function.__name__
+        return vars(instance)[name] if name in vars(instance) else super().__get__(instance, owner)
+    def __delete__(self, instance):
+        del vars(instance)[self.function.__name__]
+class Mixin:
+    factor = None
+    @%s
+    def double(self): return 2 * self.a
+    def scaled(self):
+        if self.factor is None:
+            self.factor = 3
+        return self.factor * self.a
+@define
+class App(Mixin, Replicated):
+    a: int = 0
+    @command
+    def add(self) -> int:
+        self.a += 1
+        return self.double
+    @command
+    def scale(self) -> int: return self.scaled()
+    @query
+    def both(self) -> int: return self.double + self.scaled()
+"""
+
+
+@pytest.mark.parametrize("decorator", ["lazy", "cached_property"])
+def test_the_cached_property_of_another_library_follows_the_state(decorator):
+    node = node_of(LAZY % decorator)
+    assert [node.write(["add"]), node.read(["both"]), node.write(["add"])] == [2, 5, 4]
+
+
+@pytest.mark.parametrize("earlier", [None, "both", "scale"])
+def test_an_attribute_that_an_earlier_call_has_assigned_does_not_change_an_outcome(earlier):
+    node = node_of(LAZY % "lazy", format=1)
+    node.instance.callback = print
+    if earlier is not None:
+        (node.read if earlier == "both" else node.write)([earlier])
+    node.machine.switch_schema(node.machine.schema)
+    with pytest.raises(BadValue, match=r"App\.factor is no field"):
+        node.write(["scale"])
+    assert vars(node.instance) == {"callback": print}
+
+
+@pytest.mark.parametrize("slots", [False, True])
+def test_a_field_overrides_a_cached_property(slots):
+    node = node_of(
+        "class Limits:\n    @functools.cached_property\n    def size(self): return 1\n"
+        f"@define(slots={slots})\nclass App(Limits, Replicated):\n    size: int = 1\n"
+        "    @command\n    def grow(self) -> None: self.size += 1\n"
+    )
+    assert [node.write(["grow"]) or node.instance.size for _ in "ab"] == [2, 3]
 
 
 @pytest.mark.skipif(sys.version_info < (3, 12), reason="needs the type statement")
@@ -604,3 +672,26 @@ def test_an_argument_may_be_of_a_subclass_that_adds_no_field():
     source += "    def put(self, event: Event) -> str: return event.by\n"
     proxy, module = proxy_of(source, node_of(source))
     assert proxy.put(module.Seen("a")) == "a"
+
+
+@pytest.mark.parametrize("format", [1, 2])
+def test_a_refusal_that_passes_on_its_arguments_gets_its_private_attributes(format):
+    source = (
+        "class Taken(Refusal):\n    def __init__(self, seat):\n"
+        "        super().__init__(seat)\n        self._seat = seat\n"
+        "@define\nclass App(Replicated):\n"
+        "    @command\n    def book(self) -> None: raise Taken('A1')\n"
+    )
+    proxy, module = proxy_of(source, node_of(source, format))
+    with pytest.raises(module.Taken) as caught:
+        proxy.book()
+    assert caught.value._seat == "A1"
+
+
+def test_an_annotation_may_name_a_nested_class():
+    kind = load(
+        "@define\nclass App(Replicated):\n    class Plan(enum.StrEnum):\n        FREE = 'free'\n"
+        "    @command\n    def choose(self, plan: Plan) -> str: return plan.name\n"
+    ).App
+    gc.collect()
+    assert Direct(kind(), None).write(["choose", {"plan": "free"}]) == "FREE"

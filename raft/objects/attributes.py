@@ -1,0 +1,79 @@
+"""The attributes of a replicated object that are not fields, and so are in no snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, TypeVar
+
+from raft.objects.class_checks import NO_FIELD, looks_like_state
+from raft.objects.plan import Plan, cached_names
+from raft.objects.table import MISSING
+from raft.objects.values import BadValue
+
+R = TypeVar("R")
+
+
+class Attributes:
+    """Keeps a command from depending on attributes that only some nodes have.
+
+    Attributes:
+        has_dict: whether the object accepts attributes besides its slots.
+        needs_guard: whether it can have any attribute that is not a field.
+    """
+
+    def __init__(self, plan: Plan, instance: Any) -> None:
+        self._plan, self._instance = plan, instance
+        self._cached = cached_names(type(instance))
+        self._exempt = {*self._cached, *(each.name for each in plan.fields)}
+        self._former: dict[str, Any] = {}
+        """The former value of each attribute that a method has assigned, or `MISSING`."""
+        self.has_dict = hasattr(instance, "__dict__")
+        self.needs_guard = self.has_dict or bool(self._cached)
+
+    def noting(self, work: Callable[..., R], *words: Any) -> R:
+        """Call `work`, and note the public attributes that it assigns, for `guarding` to undo."""
+        attributes = getattr(self._instance, "__dict__", {})
+        before = dict(attributes)
+        try:
+            return work(*words)
+        finally:
+            for name, value in list(attributes.items()):
+                former = before.get(name, MISSING)
+                is_assigned = former is not value and name not in self._exempt
+                if is_assigned and looks_like_state(self._plan, type(self._instance), name):
+                    self._former.setdefault(name, former)
+
+    def guarding(self, work: Callable[..., R], *words: Any) -> R:
+        """Call `work`; raise `BadValue` if it assigns a public attribute that is not a field.
+
+        Such assignments are undone, and cached properties are cleared. That also happens before the
+        call, so its outcome does not depend on the queries that this node has answered.
+        """
+        self._reset()
+        try:
+            result = self.noting(work, *words)
+        finally:
+            assigned = self._reset()
+        if assigned:
+            raise BadValue(f"{self._plan.name}.{min(assigned)} {NO_FIELD}")
+        return result
+
+    def _reset(self) -> dict[str, Any]:
+        self.drop_cached()
+        if not (assigned := self._former):
+            return {}
+        self._former = {}
+        for name, former in assigned.items():
+            if former is MISSING:
+                vars(self._instance).pop(name, None)
+            else:
+                vars(self._instance)[name] = former
+        return assigned
+
+    def drop_cached(self) -> None:
+        """Clear the cached properties."""
+        for name in self._cached:
+            # The `cached_property` of Werkzeug raises `KeyError` if it has no value.
+            with suppress(AttributeError, KeyError):
+                object.__delattr__(self._instance, name)
