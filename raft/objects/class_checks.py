@@ -70,6 +70,10 @@ def looks_like_state(plan: Plan, kind: type, name: str) -> bool:
         name.startswith("_") and not all(e.is_hidden for e in plan.fields)
     ):
         return False
+    # A descriptor without a setter, such as a caching decorator, keeps its value under its name.
+    member = inspect.getattr_static(kind, name, None)
+    if not isinstance(member, Method) and inspect.ismethoddescriptor(member):
+        return False
     return all(each.name != name for each in plan.fields) and name not in cached_names(kind)
 
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, ParamSpec
+from typing import TYPE_CHECKING, Any, ParamSpec
 
-from attrs import define, field
+from attrs import Factory, asdict, define, fields_dict
 
 from raft.errors import BadConfiguration
 from raft.objects.replicated import Replicated
@@ -16,10 +16,17 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 
-_HIDDEN: Final[dict[str, Any]] = {"init": False, "repr": False, "eq": False}
-
 
 @define
+class _TimerFields:
+    """The hidden fields of a `Coordinated` class, which `raft.objects.timers` describes."""
+
+    _raft_timers: Table[str, tuple[float, bytes]] = Factory(Table)
+    _raft_agenda: Table[tuple[float, str], None] = Factory(Table)
+    _raft_failing: Table[str, tuple[int, str]] = Factory(Table)
+    _raft_offset: float = 0.0
+
+
 class Coordinated(Replicated):
     """A `Replicated` class whose cluster also serves all of `raft.coordination`.
 
@@ -27,10 +34,10 @@ class Coordinated(Replicated):
     the command. A proxy can make a command depend on a lock, or finish a job with it; see `using`.
     """
 
-    _raft_timers: Table[str, tuple[float, bytes]] = field(factory=Table, **_HIDDEN)
-    _raft_agenda: Table[tuple[float, str], None] = field(factory=Table, **_HIDDEN)
-    _raft_failing: Table[str, tuple[int, str]] = field(factory=Table, **_HIDDEN)
-    _raft_offset: float = field(default=0.0, **_HIDDEN)
+    # It is no attrs class, so a class that changes its base to this one keeps its `attrs.fields`,
+    # its `__init__` and its hash. Otherwise its commands could differ on the upgraded nodes.
+    __slots__ = tuple(fields_dict(_TimerFields))
+    _raft_hidden = _TimerFields
 
     def _adapted(self) -> CoordinatedMachine:
         # A program that has only proxies need not import the coordination machine.
@@ -38,6 +45,8 @@ class Coordinated(Replicated):
 
         if not isinstance(machine := self._machine, CoordinatedMachine):
             _check_bases(type(self))
+            for name, value in asdict(_TimerFields(), recurse=False).items():
+                object.__setattr__(self, name, value)
             object.__setattr__(self, "_machine", machine := CoordinatedMachine(self))
         return machine
 

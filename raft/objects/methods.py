@@ -68,6 +68,8 @@ class Method(Generic[P, R]):
         if self.name not in ("", name):
             # A call through a second name must use that name, as a later release may separate them.
             setattr(owner, name, alias := Method(self.function, self.is_command))
+            # A decorator above this one may have set attributes.
+            vars(alias).update(vars(self) | vars(alias))
             alias.__set_name__(owner, name)
             return
         replaced, self._owner, self.name = self._owner, owner, name

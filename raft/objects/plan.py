@@ -6,7 +6,6 @@ import inspect
 import os
 import threading
 from collections.abc import Iterator, Mapping
-from functools import partialmethod, singledispatchmethod
 from types import CellType
 from typing import Annotated, Any, Final, get_args, get_origin
 
@@ -38,7 +37,6 @@ from raft.objects.values import parts_of
 RESERVED: Final = frozenset("active_version changes context next_change observe using".split())
 """The names that `Replicated` and the proxies use."""
 
-_METHODS: Final = (classmethod, partialmethod, singledispatchmethod)
 _UNORDERED: Final = frozenset({"None", "record", "union"})
 
 _planning: Final = threading.RLock()
@@ -147,7 +145,8 @@ def _plan(kind: Any) -> Plan:
     for each in ("_renamed", "_retired", "_version"):
         if inspect.ismemberdescriptor(getattr(kind, each)):
             raise BadConfiguration(f"{name}.{each}: this name is reserved; choose another one")
-    fields = tuple(_state_fields(kind))
+    hidden = _state_fields(kind._raft_hidden, {}) if kind._raft_hidden else ()
+    fields = (*hidden, *_state_fields(kind, renamed))
     methods = inspect.getmembers(kind, lambda each: isinstance(each, Method))
     operations = {at: _operation(kind, at, method) for at, method in methods}
     refusals = [
@@ -210,17 +209,11 @@ def cached_names(kind: type) -> list[str]:
 
 
 def _is_cache(member: object) -> bool:
-    """Return whether a member of a class keeps its value in the instance, under its own name.
-
-    Besides the `cached_property` of any library, that is assumed of a descriptor that is no method
-    and has no setter.
-    """
-    is_method = callable(member) or isinstance(member, _METHODS)
-    is_named_so = type(member).__name__ == "cached_property"
-    return is_named_so or (inspect.ismethoddescriptor(member) and not is_method)
+    """Return whether `member` is a `cached_property`, of Python or of a library such as Django."""
+    return any(each.__name__ == "cached_property" for each in type(member).__mro__)
 
 
-def _state_fields(kind: Any) -> Iterator[StateField]:
+def _state_fields(kind: Any, renamed: Mapping[str, str]) -> Iterator[StateField]:
     hints = hints_of(kind, kind.__name__)
     declared = attrs.fields_dict(kind) if attrs.has(kind) else {}
     for name, hint in hints.items():
@@ -236,7 +229,7 @@ def _state_fields(kind: Any) -> Iterator[StateField]:
             raise BadConfiguration(
                 f"{path}: give it an annotation and a default, such as `= 0` or `= Factory(Table)`"
             )
-        is_made, stored_name = hasattr(default, "factory"), kind._renamed.get(name, name)
+        is_made, stored_name = hasattr(default, "factory"), renamed.get(name, name)
         default = constant(default.factory, path) if is_made else default
         hint = _without_alias(hints[name])
         if Table in (hint, get_origin(hint)):

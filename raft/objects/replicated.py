@@ -32,6 +32,8 @@ class Replicated:
     _version: ClassVar[int] = 1
     _renamed: ClassVar[Mapping[str, str]] = {}
     _retired: ClassVar[frozenset[str]] = frozenset()
+    _raft_hidden: ClassVar[type | None] = None
+    """An attrs class with further fields, which txraft keeps in the object for itself."""
 
     def __init_subclass__(
         cls,

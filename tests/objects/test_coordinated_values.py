@@ -224,6 +224,8 @@ def test_a_field_with_a_reserved_name_can_be_renamed():
 def test_an_init_that_leaves_out_a_field_is_refused():
     @define(init=False)
     class Incomplete(Coordinated):
+        count: int = 0
+
         def __init__(self) -> None: ...
 
     with pytest.raises(BadConfiguration, match="__attrs_init__"):

@@ -217,15 +217,19 @@ class App(Mixin, Replicated):
 """
 
 
-@pytest.mark.parametrize("decorator", ["lazy", "cached_property"])
-def test_the_cached_property_of_another_library_follows_the_state(decorator):
-    node = node_of(LAZY % decorator)
+def test_the_cached_property_of_another_library_follows_the_state():
+    node = node_of(LAZY % "cached_property")
     assert [node.write(["add"]), node.read(["both"]), node.write(["add"])] == [2, 5, 4]
+
+
+def test_another_descriptor_keeps_its_value_in_the_instance():
+    node = node_of(LAZY % "lazy")
+    assert [node.write(["add"]), node.write(["add"])] == [2, 2]
 
 
 @pytest.mark.parametrize("earlier", [None, "both", "scale"])
 def test_an_attribute_that_an_earlier_call_has_assigned_does_not_change_an_outcome(earlier):
-    node = node_of(LAZY % "lazy", format=1)
+    node = node_of(LAZY % "cached_property", format=1)
     node.instance.callback = print
     if earlier is not None:
         (node.read if earlier == "both" else node.write)([earlier])
@@ -695,3 +699,30 @@ def test_an_annotation_may_name_a_nested_class():
     ).App
     gc.collect()
     assert Direct(kind(), None).write(["choose", {"plan": "free"}]) == "FREE"
+
+
+@pytest.mark.parametrize("base", ["Replicated", "Coordinated"])
+def test_the_base_adds_no_attrs_field_and_keeps_the_hash_and_the_chain_of_inits(base):
+    node = node_of(
+        "import attrs\nclass Logged:\n    def __init__(self): self._log = ['made']\n"
+        f"@define(eq=False)\nclass App({base}, Logged):\n    a: int = 0\n"
+        "    def __attrs_pre_init__(self): super().__init__()\n"
+        "    @functools.lru_cache\n    def names(self):\n"
+        "        return [each.name for each in attrs.fields(type(self))]\n"
+        "    @command\n    def reset(self) -> list[str]:\n"
+        "        self.__init__()\n        return self._log + self.names()\n"
+    )
+    node.time = 0.0
+    assert node.write(["reset"]) == ["made", "a"]
+
+
+def test_the_second_name_of_a_command_has_the_attributes_that_a_decorator_has_set():
+    kind = load(
+        "def admin(method):\n    method.role = 'admin'\n    return method\n"
+        "@define\nclass App(Replicated):\n"
+        "    @admin\n    @command\n    def wipe(self) -> None: ...\n    reset = wipe\n"
+    ).App
+    assert [(each.name, each.role) for each in (kind.wipe, kind.reset)] == [
+        ("wipe", "admin"),
+        ("reset", "admin"),
+    ]
