@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from raft.objects.class_checks import NO_FIELD, looks_like_state
+from raft.objects.class_checks import NO_FIELD, is_descriptor
 from raft.objects.plan import Plan, cached_names
 from raft.objects.table import MISSING
 from raft.objects.values import BadValue
@@ -40,9 +40,10 @@ class Attributes:
         finally:
             for name, value in list(attributes.items()):
                 former = before.get(name, MISSING)
-                is_assigned = former is not value and name not in self._exempt
-                if is_assigned and looks_like_state(self._plan, type(self._instance), name):
-                    self._former.setdefault(name, former)
+                if former is value or name in self._exempt or name in self._former:
+                    continue
+                if not (name.startswith("_") or is_descriptor(type(self._instance), name)):
+                    self._former[name] = former
 
     def guarding(self, work: Callable[..., R], *words: Any) -> R:
         """Call `work`; raise `BadValue` if it assigns a public attribute that is not a field.

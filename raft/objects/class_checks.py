@@ -48,8 +48,12 @@ def check_instance(plan: Plan, instance: Any) -> None:
                 f"{plan.name}.__init__ does not set the field {field.name}; let it call "
                 "self.__attrs_init__(), or remove it"
             )
+    known = {*cached_names(type(instance)), *(each.name for each in plan.fields)}
+    # A class without fields probably lacks `@define`, and keeps its state in private attributes.
+    local = "__" if all(each.is_hidden for each in plan.fields) else "_"
     for name, value in getattr(instance, "__dict__", {}).items():
-        if isinstance(value, _DATA) and looks_like_state(plan, type(instance), name):
+        is_exempt = name in known or name.startswith(local)
+        if isinstance(value, _DATA) and not (is_exempt or is_descriptor(type(instance), name)):
             raise BadConfiguration(f"{plan.name}.{name} {NO_FIELD}")
     declared = {
         name
@@ -64,17 +68,13 @@ def check_instance(plan: Plan, instance: Any) -> None:
             raise BadConfiguration(f"{plan.name}.{name} {NO_FIELD}")
 
 
-def looks_like_state(plan: Plan, kind: type, name: str) -> bool:
-    """Return whether an attribute is neither a field nor marked as local to a node."""
-    if name.startswith("__") or (
-        name.startswith("_") and not all(e.is_hidden for e in plan.fields)
-    ):
-        return False
-    # A descriptor without a setter, such as a caching decorator, keeps its value under its name.
+def is_descriptor(kind: type, name: str) -> bool:
+    """Return whether the class has a descriptor without a setter under `name`.
+
+    Such a descriptor, as of a caching decorator, may keep its value in the instance.
+    """
     member = inspect.getattr_static(kind, name, None)
-    if not isinstance(member, Method) and inspect.ismethoddescriptor(member):
-        return False
-    return all(each.name != name for each in plan.fields) and name not in cached_names(kind)
+    return not isinstance(member, Method) and inspect.ismethoddescriptor(member)
 
 
 def role_hook(instance: Any) -> Callable[[Any], str] | None:

@@ -726,3 +726,12 @@ def test_the_second_name_of_a_command_has_the_attributes_that_a_decorator_has_se
         ("wipe", "admin"),
         ("reset", "admin"),
     ]
+
+
+def test_a_command_of_a_class_without_fields_may_assign_a_private_attribute():
+    node = node_of(
+        "class App(Replicated):\n    _calls = 0\n"
+        "    @command\n    def call(self) -> None: self._calls += 1\n"
+    )
+    node.write(["call"])
+    assert node.instance._calls == 1
