@@ -141,7 +141,10 @@ def describe_backup(found: Backup) -> str:
     """Return a one-line description of a backup."""
     meta = found.meta
     # An unversioned state machine reports version 0, which is equivalent to version 1.
-    machine = f"{meta.machine or 'unnamed state machine'}, version {max(1, meta.machine_version)}"
+    version = max(1, meta.machine_version)
+    # A replicated class reports the format of its schema, and not its own `version`.
+    kind = "schema format" if meta.machine == "objects" else "version"
+    machine = f"{meta.machine or 'unnamed state machine'}, {kind} {version}"
     message = (
         f"cluster {meta.cluster_id or 'without an id'} up to entry {meta.index} of term "
         f"{meta.term}, {machine}, {found.size_bytes} bytes, taken {moment(meta.taken_at)} from "

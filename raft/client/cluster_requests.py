@@ -11,7 +11,14 @@ from raft.client.links import Link, Remaining
 from raft.client.member_changes import Edit, MemberLike, members_of, packed_members
 from raft.client.route import client_address
 from raft.client.search import NodeSearch, as_mapping
-from raft.errors import ConfigurationInProgress, NotAppended, NotApplied, OutcomeUnknown, cause_of
+from raft.errors import (
+    ConfigurationInProgress,
+    NotAppended,
+    NotApplied,
+    OutcomeUnknown,
+    Timeout,
+    cause_of,
+)
 
 BACKUP_SECONDS: Final = 60.0
 RESTORE_SECONDS: Final = 600.0
@@ -84,7 +91,11 @@ class ClusterRequests:
         async def step(link: Link, seconds: float) -> dict[str, Any]:
             # Find the leader first: a node of txraft 0.1 does not know this request, and so would
             # not redirect it.
-            return await timed(await self.search.leading(link, seconds), "FinalizeUpgrade", seconds)
+            try:
+                await self.search.leading(link, seconds)
+            except (OutcomeUnknown, Timeout) as error:
+                raise NotAppended(f"finding the leader failed: {cause_of(error)}") from error
+            return await timed(link, "FinalizeUpgrade", max(remaining(), 0.001))
 
         return bool((await self.search.order(step, remaining))["switched"])
 

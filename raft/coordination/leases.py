@@ -93,7 +93,8 @@ class Lease:
             self.id = await self._access.write("lease", self.seconds, owner)
         except CommandError as error:
             remedy = (
-                'give the nodes machine = "coordination", or upgrade all to a Coordinated class'
+                'give the nodes machine = "coordination", or upgrade all to a Coordinated class '
+                "and finalize that upgrade"
             )
             text = f"{cause_of(error)}; to get leases, {remedy}"
             raise BadConfiguration(text) from error

@@ -17,8 +17,6 @@ from raft.errors import (
     BadConfiguration,
     ConfigurationAbandoned,
     ConfigurationInProgress,
-    NodeFailed,
-    NodeStopped,
     OutcomeUnknown,
     RaftError,
     Superseded,
@@ -88,17 +86,12 @@ class Changes:
         await self._complete(accepted, members, deadline)
 
     async def _complete(self, begun: out.Accepted, wanted: Members, deadline: float) -> None:
-        try:
-            await self._wait(
-                lambda: self._ended(begun, wanted),
-                deadline,
-                "the membership change is still in progress; `status` shows how far it is",
-                appended=True,
-            )
-        except (NodeStopped, NodeFailed) as error:
-            raise OutcomeUnknown(
-                "the node stopped while the membership change was in progress"
-            ) from error
+        await self._wait(
+            lambda: self._ended(begun, wanted),
+            deadline,
+            "the membership change is still in progress; `status` shows how far it is",
+            appended=True,
+        )
 
     def _may_begin(self) -> bool | RaftError:
         server = self.context.server

@@ -9,7 +9,7 @@ from attrs import Factory, define, frozen
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.python.failure import Failure
 
-from raft.errors import RaftError, Timeout
+from raft.errors import OutcomeUnknown, RaftError, Timeout
 
 
 @frozen(eq=False)
@@ -17,6 +17,7 @@ class _Waiter:
     deferred: Deferred[Any]
     done: Callable[[], Any]
     timer: Any
+    appended: bool
 
 
 @define(eq=False)
@@ -45,7 +46,7 @@ class Waiters:
             self._end(waiter, Timeout(appended, otherwise))
 
         deferred: Deferred[Any] = Deferred(lambda _: self._forget(waiter))
-        waiter = _Waiter(deferred, done, self.reactor.callLater(timeout_seconds, expire))
+        waiter = _Waiter(deferred, done, self.reactor.callLater(timeout_seconds, expire), appended)
         self.waiting.append(waiter)
         return deferred
 
@@ -57,10 +58,11 @@ class Waiters:
                 self._end(waiter, result)
 
     def fail_all(self, error: RaftError) -> None:
-        """Fail all waiters with `error`."""
+        """Fail all waiters with `error`, or with `OutcomeUnknown` if they were `appended`."""
         for waiter in list(self.waiting):
             if waiter in self.waiting:
-                self._end(waiter, error)
+                unknown = OutcomeUnknown("the node stopped while the change was in progress")
+                self._end(waiter, unknown if waiter.appended else error)
 
     def _forget(self, waiter: _Waiter) -> None:
         if waiter in self.waiting:

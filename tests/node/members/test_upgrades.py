@@ -2,9 +2,16 @@
 
 from __future__ import annotations
 
-import pytest
+import random
 
-from raft.errors import BadBackup, Refused
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
+
+from raft.client.cluster_requests import ClusterRequests
+from raft.client.search import NodeSearch
+from raft.errors import BadBackup, NodeStopped, OutcomeUnknown, Refused, Timeout
+from raft.node.requests.waiters import Waiters
 from tests.node.deployment import (
     SELL,
     Adder,
@@ -91,3 +98,41 @@ def test_a_new_cluster_keeps_the_version_of_a_restored_backup(tmp_path):
         cluster.run(cluster.caller.restore(tmp_path / "backup"))
         cluster.advance(5)
         assert (state(cluster), cluster.read(0)) == (("ready", "manual"), 1)
+
+
+def test_finalize_goes_on_if_a_busy_node_does_not_name_the_leader_in_time():
+    class BusyAtFirst:
+        """Stands for the links of a client, and for its only link."""
+
+        address = server = "127.0.0.1:1"
+        kept = None
+
+        def __init__(self):
+            self.requests = []
+
+        async def reach(self, address, seconds):
+            return self
+
+        async def sleep(self, seconds): ...
+
+        def leave(self, link): ...
+
+        async def request(self, name, seconds, **arguments):
+            self.requests.append(name)
+            if len(self.requests) == 1:
+                raise Timeout(False, "the node did not answer")
+            return {"leader": self.server, "address": "", "switched": True}
+
+    search = NodeSearch(node := BusyAtFirst(), [node.address], random.Random(1), 1.0)
+    assert (
+        Deferred.fromCoroutine(ClusterRequests(search).finalize_upgrade(lambda: 60)).result is True
+    )
+    assert node.requests == ["Leader", "Leader", "FinalizeUpgrade"]
+
+
+@pytest.mark.parametrize(("appended", "kind"), [(False, NodeStopped), (True, OutcomeUnknown)])
+def test_a_node_that_stops_does_not_deny_a_change_that_may_be_in_the_log(appended, kind):
+    waiters, failures = Waiters(Clock()), []
+    waiters.wait(lambda: False, 10, "late", appended).addErrback(failures.append)
+    waiters.fail_all(NodeStopped())
+    assert [each.type for each in failures] == [kind]

@@ -133,6 +133,11 @@ def test_nothing_is_left_of_a_program_that_ended_before_its_backup(
     assert not list(tmp_path.iterdir())
 
 
+def test_the_format_of_a_schema_is_not_called_the_version_of_the_class() -> None:
+    meta = msgspec.structs.replace(META, machine="objects", machine_version=2)
+    assert "objects, schema format 2," in describe_backup(Backup("x", meta, 1, b""))
+
+
 def test_a_machine_without_versions_is_told_as_the_first_one() -> None:
     meta = msgspec.structs.replace(META, machine_version=0)
     assert "kv, version 1," in describe_backup(Backup("x", meta, 1, b""))
