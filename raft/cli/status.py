@@ -195,8 +195,8 @@ def _switch_text(status: dict[str, Any]) -> str:
     if (status.get("upgrade"), status.get("upgrades")) == ("ready", "manual"):
         return (
             "An upgrade is waiting: all members run the new code, but still behave as the "
-            "previous version. `raft upgrade finalize` makes the switch; until then you can roll "
-            "back."
+            "previous version. `raft upgrade finalize` makes the switch; you can roll back until "
+            "you have run it."
         )
     spans, waited = status.get("machine_versions"), status.get("switch_waits_for")
     active = status.get("machine_version")

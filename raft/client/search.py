@@ -13,6 +13,7 @@ from raft.errors import (
     ConfigurationAbandoned,
     ConfigurationInProgress,
     ElectionInProgress,
+    MachineHeld,
     NodeFailed,
     NotAppended,
     NotApplied,
@@ -239,6 +240,7 @@ class NodeSearch(Generic[L]):
         last: RaftError | None = None
         has_reason = False
         unreachable: dict[str, RaftError] = {}
+        held: dict[str, RaftError] = {}
         reach = reach or self.links.reach
         while True:
             address = route.next()
@@ -267,14 +269,17 @@ class NodeSearch(Generic[L]):
                 if not may_retry(error):
                     raise
                 last, has_reason = error, True
+                held.pop(address, None)
+                if isinstance(error, MachineHeld):
+                    held[address] = error
                 if isinstance(error, NotApplied | NodeFailed) and not isinstance(error, OF_ITSELF):
                     self.links.leave(link)
                 if isinstance(error, NotLeader) and error.address:
                     link.leads = has_reason = False
                     route.hint(error.address)
-                    for each, failure in unreachable.items():
+                    for each, failure in (held | unreachable).items():
                         if is_same(each, error.address):
-                            # Why the leader is unreachable explains more than the redirect.
+                            # Why the leader does not serve explains more than the redirect.
                             self.last_error = last = failure
                             has_reason = True
 

@@ -424,7 +424,10 @@ def _of_code(status: Facts) -> Iterator[Problem]:
             "migration",
             "",
             f"The nodes still behave as the previous version, and the data is unchanged: {error}.",
-            ("Correct the migration or the data, and try it first:", "raft replay --migrate"),
+            (
+                "Correct the migration or the data, and try it first on a stopped node:",
+                "raft replay --config NODE.toml --migrate",
+            ),
             ("Once every node has the correction, try the switch again:", "raft upgrade finalize"),
         )
     elif "switch" in status.get("paused", ()):

@@ -296,6 +296,12 @@ async def test_a_client_skips_over_the_wire_and_waits_for_held_machines(nodes: N
         told = await outcome(client.write(["set", "x", 1], timeout=0.3))
         assert isinstance(told, (Timeout, MachineHeld)), told
         assert not getattr(told, "appended", False)
+        # The followers' redirects must not hide the leader's reason.
+        for first in range(3):
+            other = RaftClient(addresses[first:] + addresses[:first])
+            told = await outcome(other.finalize_upgrade(timeout=1.0))
+            await other.close()
+            assert "--hold" in str(told)
         await fleet.stop()
         await fleet.start(Strict)
         await client.write(["set", "after", 1], timeout=SOON)
