@@ -6,8 +6,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from raft.objects.class_checks import NO_FIELD, is_descriptor
-from raft.objects.plan import Plan, cached_names
+from raft.objects.class_checks import NO_FIELD, has_dict, is_descriptor
+from raft.objects.plan import Plan, caches_of
 from raft.objects.table import MISSING
 from raft.objects.values import BadValue
 
@@ -24,16 +24,19 @@ class Attributes:
 
     def __init__(self, plan: Plan, instance: Any) -> None:
         self._plan, self._instance = plan, instance
-        self._cached = cached_names(type(instance))
-        self._exempt = {*self._cached, *(each.name for each in plan.fields)}
+        self._cached = caches_of(type(instance))
+        self._exempt = {each.name for each in plan.fields}
+        for name, cache in self._cached:
+            # Werkzeug stores the value under the name of the function.
+            self._exempt |= {name, getattr(cache, "__name__", name)}
         self._former: dict[str, Any] = {}
         """The former value of each attribute that a method has assigned, or `MISSING`."""
-        self.has_dict = hasattr(instance, "__dict__")
+        self.has_dict = has_dict(instance)
         self.needs_guard = self.has_dict or bool(self._cached)
 
     def noting(self, work: Callable[..., R], *words: Any) -> R:
         """Call `work`, and note the public attributes that it assigns, for `guarding` to undo."""
-        attributes = getattr(self._instance, "__dict__", {})
+        attributes = vars(self._instance) if self.has_dict else {}
         before = dict(attributes)
         try:
             return work(*words)
@@ -57,7 +60,10 @@ class Attributes:
         finally:
             assigned = self._reset()
         if assigned:
-            raise BadValue(f"{self._plan.name}.{min(assigned)} {NO_FIELD}")
+            raise BadValue(
+                f"{self._plan.name}.{min(assigned)} {NO_FIELD}. Either gives a command that has "
+                "failed another body, so raise `version` too"
+            )
         return result
 
     def _reset(self) -> dict[str, Any]:
@@ -74,7 +80,11 @@ class Attributes:
 
     def drop_cached(self) -> None:
         """Clear the cached properties."""
-        for name in self._cached:
-            # The `cached_property` of Werkzeug raises `KeyError` if it has no value.
-            with suppress(AttributeError, KeyError):
-                object.__delattr__(self._instance, name)
+        # `del` would reach a subclass's property of the same name, and run its deleter.
+        for name, cache in self._cached:
+            if hasattr(cache, "__delete__"):
+                # An empty slot raises AttributeError, and Werkzeug's empty cache KeyError.
+                with suppress(AttributeError, KeyError):
+                    cache.__delete__(self._instance)
+            elif self.has_dict:
+                vars(self._instance).pop(name, None)

@@ -51,7 +51,7 @@ def check_instance(plan: Plan, instance: Any) -> None:
     known = {*cached_names(type(instance)), *(each.name for each in plan.fields)}
     # A class without fields probably lacks `@define`, and keeps its state in private attributes.
     local = "__" if all(each.is_hidden for each in plan.fields) else "_"
-    for name, value in getattr(instance, "__dict__", {}).items():
+    for name, value in vars(instance).items() if has_dict(instance) else ():
         is_exempt = name in known or name.startswith(local)
         if isinstance(value, _DATA) and not (is_exempt or is_descriptor(type(instance), name)):
             raise BadConfiguration(f"{plan.name}.{name} {NO_FIELD}")
@@ -66,6 +66,11 @@ def check_instance(plan: Plan, instance: Any) -> None:
         is_empty = isinstance(value, _CONTAINERS) and not value and not name.isupper()
         if is_empty and not name.startswith("_") and name not in declared:
             raise BadConfiguration(f"{plan.name}.{name} {NO_FIELD}")
+
+
+def has_dict(instance: object) -> bool:
+    """Return whether the object itself has a `__dict__`, whatever its `__getattr__` returns."""
+    return type(instance).__dictoffset__ != 0
 
 
 def is_descriptor(kind: type, name: str) -> bool:

@@ -122,6 +122,8 @@ class Plan:
         try:
             if known is None:
                 named = [kind for kind in subclasses() if kind.__name__ == error.reason]
+                # Several classes may each nest a refusal of this name.
+                named.sort(key=lambda kind: kind.__qualname__ == f"{self.name}.{error.reason}")
                 known = self.refusal_type(named[-1]) if named else None
             return error if known is None else known.made(error.detail)
         except (*PLAIN_ERRORS, BadConfiguration):
@@ -199,13 +201,24 @@ def _check_names(kind: Any, stored: Mapping[str, str]) -> None:
 
 def cached_names(kind: type) -> list[str]:
     """Return the names of a class's cached properties, except those that a field overrides."""
-    fields, names = attrs.fields_dict(kind) if attrs.has(kind) else {}, []
+    return [name for name, _ in caches_of(kind)]
+
+
+def caches_of(kind: type) -> list[tuple[str, Any]]:
+    """Return the name and the descriptor of each cached property that no field overrides.
+
+    One that a subclass overrides in another way is included, because `super()` can still fill it.
+    """
+    fields, found = attrs.fields_dict(kind) if attrs.has(kind) else {}, []
     for members in map(vars, kind.__mro__):
-        names += [name for name, each in members.items() if _is_cache(each)]
         # attrs turns them into slots, which a generated `__getattr__` fills.
-        if "__getattr__" in members and "__attrs_attrs__" in members:
-            names += members.get("__slots__", ())
-    return [name for name in names if name not in fields and not name.startswith("__")]
+        is_generated = "__getattr__" in members and "__attrs_attrs__" in members
+        found += [
+            (name, each)
+            for name, each in members.items()
+            if _is_cache(each) or (is_generated and inspect.ismemberdescriptor(each))
+        ]
+    return [(name, each) for name, each in found if not (name in fields or name.startswith("__"))]
 
 
 def _is_cache(member: object) -> bool:

@@ -249,6 +249,51 @@ def test_a_field_overrides_a_cached_property(slots):
     assert [node.write(["grow"]) or node.instance.size for _ in "ab"] == [2, 3]
 
 
+@pytest.mark.parametrize("decorator", ["", "@define\n"])
+def test_clearing_a_cache_runs_no_deleter_of_a_property_that_overrides_it(decorator):
+    node = node_of(
+        f"{decorator}class Base(Replicated):\n"
+        "    @functools.cached_property\n    def size(self): return self.count\n"
+        "@define\nclass App(Base):\n    count: int = 0\n"
+        "    @property\n    def size(self): return self.count\n"
+        "    @size.deleter\n    def size(self): self.count = 0\n"
+        "    @command\n    def grow(self) -> None: self.count += 1\n"
+    )
+    assert [node.write(["grow"]) or node.instance.count for _ in "ab"] == [1, 2]
+
+
+def test_a_cached_property_that_only_super_reaches_follows_the_state():
+    node = node_of(
+        "class Base:\n    @functools.cached_property\n    def size(self): return self.count\n"
+        "@define\nclass App(Base, Replicated):\n    count: int = 0\n"
+        "    @property\n    def size(self): return 10 * super().size\n"
+        "    @command\n    def grow(self) -> int:\n"
+        "        self.count += 1\n        return self.size\n"
+    )
+    assert [node.write(["grow"]) for _ in "ab"] == [10, 20]
+
+
+def test_a_class_may_delegate_unknown_attributes_to_a_field():
+    node = node_of(
+        "@dataclasses.dataclass(frozen=True)\nclass Settings:\n    rate: int = 3\n"
+        "@define\nclass App(Replicated):\n    settings: Settings = Settings()\n"
+        "    def __getattr__(self, name): return getattr(self.settings, name)\n"
+        "    @command\n    def get(self) -> int: return self.rate\n"
+    )
+    assert node.write(["get"]) == 3
+
+
+def test_a_proxy_raises_the_refusal_that_is_nested_in_its_own_class():
+    source = (
+        "@define\nclass App(Replicated):\n    a: int = 0\n    class Absent(Refusal): ...\n"
+        "    @command\n    def get(self) -> None: raise self.Absent()\n"
+        "class Other:\n    class Absent(Refusal): ...\n"
+    )
+    proxy, module = proxy_of(source, node_of(source))
+    with pytest.raises(module.App.Absent):
+        proxy.get()
+
+
 @pytest.mark.skipif(sys.version_info < (3, 12), reason="needs the type statement")
 def test_aliases_of_tables_and_keys_are_looked_through():
     source = "type Rows[V] = Table[Key, V]\n@define\nclass App(Replicated):\n"
