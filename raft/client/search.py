@@ -240,7 +240,7 @@ class NodeSearch(Generic[L]):
         last: RaftError | None = None
         has_reason = False
         unreachable: dict[str, RaftError] = {}
-        held: dict[str, RaftError] = {}
+        refused: dict[str, RaftError] = {}
         reach = reach or self.links.reach
         while True:
             address = route.next()
@@ -268,20 +268,15 @@ class NodeSearch(Generic[L]):
             except RaftError as error:
                 if not may_retry(error):
                     raise
-                last, has_reason = error, True
-                held.pop(address, None)
-                if isinstance(error, MachineHeld):
-                    held[address] = error
+                last, has_reason, refused[address] = error, True, error
                 if isinstance(error, NotApplied | NodeFailed) and not isinstance(error, OF_ITSELF):
                     self.links.leave(link)
                 if isinstance(error, NotLeader) and error.address:
                     link.leads = has_reason = False
                     route.hint(error.address)
-                    for each, failure in (held | unreachable).items():
-                        if is_same(each, error.address):
-                            # Why the leader does not serve explains more than the redirect.
-                            self.last_error = last = failure
-                            has_reason = True
+                    if (failure := _obstacle_at(error.address, unreachable, refused)) is not None:
+                        self.last_error = last = failure
+                        has_reason = True
 
     def _dial_failed(self, address: str, error: RaftError) -> RaftError:
         self._failing_since.setdefault(address, self.links.seconds())
@@ -299,6 +294,15 @@ class NodeSearch(Generic[L]):
     def _random_route(self) -> Route:
         addresses, kept = self._rng.sample(self.addresses, len(self.addresses)), self.links.kept
         return self._route(addresses if kept is None else [*addresses, kept.address])
+
+
+def _obstacle_at(
+    leader: str, unreachable: dict[str, RaftError], refused: dict[str, RaftError]
+) -> RaftError | None:
+    """Return why the leader is unreachable or held, which explains more than a redirect to it."""
+    held = {each: error for each, error in refused.items() if isinstance(error, MachineHeld)}
+    found = [error for each, error in (held | unreachable).items() if is_same(each, leader)]
+    return found[-1] if found else None
 
 
 def canonical(address: str) -> str:
