@@ -125,6 +125,20 @@ def test_tasks_that_wait_do_not_outrun_the_clock_and_end_with_their_client(clust
     asyncio.run(main())
 
 
+def test_threads_that_wait_do_not_outrun_the_clock(cluster):
+    mail = cluster.blocking_coordination().queue("mail")
+    with ThreadPoolExecutor(8) as pool:
+        workers = [pool.submit(mail.get) for _ in range(8)]
+        time.sleep(0.2)
+        simulated, real = cluster.seconds, time.monotonic()
+        time.sleep(0.5)
+        ratio = (cluster.seconds - simulated) / (time.monotonic() - real)
+        for number in range(8):
+            mail.put(number)
+        assert sorted(each.result().value for each in workers) == list(range(8))
+    assert ratio < 2
+
+
 def test_a_worker_task_does_its_jobs_while_the_test_advances(cluster):
     hall, done = AsyncHall(cluster), []
 

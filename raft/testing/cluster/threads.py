@@ -47,8 +47,11 @@ class SimulatedThread(ReactorThread):
             loop = call.future.get_loop()
             loop.call_soon(self._step_in_loop, call, call.future, self._network.now + STEP_SECONDS)
         elif threading.get_ident() != self._test_thread:
+            end = self._network.now + STEP_SECONDS
             while not ended.is_set():
-                self._step(call, self._network.now + STEP_SECONDS)
+                self._step(call, end)
+                # As for tasks, the steps of concurrent threads must not add up.
+                end = self._network.now + STEP_SECONDS
                 ended.wait(STEP_SECONDS)
         elif not self._let_pass(call, WAIT_SECONDS):
             raise NeverHappened(
