@@ -27,8 +27,9 @@ class Attributes:
         self._cached = caches_of(type(instance))
         self._exempt = {each.name for each in plan.fields}
         for name, cache in self._cached:
-            # Werkzeug stores the value under the name of the function.
-            self._exempt |= {name, getattr(cache, "__name__", name)}
+            # Several libraries store the value under the name of the function.
+            named = cache, getattr(cache, "func", None), getattr(cache, "fget", None)
+            self._exempt |= {name, *(getattr(each, "__name__", name) for each in named)}
         self._former: dict[str, Any] = {}
         """The former value of each attribute that a method has assigned, or `MISSING`."""
         self.has_dict = has_dict(instance)
@@ -61,8 +62,8 @@ class Attributes:
             assigned = self._reset()
         if assigned:
             raise BadValue(
-                f"{self._plan.name}.{min(assigned)} {NO_FIELD}. Either gives a command that has "
-                "failed another body, so raise `version` too"
+                f"{self._plan.name}.{min(assigned)} {NO_FIELD}. If a command has failed for this, "
+                "stop calling it and take a snapshot on each node before you correct it"
             )
         return result
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 from msgspec import UNSET
 
 from raft.errors import BadCommand, CommandError
-from raft.objects.shapes import PLAIN_ERRORS, Record, Shape, from_plain, to_plain
+from raft.objects.shapes import PLAIN_ERRORS, Record, Shape, from_plain, projected, to_plain
 from raft.objects.values import (
     Flatten,
     Use,
@@ -26,6 +26,7 @@ from raft.objects.values import (
     final_type,
     flattener,
     has_post_init,
+    record_classes,
     stands_for,
 )
 
@@ -79,6 +80,7 @@ class CallEncoder:
             for name, field in arguments.shape.fields.items()
             if _has_defaults(field.shape)
         }
+        self._with_records = {name for name, hint in hints.items() if record_classes(hint)}
         self._with_hooks = [name for name, hint in hints.items() if has_post_init(hint)]
         self._defaults = {
             name: content_of(self._full[name](each.default))
@@ -110,10 +112,19 @@ class CallEncoder:
                     del plain[name]
         return Call([self._stored_name, plain], {} if is_only_form else others)
 
-    def arguments(self, args: tuple[object, ...], named: Mapping[str, object]) -> dict[str, Any]:
-        """Return the plain form of a timer's arguments; raise `BadCommand` for a bad one."""
+    def arguments(
+        self, args: tuple[object, ...], named: Mapping[str, object], active: Shape
+    ) -> dict[str, Any]:
+        """Return the plain form of a timer's arguments; raise `BadCommand` for a bad one.
+
+        It has only what the shape `active` has.
+        """
         given = dict(zip(self._full, args, strict=False), **named)
-        return self._checked(given, args, named, self._of_timer)
+        for name in self._with_records & given.keys() & active.fields.keys():
+            # Earlier code ignores the further keys of a dict, so they must not be checked.
+            given[name] = projected(given[name], active.fields[name].shape)
+        plain: dict[str, Any] = projected(self._checked(given, args, named, self._of_timer), active)
+        return plain
 
     def shortest_request(self, named: Mapping[str, object]) -> list[Any]:
         """Return the request for the arguments `named`, leaving out a command's defaults.

@@ -34,7 +34,7 @@ from raft.objects.machine import ObjectMachine, named_call
 from raft.objects.methods import Method
 from raft.objects.plan import Operation, StateField
 from raft.objects.schema import Schema
-from raft.objects.shapes import from_plain, projected
+from raft.objects.shapes import from_plain
 from raft.objects.timers import Timers
 from raft.objects.values import BadValue, plain_of
 from raft.replica.error_facts import class_name
@@ -170,7 +170,7 @@ class CoordinatedMachine(ObjectMachine):
                 "arguments; a partial, a lambda or a method of super() cannot be stored"
             )
         try:
-            arguments = projected(operation.encoder.arguments(args, named), method.arguments)
+            arguments = operation.encoder.arguments(args, named, method.arguments)
             if method.strict is not None:
                 from_plain(arguments, method.strict)
         except (BadCommand, ValidationError) as error:

@@ -61,6 +61,7 @@ class _Callable:
     result: Converter
     has_hooks: bool
     reuses_row: bool
+    is_format_1: bool
 
     @classmethod
     def of(cls, operation: Operation, schema: Schema | None = None) -> _Callable:
@@ -71,14 +72,17 @@ class _Callable:
             active, use = schema.commands[operation.stored_name], Use.RESULT
             if schema.format == 1:
                 own, kind = format_1.shape_of(own), format_1.InstanceConverter
-        is_flat = sum(each.kind == "record" for each in own.walk()) == 1
-        strict = None if is_flat and active.arguments == own else strict_type(active.arguments)
+        is_format_1, strict = schema is not None and schema.format == 1, None
+        is_flat = sum(each.kind == "record" for each in active.arguments.walk()) == 1
+        if not is_flat or active.arguments != own:
+            # Unchanged code of 0.1 makes this check only if an argument has a record.
+            strict = strict_type(active.arguments, has_tuple_keys=is_flat or not is_format_1)
         path = f"the result of {operation.name}()"
         result = kind(operation.result_type, path, use, operation.result, active.result)
         has_hooks = result.runs_code and schema is not None and schema.format > 1
         may_change = any(each.kind in ("list", "tuple") for each in operation.result.walk())
-        reuses_row = not may_change or (schema is not None and schema.format == 1)
-        return cls(operation, active.arguments, strict, result, has_hooks, reuses_row)
+        reuses_row = not may_change or is_format_1
+        return cls(operation, active.arguments, strict, result, has_hooks, reuses_row, is_format_1)
 
     def typed(self, given: Any) -> dict[str, Any]:
         """Convert the plain arguments `given` to their annotated types, and return them by name.
@@ -116,7 +120,7 @@ class _Callable:
                 return name[:100]
             try:
                 if name in given:
-                    from_plain(given[name], strict_type(fields[name].shape))
+                    from_plain(given[name], strict_type(fields[name].shape, not self.is_format_1))
             except PLAIN_ERRORS:
                 return name
         return ""

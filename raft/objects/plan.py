@@ -213,10 +213,9 @@ def caches_of(kind: type) -> list[tuple[str, Any]]:
     for members in map(vars, kind.__mro__):
         # attrs turns them into slots, which a generated `__getattr__` fills.
         is_generated = "__getattr__" in members and "__attrs_attrs__" in members
+        slots = members.get("__slots__", ()) if is_generated else ()
         found += [
-            (name, each)
-            for name, each in members.items()
-            if _is_cache(each) or (is_generated and inspect.ismemberdescriptor(each))
+            (name, each) for name, each in members.items() if _is_cache(each) or name in slots
         ]
     return [(name, each) for name, each in found if not (name in fields or name.startswith("__"))]
 

@@ -303,7 +303,8 @@ def differences(stored: Shape, own: Shape, path: str, is_exact: bool = True) -> 
         yield f"{path} was {stored}, and is {own}"
         return
     for value in stored.values:
-        if value not in own.values:
+        # True equals 1, but msgspec does not read one as the other.
+        if not any(value == it and (type(value) is type(it) or not is_exact) for it in own.values):
             yield f"{path} has lost the value {value!r}"
     yield from _member_differences(stored, own, path)
     for before, now in zip(stored.items, own.items, strict=True):
@@ -430,19 +431,27 @@ def projected(value: Any, shape: Shape) -> Any:
     return value
 
 
-def strict_type(shape: Shape) -> Any:
-    """Return a type by which msgspec accepts exactly the plain values of `shape`."""
-    items: Any = tuple(map(strict_type, shape.items))
+def strict_type(shape: Shape, has_tuple_keys: bool = True, is_key: bool = False) -> Any:
+    """Return a type by which msgspec accepts exactly the plain values of `shape`.
+
+    Unless `has_tuple_keys`, it refuses a dict's key with a `tuple[X, ...]`, as txraft 0.1 did.
+    """
+    items: Any = tuple(
+        strict_type(each, has_tuple_keys, is_key or (shape.kind, at) == ("dict", 0))
+        for at, each in enumerate(shape.items)
+    )
     generic: Mapping[str, Any] = {"list": list, "tuple": tuple, "dict": dict, "union": Union}
     made: Any
     if shape.kind == "record":
         fields: list[Any] = [
-            (f"f{at}", strict_type(field.shape), _option(name, field))
+            (f"f{at}", strict_type(field.shape, has_tuple_keys), _option(name, field))
             for at, (name, field) in enumerate(shape.fields.items())
         ]
         made = msgspec.defstruct("Record", fields, kw_only=True, forbid_unknown_fields=True)
     elif shape.kind == "table":
         made = generic["list"][generic["tuple"][items]]
+    elif shape.kind == "list" and is_key and has_tuple_keys:
+        made = generic["tuple"][items[0], ...]
     elif shape.kind == "enum":
         made = Literal[shape.values]
     else:

@@ -107,7 +107,7 @@ def _field_types(record: Any, variables: _Variables) -> Iterator[tuple[Any, _Var
 
 
 def _is_fixed_tuple(member: Any) -> bool:
-    return get_origin(member) is tuple and get_args(member)[-1:] not in ((), (...,))
+    return get_origin(member) is tuple and get_args(member)[-1:] != (...,)
 
 
 def _has_limits(extras: tuple[Any, ...]) -> bool:

@@ -345,7 +345,11 @@ def plain_of(value: object, path: str, depth: int) -> Any:
     if not isinstance(value, tuple | list | dict):
         if (normal := _NORMAL.get(type(value))) is not None:
             value = normal(value, path)
-        return bytes(value) if isinstance(value, _BUFFERS) else to_plain(value)
+        try:
+            return bytes(value) if isinstance(value, _BUFFERS) else to_plain(value)
+        except TypeError as error:
+            text = f"{path}: a {type(value).__name__} is no plain value, so convert it"
+            raise BadValue(text) from error
     if depth < 1:
         raise BadValue(f"{path}: its lists and dicts nest too deeply; pass it as a string")
     if not isinstance(value, dict):

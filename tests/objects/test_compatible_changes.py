@@ -277,3 +277,75 @@ def test_a_new_tuple_field_does_not_change_the_effects_of_schema_format_1():
         node.machine.record_effects = lambda _, content, __: effects.append(content)
         node.write(["put"])
     assert effects[0] == effects[1]
+
+
+PATHS = """
+@frozen
+class Note:
+    text: str = ""
+@define
+class App(Replicated):
+    @command
+    def echo(self, counts: dict[tuple[str, ...], %s]%s) -> dict[tuple[str, ...], %s]:
+        return counts
+"""
+ECHO = ["echo", {"counts": {("eu", "de"): 5}}]
+
+
+@pytest.mark.parametrize("format", [1, 2])
+@pytest.mark.parametrize(
+    "change", [("int | None", "", "int | None"), ("int", ", note: Note = Note()", "int")]
+)
+def test_a_dict_with_tuples_as_keys_survives_a_compatible_change(change, format):
+    former = node_of(PATHS % ("int", "", "int"), format)
+    assert former.write(ECHO) == upgraded(former, PATHS % change).write(ECHO) == {("eu", "de"): 5}
+
+
+def test_such_a_dict_is_refused_beside_a_record_until_the_switch_from_format_1():
+    node = node_of(PATHS % ("int", ", note: Note = Note()", "int"), format=1)
+    with pytest.raises(CommandError, match=r"echo\(counts\) does not fit"):
+        node.write(ECHO)
+    node.machine.switch_schema(node.machine.schema)
+    assert node.write(ECHO) == {("eu", "de"): 5}
+
+
+MAIL = """
+@frozen
+class Mail:
+    to: str
+    %s
+@define
+class App(Coordinated):
+    @command
+    def order(self) -> None: self.start_timer("t", 9, self.send, {"to": "a", "priority": "high"})
+    @command
+    def send(self, mail: Mail) -> None: ...
+"""
+
+
+def test_a_new_field_does_not_check_a_further_key_in_the_argument_of_a_timer():
+    former = node_of(MAIL % "")
+    larger = upgraded(former, MAIL % "priority: int = 0")
+    for node in (former, larger):
+        node.time = 0.0
+        node.write(["order"])
+    assert dict(former.instance._raft_timers) == dict(larger.instance._raft_timers) != {}
+
+
+def test_a_literal_of_booleans_cannot_become_one_of_numbers():
+    former = node_of(storing("Literal[False, True]", "True"))
+    with pytest.raises(BadConfiguration, match="has lost the value False"):
+        upgraded(former, storing("Literal[0, 1, 2]", "1"))
+
+
+def test_a_job_of_an_unknown_type_is_refused_by_name():
+    class Safe(str): ...
+
+    with pytest.raises(BadValue, match="a job: a Safe is no plain value"):
+        plain_of([Safe("text")], "a job", 3)
+
+
+def test_an_empty_tuple_beside_a_limit_is_refused_like_any_fixed_tuple():
+    annotation = "tuple[()] | Annotated[int, Meta(le=1)]"
+    with pytest.raises(BadConfiguration, match="msgspec"):
+        node_of(storing(annotation, "0", "from typing import Annotated\nfrom msgspec import Meta"))

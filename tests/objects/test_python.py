@@ -273,6 +273,30 @@ def test_a_cached_property_that_only_super_reaches_follows_the_state():
     assert [node.write(["grow"]) for _ in "ab"] == [10, 20]
 
 
+def test_a_second_name_of_a_field_is_no_cache():
+    node = node_of(
+        "@define\nclass App(Replicated):\n    count: int = 0\n"
+        "    @functools.cached_property\n    def rate(self): return 3\n"
+        "    @command\n    def add(self) -> None: self.count += self.rate\n"
+        "App.total = App.count\n"
+    )
+    assert [node.write(["add"]) or node.instance.count for _ in "ab"] == [3, 6]
+
+
+def test_a_cached_property_may_store_its_value_under_the_name_of_its_function():
+    node = node_of(
+        "class cached_property:\n    def __init__(self, func): self.func = func\n"
+        "    def __get__(self, instance, owner):\n"
+        "        if instance is None: return self\n"
+        "        vars(instance)[self.func.__name__] = value = self.func(instance)\n"
+        "        return value\n"
+        "@define(slots=False)\nclass App(Replicated):\n    a: int = 1\n"
+        "    double = cached_property(lambda self: 2 * self.a)\n"
+        "    @command\n    def get(self) -> int: return self.double\n"
+    )
+    assert node.write(["get"]) == 2
+
+
 def test_a_class_may_delegate_unknown_attributes_to_a_field():
     node = node_of(
         "@dataclasses.dataclass(frozen=True)\nclass Settings:\n    rate: int = 3\n"
