@@ -87,5 +87,5 @@ class Attributes:
                 # An empty slot raises AttributeError, and Werkzeug's empty cache KeyError.
                 with suppress(AttributeError, KeyError):
                     cache.__delete__(self._instance)
-            elif self.has_dict:
+            if self.has_dict:
                 vars(self._instance).pop(name, None)

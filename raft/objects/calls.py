@@ -16,7 +16,7 @@ from typing import Any, Final
 from msgspec import UNSET
 
 from raft.errors import BadCommand, CommandError
-from raft.objects.shapes import PLAIN_ERRORS, Record, Shape, from_plain, projected, to_plain
+from raft.objects.shapes import PLAIN_ERRORS, Record, Shape, from_plain, to_plain
 from raft.objects.values import (
     Flatten,
     Use,
@@ -26,7 +26,7 @@ from raft.objects.values import (
     final_type,
     flattener,
     has_post_init,
-    record_classes,
+    holds_record,
     stands_for,
 )
 
@@ -80,7 +80,6 @@ class CallEncoder:
             for name, field in arguments.shape.fields.items()
             if _has_defaults(field.shape)
         }
-        self._with_records = {name for name, hint in hints.items() if record_classes(hint)}
         self._with_hooks = [name for name, hint in hints.items() if has_post_init(hint)]
         self._defaults = {
             name: content_of(self._full[name](each.default))
@@ -112,19 +111,10 @@ class CallEncoder:
                     del plain[name]
         return Call([self._stored_name, plain], {} if is_only_form else others)
 
-    def arguments(
-        self, args: tuple[object, ...], named: Mapping[str, object], active: Shape
-    ) -> dict[str, Any]:
-        """Return the plain form of a timer's arguments; raise `BadCommand` for a bad one.
-
-        It has only what the shape `active` has.
-        """
+    def arguments(self, args: tuple[object, ...], named: Mapping[str, object]) -> dict[str, Any]:
+        """Return the plain form of a timer's arguments; raise `BadCommand` for a bad one."""
         given = dict(zip(self._full, args, strict=False), **named)
-        for name in self._with_records & given.keys() & active.fields.keys():
-            # Earlier code ignores the further keys of a dict, so they must not be checked.
-            given[name] = projected(given[name], active.fields[name].shape)
-        plain: dict[str, Any] = projected(self._checked(given, args, named, self._of_timer), active)
-        return plain
+        return self._checked(given, args, named, self._of_timer)
 
     def shortest_request(self, named: Mapping[str, object]) -> list[Any]:
         """Return the request for the arguments `named`, leaving out a command's defaults.
@@ -165,7 +155,7 @@ class CallEncoder:
     def _check_hooks(self, name: str, given: object, arrived: object) -> None:
         # A record that was given as a dict has not been through its hooks yet.
         flatten = self._full[name]
-        if given != to_plain(given) and content_of(flatten(given)) != content_of(flatten(arrived)):
+        if holds_record(given) and content_of(flatten(given)) != content_of(flatten(arrived)):
             raise changed_by_post_init(name)
 
 

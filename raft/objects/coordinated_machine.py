@@ -11,6 +11,7 @@ Coordination is enabled while the active schema has the timers' tables, and alwa
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from itertools import chain
@@ -34,7 +35,7 @@ from raft.objects.machine import ObjectMachine, named_call
 from raft.objects.methods import Method
 from raft.objects.plan import Operation, StateField
 from raft.objects.schema import Schema
-from raft.objects.shapes import from_plain
+from raft.objects.shapes import from_plain, projected
 from raft.objects.timers import Timers
 from raft.objects.values import BadValue, plain_of
 from raft.replica.error_facts import class_name
@@ -170,13 +171,14 @@ class CoordinatedMachine(ObjectMachine):
                 "arguments; a partial, a lambda or a method of super() cannot be stored"
             )
         try:
-            arguments = operation.encoder.arguments(args, named, method.arguments)
+            arguments = projected(operation.encoder.arguments(args, named), method.arguments)
             if method.strict is not None:
                 from_plain(arguments, method.strict)
         except (BadCommand, ValidationError) as error:
             types = ", ".join(f"{at}: {each.shape}" for at, each in method.arguments.fields.items())
             text = (
-                f"start_timer(): the arguments do not fit {operation.name}({types}), or hold a set"
+                f"start_timer(): the arguments do not fit {operation.name}({types}), or hold a set "
+                "or a dict in place of a record"
             )
             raise BadValue(text) from error
         due = self.context.time + checks.seconds("seconds", seconds)
@@ -289,9 +291,11 @@ class CoordinatedMachine(ObjectMachine):
             self._atomically(context, self.timers.cancel, name)
         else:
             self._atomically(context, self.timers.failed, name, reason, context.time)
-            if self.is_new_message(f"timer {where(error)}"):
+            # Name the application's line, also for the KeyError of a table.
+            place = where(error, outside=os.path.dirname(__file__) + os.sep)
+            if self.is_new_message(f"timer {place}"):
                 text = "The timer {name!r} failed with {reason} in {where}; it is tried each minute"
-                _log.warn(text, name=name, reason=reason, where=where(error))
+                _log.warn(text, name=name, reason=reason, where=place)
         return reason
 
     def skipped(self, command: Value, context: Context) -> bool:

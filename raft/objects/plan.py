@@ -213,11 +213,18 @@ def caches_of(kind: type) -> list[tuple[str, Any]]:
     for members in map(vars, kind.__mro__):
         # attrs turns them into slots, which a generated `__getattr__` fills.
         is_generated = "__getattr__" in members and "__attrs_attrs__" in members
-        slots = members.get("__slots__", ()) if is_generated else ()
         found += [
-            (name, each) for name, each in members.items() if _is_cache(each) or name in slots
+            (name, each)
+            for name, each in members.items()
+            if _is_cache(each) or (is_generated and _is_slot(kind, name, each))
         ]
     return [(name, each) for name, each in found if not (name in fields or name.startswith("__"))]
+
+
+def _is_slot(kind: type, name: str, member: Any) -> bool:
+    """Return whether `member` is the slot `name` of `kind`, and not a reference to another slot."""
+    is_named = inspect.ismemberdescriptor(member) and member.__name__ == name
+    return is_named and member.__objclass__ in kind.__mro__
 
 
 def _is_cache(member: object) -> bool:

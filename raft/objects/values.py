@@ -78,7 +78,7 @@ class Use(enum.Enum):
 
     STORED = "It must come back equal, or with the same plain form."
     ARGUMENT = "It may also be in its plain form, or of a subclass that adds no field."
-    TIMER = "Like an argument, but no set, whose order would depend on each node's classes."
+    TIMER = "Like an argument, but no set and no dict for a record: nodes may disagree on those."
     RESULT = "It may also be a dict or of a subclass, which is cut to the annotated class."
     ANSWER = "The result of a query, which only one node computes, may also be a set."
 
@@ -125,7 +125,8 @@ class _Builder:
         decides later.
         """
         if self._use is Use.TIMER:
-            # A record may be given as a dict, which may hold a set.
+            if isinstance(value, dict):
+                raise BadValue(f"{path}: expected {expected}, got a dict")
             plain_of(value, path, DEPTH_LIMIT)
         is_set = isinstance(value, set | frozenset)
         is_other_record = self._use is Use.RESULT and _is_record(value)
@@ -189,14 +190,22 @@ class _Builder:
 
     def _dict(self, info: Any, path: str) -> Flatten:
         item = self.of(info.value_type, path)[1]
-        exact = datetime if self._use is Use.TIMER else None
+        use = self._use
+
+        def checked(key: Any) -> Any:
+            if isinstance(key, frozenset):
+                return self._unexpected(key, "a key", path)
+            if type(key) is tuple:
+                return tuple(map(checked, key))
+            return (
+                _normal_datetime(key, path) if type(key) is datetime and use is Use.TIMER else key
+            )
 
         def flatten(value: Any) -> Any:
             if isinstance(value, dict):
-                return {
-                    _normal_datetime(key, path) if type(key) is exact else key: item(each)
-                    for key, each in value.items()
-                }
+                if use is Use.ARGUMENT or use is Use.ANSWER:
+                    return {key: item(each) for key, each in value.items()}
+                return {checked(key): item(each) for key, each in value.items()}
             return self._unexpected(value, "a dict", path)
 
         return flatten
@@ -322,6 +331,15 @@ def _is_record(value: object) -> bool:
     return any(hasattr(value, each) for each in _RECORD_MARKS)
 
 
+def holds_record(value: object) -> bool:
+    """Return whether a value is a record, or a list, tuple or dict that has one inside."""
+    if _is_record(value):
+        return True
+    if isinstance(value, dict):
+        value = list(value.values())
+    return isinstance(value, list | tuple | set | frozenset) and any(map(holds_record, value))
+
+
 def _default_of(field: Any) -> Any:
     has_factory = field.default_factory is not msgspec.NODEFAULT
     return field.default_factory() if has_factory else field.default
@@ -354,6 +372,8 @@ def plain_of(value: object, path: str, depth: int) -> Any:
         raise BadValue(f"{path}: its lists and dicts nest too deeply; pass it as a string")
     if not isinstance(value, dict):
         return [plain_of(each, path, depth - 1) for each in value]
+    if any(isinstance(key, tuple) for key in value):
+        raise BadValue(f"{path}: a tuple cannot be the key of a dict; use a list of pairs")
     # A key is a scalar, and so has no level left.
     pairs = [
         (plain_of(key, path, 0), plain_of(each, path, depth - 1)) for key, each in value.items()

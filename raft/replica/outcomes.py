@@ -244,7 +244,12 @@ def _stop_for_host_error(error: BaseException) -> None:
         ) from error
 
 
-def where(error: BaseException) -> str:
-    """Return the file and line at which `error` was raised, without its possibly secret text."""
+def where(error: BaseException, outside: str = "") -> str:
+    """Return the file and line at which `error` was raised, without its possibly secret text.
+
+    Lines in files that begin with `outside` are passed over, unless there are no others.
+    """
     frames = list(traceback.walk_tb(vars(BaseException)["__traceback__"].__get__(error)))
+    if outside:
+        frames = [it for it in frames if not it[0].f_code.co_filename.startswith(outside)] or frames
     return f"{frames[-1][0].f_code.co_filename}:{frames[-1][1]}" if frames else "?"

@@ -313,23 +313,52 @@ MAIL = """
 @frozen
 class Mail:
     to: str
-    %s
+@frozen
+class Order:
+    mail: Mail
 @define
 class App(Coordinated):
     @command
-    def order(self) -> None: self.start_timer("t", 9, self.send, {"to": "a", "priority": "high"})
+    def order(self) -> None: self.start_timer("t", 9, self.send, %s)
     @command
-    def send(self, mail: Mail) -> None: ...
+    def send(self, mail: %s) -> None: ...
 """
 
 
-def test_a_new_field_does_not_check_a_further_key_in_the_argument_of_a_timer():
-    former = node_of(MAIL % "")
-    larger = upgraded(former, MAIL % "priority: int = 0")
-    for node in (former, larger):
-        node.time = 0.0
+@pytest.mark.parametrize(
+    "argument",
+    [
+        ("{'to': 'a'}", "Mail"),
+        ("{'to': 'a'}", "Mail | None"),
+        ("Order({'to': 'a'})", "Order"),
+        ("{frozenset('ab'): 1}", "dict[tuple[str, ...], int]"),
+    ],
+)
+def test_a_timer_refuses_an_argument_on_which_nodes_could_disagree(argument):
+    node = node_of(MAIL % argument)
+    node.time = 0.0
+    with pytest.raises(BadValue, match="hold a set or a dict in place of a record"):
         node.write(["order"])
-    assert dict(former.instance._raft_timers) == dict(larger.instance._raft_timers) != {}
+
+
+def test_a_result_has_no_set_as_a_key():
+    node = node_of(
+        "@define\nclass App(Replicated):\n    @command\n"
+        "    def get(self) -> dict[tuple[str, ...], int]: return {frozenset('ab'): 1}\n"
+    )
+    with pytest.raises(BadValue, match="sort it"):
+        node.write(["get"])
+
+
+def test_a_proxy_takes_a_dict_with_a_decimal_for_a_record_with_a_hook():
+    source = (
+        "@dataclasses.dataclass(frozen=True)\nclass Bill:\n    amount: Decimal\n"
+        "    note: str = ''\n"
+        "    def __post_init__(self): pass\n@define\nclass App(Replicated):\n"
+        "    @command\n    def send(self, bill: Bill) -> Decimal: return bill.amount\n"
+    )
+    proxy, module = proxy_of(source, node_of(source))
+    assert proxy.send({"amount": module.Decimal(1)}) == 1
 
 
 def test_a_literal_of_booleans_cannot_become_one_of_numbers():
@@ -349,3 +378,16 @@ def test_an_empty_tuple_beside_a_limit_is_refused_like_any_fixed_tuple():
     annotation = "tuple[()] | Annotated[int, Meta(le=1)]"
     with pytest.raises(BadConfiguration, match="msgspec"):
         node_of(storing(annotation, "0", "from typing import Annotated\nfrom msgspec import Meta"))
+
+
+def test_the_log_names_the_applications_line_for_a_failed_timer(logged_texts):
+    node = node_of(
+        "@define\nclass App(Coordinated):\n    rows: Table[str, int] = Factory(Table)\n"
+        "    @command\n    def start(self) -> None: self.start_timer('t', 0, self.count)\n"
+        "    @command\n    def count(self) -> None: self.rows['gone'] += 1\n"
+    )
+    node.time = 0.0
+    node.write(["start"])
+    assert node.write(["$timer", "t"]) == "KeyError"
+    (text,) = [each for each in logged_texts if "The timer" in each]
+    assert type(node.instance).count.function.__code__.co_filename in text

@@ -273,6 +273,28 @@ def test_a_cached_property_that_only_super_reaches_follows_the_state():
     assert [node.write(["grow"]) for _ in "ab"] == [10, 20]
 
 
+@pytest.mark.parametrize(
+    "head",
+    [
+        (
+            "class cached_property(property):\n    def __get__(self, it, owner):\n"
+            "        return self if it is None else vars(it).setdefault('size', self.fget(it))\n"
+            "class Base(Replicated): ...\n"
+        ),
+        "from functools import cached_property\nclass Base(Replicated): __slots__ = ('size',)\n",
+    ],
+    ids=["no deleter", "inherited slot"],
+)
+def test_a_cache_is_cleared_wherever_it_keeps_its_value(head):
+    node = node_of(
+        f"{head}@define\nclass App(Base):\n    count: int = 0\n"
+        "    @cached_property\n    def size(self): return self.count\n"
+        "    @command\n    def grow(self) -> int:\n"
+        "        self.count += 1\n        return self.size\n"
+    )
+    assert [node.write(["grow"]) for _ in "ab"] == [1, 2]
+
+
 def test_a_second_name_of_a_field_is_no_cache():
     node = node_of(
         "@define\nclass App(Replicated):\n    count: int = 0\n"

@@ -189,7 +189,7 @@ def test_a_timer_takes_no_set():
         flattener(tuple[int, ...], "numbers", Use.TIMER)({1, 2})
     mail = attrs.make_class("Mail", {"to": attrs.field(type=tuple[str, ...])})
     with pytest.raises(BadValue, match="sort it"):
-        flattener(mail, "mail", Use.TIMER)({"to": {"ada", "bob"}})
+        flattener(mail, "mail", Use.TIMER)(mail({"ada", "bob"}))
 
 
 @pytest.mark.parametrize("kind", [str, bytes, int, datetime])
