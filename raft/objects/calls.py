@@ -154,8 +154,11 @@ class CallEncoder:
 
     def _check_hooks(self, name: str, given: object, arrived: object) -> None:
         # A record that was given as a dict has not been through its hooks yet.
-        flatten = self._full[name]
-        if holds_record(given) and content_of(flatten(given)) != content_of(flatten(arrived)):
+        if not holds_record(given):
+            return
+        before, after = (to_plain(self._full[name](each)) for each in (given, arrived))
+        # Equality accepts a key that arrives as an equal float, and the bytes accept a NaN.
+        if before != after and content_of(before) != content_of(after):
             raise changed_by_post_init(name)
 
 

@@ -292,7 +292,8 @@ class CoordinatedMachine(ObjectMachine):
         else:
             self._atomically(context, self.timers.failed, name, reason, context.time)
             # Name the application's line, also for the KeyError of a table.
-            place = where(error, outside=os.path.dirname(__file__) + os.sep)
+            package = os.path.dirname(os.path.dirname(__file__)) + os.sep
+            place = where(error, outside=(package, "<frozen "))
             if self.is_new_message(f"timer {place}"):
                 text = "The timer {name!r} failed with {reason} in {where}; it is tried each minute"
                 _log.warn(text, name=name, reason=reason, where=place)

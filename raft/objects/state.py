@@ -168,6 +168,14 @@ class TableStorage(Storage):
             self.rows.exchange(*self._state.checked_default(self.field, self.encoded, key, value))
 
 
+def _stored_default(field: StateField) -> Any:
+    """Return a field's default; an int for a float is rounded, which a command may not do."""
+    shape = field.field.shape
+    kinds = {each.kind for each in (shape.items if shape.kind == "union" else (shape,))}
+    is_float = type(field.default) is int and "float" in kinds and not kinds & {"int", "enum"}
+    return float(field.default) if is_float else field.default
+
+
 def _is_naive(key: Any) -> bool:
     if isinstance(key, tuple):
         return any(map(_is_naive, key))
@@ -239,7 +247,7 @@ class State:
                 _assign(
                     self._instance,
                     each.name,
-                    self.checked_default(each, converter.checked, each.default)[2],
+                    self.checked_default(each, converter.checked, _stored_default(each))[2],
                 )
         for name, storage in self._tables.items():
             storage.use_schema(active)

@@ -10,9 +10,9 @@ import decimal
 import enum
 import math
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
-from datetime import UTC, date, datetime, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from typing import Any, Final
 from uuid import UUID
@@ -94,8 +94,9 @@ def flattener(annotation: Any, path: str, use: Use, drops_defaults: bool = False
 class _Builder:
     """Builds the function that converts values to plain form, for each part of an annotation."""
 
-    def __init__(self, use: Use, drops_defaults: bool) -> None:
-        self._use, self._drops_defaults = use, drops_defaults
+    def __init__(self, use: Use, drops_defaults: bool, omitted: Collection[str] = ()) -> None:
+        """Fields of records whose names are in `omitted` are left out, without a check."""
+        self._use, self._drops_defaults, self._omitted = use, drops_defaults, omitted
 
     def of(self, info: Any, path: str) -> tuple[tuple[type, ...], Flatten]:
         info = _bare(info)
@@ -237,7 +238,7 @@ class _Builder:
     def _record(self, info: Any, path: str) -> Flatten:
         kind, cuts = _class_of(info), self._use in (Use.RESULT, Use.ANSWER)
         fields = []
-        for each in info.fields:
+        for each in (it for it in info.fields if it.encode_name not in self._omitted):
             member = self.of(each.type, f"{path}.{each.name}")[1]
             fields.append((each.name, each.encode_name, _final_type(each.type), member))
         # msgspec leaves out the value `UNSET`, and does not report it as a field's default.
@@ -394,7 +395,14 @@ def _normal_float(value: float, _: str) -> float:
 def _normal_datetime(value: datetime, _: str) -> datetime:
     # The text of a datetime has no seconds in its offset, which old dates of most zones need.
     offset = None if value.tzinfo is UTC else value.utcoffset()
-    return value.astimezone(UTC) if offset and offset % _MINUTE else value
+    if not (offset and offset % _MINUTE):
+        return value
+    try:
+        return value.astimezone(UTC)
+    except OverflowError:
+        # UTC has no date for `datetime.min` in an eastern zone, so round the offset up.
+        rest = -offset % _MINUTE
+        return (value + rest).replace(tzinfo=timezone(offset + rest))
 
 
 def _normal_time(value: time, path: str) -> time:
@@ -464,7 +472,9 @@ class Converter:
         self.is_in_force = active == own
         self._path, self._own, self._active = path, own, active
         self._older = None if active == own else strict_type(active) or type(None)
-        self._flatten = flattener(annotation, path, use)
+        # Earlier code lacks the new fields, so their values must not make a command fail.
+        builder = _Builder(use, False, _field_names(own) - _field_names(active))
+        self._flatten = builder.of(types.type_info(annotation), path)[1]
         self._flatten_decoded = flattener(annotation, path, Use.ANSWER)
         self._has_records = any(each.kind == "record" for each in active.walk())
         # A query stores nothing, and must be able to show what earlier code has stored.
@@ -569,6 +579,10 @@ class Converter:
             normal = to_plain(from_plain(stored, strict_type(self._own)))
             if not _agree(stored, normal, to_plain(self._flatten_decoded(decoded))):
                 raise changed_by_post_init(self._path)
+
+
+def _field_names(shape: Shape) -> set[str]:
+    return {name for each in shape.walk() for name in each.fields}
 
 
 def _agree(pattern: Any, first: Any, second: Any) -> bool:

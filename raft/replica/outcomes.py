@@ -244,10 +244,10 @@ def _stop_for_host_error(error: BaseException) -> None:
         ) from error
 
 
-def where(error: BaseException, outside: str = "") -> str:
+def where(error: BaseException, outside: tuple[str, ...] = ()) -> str:
     """Return the file and line at which `error` was raised, without its possibly secret text.
 
-    Lines in files that begin with `outside` are passed over, unless there are no others.
+    Lines in files that begin with one of `outside` are passed over, unless there are no others.
     """
     frames = list(traceback.walk_tb(vars(BaseException)["__traceback__"].__get__(error)))
     if outside:

@@ -384,10 +384,46 @@ def test_the_log_names_the_applications_line_for_a_failed_timer(logged_texts):
     node = node_of(
         "@define\nclass App(Coordinated):\n    rows: Table[str, int] = Factory(Table)\n"
         "    @command\n    def start(self) -> None: self.start_timer('t', 0, self.count)\n"
-        "    @command\n    def count(self) -> None: self.rows['gone'] += 1\n"
+        "    @command\n    def count(self) -> None: self.rows.pop('gone')\n"
     )
     node.time = 0.0
     node.write(["start"])
     assert node.write(["$timer", "t"]) == "KeyError"
     (text,) = [each for each in logged_texts if "The timer" in each]
     assert type(node.instance).count.function.__code__.co_filename in text
+
+
+@pytest.mark.parametrize("format", [1, 2])
+def test_the_default_of_a_field_that_is_not_in_force_is_not_checked(format):
+    row = "@frozen\nclass Row:\n    name: str\n"
+    former = node_of(storing("Row", "Row('a')", row), format)
+    larger = upgraded(former, storing("Row", "Row('a')", row + "    limit: float = 2**63 - 1"))
+    assert former.write(["put"]) is larger.write(["put"]) is None
+    assert former.snapshot() == larger.snapshot()
+
+
+def test_the_first_moment_of_an_eastern_zone_is_stored():
+    first = datetime.min.replace(tzinfo=timezone(timedelta(seconds=3208)))
+    value = "datetime.min.replace(tzinfo=timezone(timedelta(seconds=3208)))"
+    node = node_of(storing("datetime", value))
+    node.write(["put"])
+    assert node.instance.rows[1] == first
+
+
+def test_a_hook_is_not_blamed_for_a_key_that_arrives_as_an_equal_float():
+    node = node_of(
+        "@dataclasses.dataclass(frozen=True)\nclass Plan:\n    tiers: dict[float, str]\n"
+        "    def __post_init__(self): pass\n@define\nclass App(Coordinated):\n    @command\n"
+        "    def start(self) -> None: self.start_timer('t', 9, self.use, Plan({0: 'none'}))\n"
+        "    @command\n    def use(self, plan: Plan) -> None: ...\n"
+    )
+    node.time = 0.0
+    node.write(["start"])
+    assert list(node.instance._raft_timers) == ["t"]
+
+
+@pytest.mark.parametrize("format", [1, 2])
+@pytest.mark.parametrize("annotation", ["float", "float | None"])
+def test_a_large_int_may_be_the_default_of_a_float(annotation, format):
+    node = node_of(f"@define\nclass App(Replicated):\n    limit: {annotation} = 2**63 - 1", format)
+    assert node.instance.limit == 2.0**63

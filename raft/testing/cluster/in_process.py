@@ -172,7 +172,10 @@ class InProcessCluster:
 
     @property
     def date(self) -> datetime:
-        """The nodes' wall-clock time. Setting it affects timers and `context.date`, not leases."""
+        """The nodes' wall-clock time.
+
+        Setting it affects `schedule` and `context.date`, but not leases or the timers of a class.
+        """
         return datetime.fromtimestamp(self._epoch + self.seconds, UTC)
 
     @date.setter
