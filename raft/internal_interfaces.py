@@ -78,8 +78,14 @@ class IClassMachine(ISchemaStateMachine):
 class ITimerMachine(IClassMachine):
     """The state machine of a class with timers, each of which runs in an entry of its own."""
 
+    def use_clock(clock: Callable[[], float]) -> None:
+        """Measure the commands of timers with this monotonic clock, to size their batches."""
+
     def timer_commands(time: float, most: int) -> tuple[list[Value], float | None]:
-        """Return up to `most` commands for the leader to append, and when it should ask again."""
+        """Return the commands for the leader to append, and when the earliest timer is due.
+
+        They fire up to `most` timers, and retry as many. Due timers may have to wait for a pause.
+        """
 
     def postpone_timers(seconds: float, context: Context) -> None:
         """Postpone all timers, after the restore of a backup whose time is `seconds` earlier."""

@@ -36,6 +36,7 @@ from raft.objects.methods import Method
 from raft.objects.plan import Operation, StateField
 from raft.objects.schema import Schema
 from raft.objects.shapes import from_plain, projected
+from raft.objects.timer_batches import TimerBatches
 from raft.objects.timers import Timers
 from raft.objects.values import BadValue, plain_of
 from raft.replica.error_facts import class_name
@@ -103,6 +104,8 @@ class CoordinatedMachine(ObjectMachine):
         self._role_of_call: Callable[[Any], str] = lambda _: "writer"
         super().__init__(instance)
         self.timers = Timers(instance)
+        self._clock: Callable[[], float] = float
+        self._batches = TimerBatches(self.timers)
         self._operations_of: dict[tuple[int, bool], list[Operation]] = {}
         for operation in sorted(self.plan.operations.values(), key=attrgetter("stored_name")):
             key = id(operation.function), operation.is_command
@@ -267,12 +270,15 @@ class CoordinatedMachine(ObjectMachine):
         command = self.timers.due_command(name, context.time)
         if command is None or not self.coordination.is_ready:
             return None
+        is_retry, began = self.timers.is_failing(name), self._clock()
         try:
             self._atomically(context, self._fire, name, command)
         except LOCAL_ERRORS:
             raise
         except Exception as error:
             return self._timer_failed(name, error, context)
+        finally:
+            self._batches.record(command[0], is_retry, began, self._clock())
         return True
 
     def _fire(self, name: str, command: Any) -> None:
@@ -341,13 +347,18 @@ class CoordinatedMachine(ObjectMachine):
         """See `ITimedStateMachine`."""
         return self.coordination.tick(date)
 
+    def use_clock(self, clock: Callable[[], float]) -> None:
+        """See `ITimerMachine`."""
+        self._clock = clock
+
     def timer_commands(self, time: float, most: int) -> tuple[list[Value], float | None]:
         """See `ITimerMachine`."""
         first = self.timers.first_due
         if first is None or not self.coordination.is_ready:
             return [], None
         if first <= time:
-            return [[TIMER, name] for name in self.timers.due_names(time, most)], None
+            names = self._batches.choose(time, self._clock(), most)
+            return [[TIMER, name] for name in names], first
         return [[TIMER, ""]] if time - self._last_time > SILENCE_SECONDS else [], first
 
     def postpone_timers(self, seconds: float, context: Context) -> None:
@@ -398,6 +409,7 @@ class CoordinatedMachine(ObjectMachine):
         """See `IGradualStateMachine`."""
         slices = one_by_one(chunks)
         yield from super().restoring(slices)
+        self.timers.restored()
         # A snapshot from before the first schema may be of a class without coordination.
         if (first := next(slices, b"")) or self._has_coordination:
             yield from self.coordination.restoring(chain([first], slices))

@@ -20,6 +20,7 @@ While the active schema has these fields, a snapshot of the coordination machine
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from itertools import islice, takewhile
 from typing import Any, Final
@@ -34,6 +35,11 @@ MOST_TIMERS: Final = 2_000_000
 RETRY_SECONDS: Final = 60.0
 SKIPPED: Final = "Skipped"
 """The error of a timer whose entry was skipped. It is paused until an operator resumes it."""
+SCANNED_TIMERS: Final = 2000
+"""The most timers that one search for due ones examines."""
+
+_BEFORE_ALL: Final = (-math.inf, "")
+_decode_name: Final = msgspec.msgpack.Decoder(tuple[str, msgspec.Raw]).decode
 
 
 def _encoded(command: list[Any]) -> bytes:
@@ -63,6 +69,12 @@ class Timers:
         self._timers: Table[str, tuple[float, bytes]] = instance._raft_timers
         self._agenda: Table[tuple[float, str], None] = instance._raft_agenda
         self._failing: Table[str, tuple[int, str]] = instance._raft_failing
+        self._retries_end = _BEFORE_ALL
+        """Invariant: all earlier keys of the agenda are retries. It is local to this node."""
+
+    def restored(self) -> None:
+        """Forget what was known about the tables, whose rows a snapshot has replaced."""
+        self._retries_end = _BEFORE_ALL
 
     @property
     def _offset(self) -> float:
@@ -83,10 +95,34 @@ class Timers:
         """The cluster time at which the next timer that is not paused is due, or None."""
         return next(iter(self._agenda))[0] + self._offset if self._agenda else None
 
-    def due_names(self, time: float, most: int) -> list[str]:
-        """Return the names of up to `most` timers that are due at `time`, the earliest first."""
-        due = takewhile(lambda key: key[0] + self._offset <= time, self._agenda)
-        return [name for _, name in islice(due, most)]
+    def _due_keys(self, start: tuple[float, str], time: float) -> Iterator[tuple[float, str]]:
+        keys = (key for key, _ in islice(self._agenda.range(start), SCANNED_TIMERS))
+        return takewhile(lambda key: key[0] + self._offset <= time, keys)
+
+    def due_first_attempts(self, time: float) -> Iterator[str]:
+        """Yield the names of the earliest timers that are due at `time` and have not failed.
+
+        Behind many retries it may find none, and the next call continues the search.
+        """
+        has_found = False
+        for key in self._due_keys(self._retries_end, time):
+            if not self.is_failing(key[1]):
+                has_found = True
+                yield key[1]
+            elif not has_found:
+                self._retries_end = key
+
+    def due_retries(self, time: float) -> Iterator[str]:
+        """Yield the names of the failing timers that are due at `time`, and before all others."""
+        return takewhile(self.is_failing, (name for _, name in self._due_keys(_BEFORE_ALL, time)))
+
+    def is_failing(self, name: str) -> bool:
+        """Return whether a timer's command has failed since the timer was started or resumed."""
+        return name in self._failing
+
+    def command_name(self, name: str) -> str:
+        """Return the stored name of an existing timer's command."""
+        return _decode_name(self._timers[name][1])[0]
 
     def due_command(self, name: object, time: float) -> Any:
         """Return a timer's decoded command, or None if the timer is absent, paused or not due."""
@@ -107,6 +143,7 @@ class Timers:
             raise CommandError("full", "timers of the class")
         due -= self._offset
         self._timers[name], self._agenda[due, name] = (due, command), None
+        self._retries_end = min(self._retries_end, (due, name))
 
     def cancel(self, name: str) -> bool:
         """Remove a timer, and return whether it existed."""

@@ -41,7 +41,6 @@ class Applying:
 
     Attributes:
         leader_commit: the highest commit index that a leader has announced.
-        seconds: the total time spent on runs of entries that did not fit into one turn.
         marked: called when the last applied entry requests a checksum of the state.
         is_watched: returns whether a query is waiting for the state to change.
         is_incomparable: returns whether the digests of an entry may never give a majority.
@@ -53,7 +52,6 @@ class Applying:
     snapshots: Snapshots
     staleness: Staleness
     leader_commit: int = 0
-    seconds: float = 0.0
     marked: Callable[[], object] = bool
     is_watched: Callable[[], object] = bool
     is_incomparable: Callable[[int], bool] = bool
@@ -231,7 +229,6 @@ class Applying:
             if replica.last_applied + 1 < reached:
                 # Keep the records, since rereading them from disk could use up every turn.
                 self._begun = (replica.last_applied + 1, reached, records, applied.offset)
-                self.seconds += context.clock() - deadline + APPLY_SECONDS
                 break
             self._begun = NOTHING_BEGUN
             if context.clock() >= deadline:

@@ -6,7 +6,6 @@ clients to reconnect after an election or a stall.
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Any, Final
 
 from attrs import define
@@ -17,14 +16,16 @@ from raft.node.requests.answers import Outcome
 from raft.node.requests.batches import Batch
 from raft.node.turn.turn import Turn
 
-BATCH_SECONDS: Final = 0.025
-"""The target time for applying one batch of timers, so that writes can proceed between batches."""
 MOST_TIMERS: Final = 1000
+GROWTH: Final = 8
+"""Batches start with one timer and grow by this factor, since a command's duration may change."""
+POLL_SECONDS: Final = 0.02
+"""How soon the leader asks again while the state machine delays timers that are due."""
 WAKE_SECONDS: Final = 2.0
 """A timer due this soon gets its own wake-up, since an idle node takes one turn per second."""
 BACKOFF_SECONDS: Final = 0.1
 TIMEOUT_SECONDS: Final = 10.0
-"""Long enough for slow disks, because a batch that times out cannot be measured."""
+"""Long enough for slow disks, because batches do not grow while they time out."""
 
 
 @define(eq=False)
@@ -39,6 +40,10 @@ class DueTimers:
     _not_before: float = 0.0
     _wake_up: Any = None
 
+    def __attrs_post_init__(self) -> None:
+        """Let the state machine measure its timers, also while this node is a follower."""
+        self.machine.use_clock(self.turn.context.clock)
+
     def append_due(self) -> None:
         """Append a batch of due timers. Call it only on a leader that has applied its own term.
 
@@ -50,7 +55,9 @@ class DueTimers:
             return
         now, time = context.clock(), self.turn.log.encoding.now_us() / 1_000_000
         commands, due = context.calls.poll("tick", self.machine.timer_commands, time, self._most)
-        if not commands:
+        if not commands and due is not None and due <= time:
+            self._wake_in(POLL_SECONDS)
+        elif not commands:
             self._most = 1
             if due is not None and due - time < WAKE_SECONDS:
                 self._wake_in(due - time + 0.001)
@@ -60,21 +67,16 @@ class DueTimers:
             self._is_in_flight = True
             # The size limit for clients' commands may be below the length of a timer's name.
             payloads = [context.replica.codec.encode_result(each) for each in commands]
-            deadline = now + TIMEOUT_SECONDS
-            answered = partial(self._answered, len(payloads), self.turn.applying.seconds)
-            self.turn.pending.write(Batch(payloads, deadline, answered))
+            self.turn.pending.write(Batch(payloads, now + TIMEOUT_SECONDS, self._answered))
 
-    def _answered(self, count: int, before: float, result: list[Outcome] | RaftError) -> None:
-        context, self._is_in_flight = self.turn.context, False
-        now = context.clock()
-        # Only the time to apply counts, because smaller batches would not commit any faster.
-        seconds = max(self.turn.applying.seconds - before + now - context.server.now, 1e-6)
-        self._most = max(1, min(8 * count, MOST_TIMERS, int(count * BATCH_SECONDS / seconds)))
+    def _answered(self, result: list[Outcome] | RaftError) -> None:
+        self._is_in_flight = False
         if isinstance(result, RaftError):
-            # A batch that has timed out is not applied yet, so its time is unknown.
             self._most = 1
+        else:
+            self._most = min(max(self._most, GROWTH * len(result)), MOST_TIMERS)
         if isinstance(result, RaftError) or result[0][0]:
-            self._not_before = now + BACKOFF_SECONDS
+            self._not_before = self.turn.context.clock() + BACKOFF_SECONDS
 
     def _wake_in(self, seconds: float) -> None:
         context, call = self.turn.context, self._wake_up

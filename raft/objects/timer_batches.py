@@ -1,0 +1,80 @@
+"""The choice of the due timers that a leader appends next. Nothing here is replicated.
+
+A node serves no client while it applies a timer's command, and an entry cannot be taken back. So
+each node measures these commands, and the leader follows three rules:
+
+- A batch holds about `BATCH_SECONDS` of work, so that writes proceed between batches.
+- A pause separates two slow timers, because a new client needs several round trips.
+- Retries get a limited share of the time, and other timers never queue behind them.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Final
+
+from attrs import Factory, define
+
+from raft.objects.timers import Timers
+
+BATCH_SECONDS: Final = 0.025
+AVERAGED_RUNS: Final = 64
+SLOW_SECONDS: Final = 0.25
+LONGEST_SECONDS: Final = 10.0
+"""The most that a run counts for, since the process may have been suspended during it."""
+RETRY_SHARE: Final = 0.1
+
+
+@define
+class _Cost:
+    """How often a command has run, its recent mean duration, and whether its last run was slow."""
+
+    runs: int = 0
+    mean_seconds: float = 0.0
+    was_slow: bool = False
+
+
+@define(eq=False)
+class TimerBatches:
+    """Chooses batches among `timers`. Each `now` is a time of the node's monotonic clock."""
+
+    timers: Timers
+    _costs: defaultdict[tuple[str, bool], _Cost] = Factory(lambda: defaultdict(_Cost))
+    """By the name of a command, and whether it is retried."""
+    _slow_not_before: float = -math.inf
+    _retries_not_before: float = -math.inf
+
+    def record(self, command: str, is_retry: bool, began: float, now: float) -> None:
+        """Record that a timer's command has run from `began` until `now`."""
+        cost, seconds = self._costs[command, is_retry], min(now - began, LONGEST_SECONDS)
+        cost.runs += 1
+        cost.mean_seconds += (seconds - cost.mean_seconds) / min(cost.runs, AVERAGED_RUNS)
+        cost.was_slow = seconds > SLOW_SECONDS
+        if cost.was_slow:
+            # The followers may begin the command only now, which takes half of this pause.
+            self._slow_not_before = now + 2 * seconds
+        if is_retry:
+            end = max(self._retries_not_before, now - seconds) + seconds / RETRY_SHARE
+            # The replay of a log runs many retries in a row, whose pauses must not add up.
+            self._retries_not_before = min(end, now + max(seconds, SLOW_SECONDS) / RETRY_SHARE)
+
+    def choose(self, time: float, now: float, most: int) -> list[str]:
+        """Return the names of up to `most` first attempts, and as many retries, due at `time`."""
+        names = list(self._fitting(islice(self.timers.due_first_attempts(time), most), False, now))
+        if now >= self._retries_not_before:
+            names += self._fitting(islice(self.timers.due_retries(time), most), True, now)
+        return names
+
+    def _fitting(self, names: Iterable[str], is_retry: bool, now: float) -> Iterator[str]:
+        seconds = 0.0
+        for name in names:
+            cost = self._costs[self.timers.command_name(name), is_retry]
+            if cost.was_slow and now < self._slow_not_before:
+                return
+            yield name
+            seconds += cost.mean_seconds
+            if cost.was_slow or not cost.runs or seconds >= BATCH_SECONDS:
+                return

@@ -1,0 +1,133 @@
+"""Slow and failing timers leave time for clients and for other timers."""
+
+from __future__ import annotations
+
+import random
+from itertools import pairwise
+
+import pytest
+from attrs import define
+
+from raft.objects import Coordinated, command, timers
+from raft.testing import InProcessCluster
+from tests.objects.shop import Direct
+
+
+def working(spend):
+    """Return a class whose timers call `spend(name, seconds)`."""
+
+    @define
+    class App(Coordinated):
+        @command
+        def plan(self, verb: str, count: int, delay: float, seconds: float) -> None:
+            for number in range(count):
+                name = f"{verb} {number}"
+                self.start_timer(name, delay, getattr(self, verb), name, seconds)
+
+        @command
+        def expire(self, name: str, seconds: float) -> None:
+            spend(name, seconds)
+
+        @command
+        def report(self, name: str, seconds: float) -> None:
+            spend(name, seconds)
+
+        @command
+        def fail(self, name: str, seconds: float) -> None:
+            spend(name, seconds)
+            raise KeyError
+
+    return App
+
+
+class Leader(Direct):
+    """Applies the batches that its state machine chooses, on a clock that their commands move."""
+
+    def __init__(self):
+        self.time, self.runs = 0.0, []
+        super().__init__(working(self.spend)())
+        self.machine.use_clock(lambda: self.time)
+
+    def spend(self, name, seconds):
+        self.runs.append((name, self.time))
+        self.time += seconds
+
+    def plan(self, verb, count, delay, seconds):
+        self.write(["plan", {"verb": verb, "count": count, "delay": delay, "seconds": seconds}])
+
+    def run_until(self, end):
+        """Return the duration of the longest batch."""
+        longest = 0.0
+        while (began := self.time) < end:
+            for each in self.machine.timer_commands(self.time, 1000)[0]:
+                self.write(each)
+            longest = max(longest, self.time - began)
+            self.time += 0.02
+        return longest
+
+
+def test_a_node_pauses_between_slow_timers():
+    starts = []
+
+    def spend(_, seconds):
+        starts.append(cluster.seconds)
+        cluster._network.now += seconds
+
+    with InProcessCluster(working(spend), nodes=1) as cluster:
+        plan = {"verb": "fail", "count": 5, "delay": 1, "seconds": 2}
+        cluster.run(cluster.client().write(["plan", plan]))
+        cluster.advance(40)
+    assert [round(later - earlier) for earlier, later in pairwise(starts)] == [6] * 4
+
+
+def test_slow_timers_behind_quick_ones_run_one_at_a_time():
+    leader = Leader()
+    leader.plan("expire", 300, 1, 0.0001)
+    leader.plan("report", 5, 1, 2)
+    assert leader.run_until(40) < 2.1
+    assert len(leader.runs) == 305
+
+
+def test_a_quick_timer_runs_in_the_pause_behind_a_slow_one():
+    leader = Leader()
+    leader.plan("report", 1, 1, 2)
+    leader.plan("expire", 1, 4, 0)
+    leader.run_until(4.1)
+    assert [name for name, _ in leader.runs] == ["report 0", "expire 0"]
+
+
+def test_retries_take_a_tenth_of_the_time_and_delay_no_other_timer(monkeypatch):
+    monkeypatch.setattr(timers, "SCANNED_TIMERS", 100)
+    leader = Leader()
+    leader.plan("fail", 1000, 0, 0.1)
+    leader.run_until(200)
+    leader.runs.clear()
+    leader.plan("expire", 1, 230 - leader.time, 0)
+    leader.run_until(300)
+    assert 230 <= dict(leader.runs)["expire 0"] < 230.2
+    assert 90 < len(dict(leader.runs)) == len(leader.runs) < 105
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_the_search_behind_retries_misses_no_timer(seed):
+    rng, leader = random.Random(seed), Leader()
+    found, saved = leader.machine.timers, leader.snapshot()
+    for _ in range(600):
+        verb = rng.choice(["expire", "fail"])
+        match rng.randrange(12):
+            case 0:
+                saved = leader.snapshot()
+            case 1:
+                leader.machine.restore(iter([saved]))
+            case 2:
+                leader.plan(verb, rng.randrange(3), rng.choice([0, 30]), 0)
+            case 3:
+                leader.write(["$resume-timer", f"fail {rng.randrange(2)}"])
+            case _:
+                leader.time += 20
+                leader.write(["$timer", f"{verb} {rng.randrange(2)}"])
+        # The leader's time is ahead of the entries that it has yet to apply.
+        time = leader.time + 70
+        rows = sorted((due, name, count) for name, due, _, count, _ in found.listed(None, False))
+        expected = [name for due, name, count in rows if due <= time and not count]
+        assert list(found.due_first_attempts(time)) == expected
