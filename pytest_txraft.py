@@ -7,7 +7,7 @@ So it stands outside the package, and imports that only when a test asks for the
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 
@@ -25,8 +25,21 @@ def pytest_configure(config: pytest.Config) -> None:
 @pytest.fixture
 def raft_cluster(request: pytest.FixtureRequest) -> Iterator[InProcessCluster]:
     """Give three nodes with the coordination machine, or what the mark `raft_cluster` names."""
+    from twisted.logger import LogLevel, formatEvent, globalLogPublisher
+
     from raft.testing.cluster.in_process import InProcessCluster
+
+    warnings: dict[str, None] = {}
+
+    def collect(event: dict[str, Any]) -> None:
+        is_own = str(event.get("log_namespace")).startswith("raft.")
+        if is_own and event["log_level"] >= LogLevel.warn:
+            warnings[formatEvent(event)] = None
 
     mark = request.node.get_closest_marker("raft_cluster") or pytest.mark.raft_cluster.mark
     with InProcessCluster(*mark.args, **mark.kwargs) as cluster:
+        globalLogPublisher.addObserver(observer := cast("Any", collect))
         yield cluster
+        globalLogPublisher.removeObserver(observer)
+    # No caller gets the exception of a timer, so a failed test has to show it.
+    request.node.add_report_section("teardown", "txraft log", "\n".join(warnings))
