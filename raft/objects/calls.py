@@ -18,7 +18,6 @@ from msgspec import UNSET
 from raft.errors import BadCommand, CommandError
 from raft.objects.shapes import PLAIN_ERRORS, Record, Shape, from_plain, to_plain
 from raft.objects.values import (
-    Flatten,
     Use,
     changed_by_post_init,
     content_of,
@@ -73,7 +72,6 @@ class CallEncoder:
         self._signature, self._struct = signature, arguments.struct
         hints = arguments.struct.__annotations__
         self._full = {name: flattener(hint, name, Use.ARGUMENT) for name, hint in hints.items()}
-        self._of_timer = {name: flattener(hint, name, Use.TIMER) for name, hint in hints.items()}
         self._final = {name: final_type(hint) for name, hint in hints.items()}
         self._short = {
             name: flattener(hints[name], name, Use.ARGUMENT, drops_defaults=True)
@@ -111,11 +109,6 @@ class CallEncoder:
                     del plain[name]
         return Call([self._stored_name, plain], {} if is_only_form else others)
 
-    def arguments(self, args: tuple[object, ...], named: Mapping[str, object]) -> dict[str, Any]:
-        """Return the plain form of a timer's arguments; raise `BadCommand` for a bad one."""
-        given = dict(zip(self._full, args, strict=False), **named)
-        return self._checked(given, args, named, self._of_timer)
-
     def shortest_request(self, named: Mapping[str, object]) -> list[Any]:
         """Return the request for the arguments `named`, leaving out a command's defaults.
 
@@ -130,13 +123,9 @@ class CallEncoder:
         return [self._stored_name, plain]
 
     def _checked(
-        self,
-        given: Mapping[str, object],
-        args: tuple[object, ...],
-        named: Mapping[str, object],
-        flatteners: Mapping[str, Flatten] | None = None,
+        self, given: Mapping[str, object], args: tuple[object, ...], named: Mapping[str, object]
     ) -> dict[str, Any]:
-        full, final, flat = flatteners or self._full, self._final, {}
+        full, final, flat = self._full, self._final, {}
         try:
             if len(given) != len(args) + len(named) or (named and not named.keys() <= full.keys()):
                 self._signature.bind(*args, **named)

@@ -18,14 +18,13 @@ from itertools import chain
 from operator import attrgetter
 from typing import Any, Final
 
-from msgspec import ValidationError
 from twisted.logger import Logger
 from zope.interface import implementer
 
 from raft import interfaces
 from raft.canonical import canonical_encoder
 from raft.codec import DEPTH_LIMIT
-from raft.errors import BadCommand, BadConfiguration, CommandError
+from raft.errors import BadConfiguration, CommandError
 from raft.interfaces import Context, Value
 from raft.internal_interfaces import ITimerMachine
 from raft.machines.coordination import CoordinationMachine, checks, transactions
@@ -35,10 +34,10 @@ from raft.objects.machine import ObjectMachine, named_call
 from raft.objects.methods import Method
 from raft.objects.plan import Operation, StateField
 from raft.objects.schema import Schema
-from raft.objects.shapes import from_plain, projected
+from raft.objects.timer_arguments import TimerArguments
 from raft.objects.timer_batches import TimerBatches
 from raft.objects.timers import Timers
-from raft.objects.values import BadValue, plain_of
+from raft.objects.values import BadValue, plain_of, safe_detail
 from raft.replica.error_facts import class_name
 from raft.replica.outcomes import LOCAL_ERRORS, where
 
@@ -130,6 +129,11 @@ class CoordinatedMachine(ObjectMachine):
     def _activate_schema(self, active: Schema) -> None:
         super()._activate_schema(active)
         self.is_coordinated = "_raft_timers" in active.state
+        self._timer_arguments = {
+            name: TimerArguments(each.operation, each.arguments)
+            for name, each in self._commands.items()
+            if self.is_coordinated
+        }
 
     @property
     def _has_coordination(self) -> bool:
@@ -173,17 +177,7 @@ class CoordinatedMachine(ObjectMachine):
                 "start_timer() needs a command in force, such as self.expire, followed by its "
                 "arguments; a partial, a lambda or a method of super() cannot be stored"
             )
-        try:
-            arguments = projected(operation.encoder.arguments(args, named), method.arguments)
-            if method.strict is not None:
-                from_plain(arguments, method.strict)
-        except (BadCommand, ValidationError) as error:
-            types = ", ".join(f"{at}: {each.shape}" for at, each in method.arguments.fields.items())
-            text = (
-                f"start_timer(): the arguments do not fit {operation.name}({types}), or hold a set "
-                "or a dict in place of a record"
-            )
-            raise BadValue(text) from error
+        arguments = self._timer_arguments[operation.stored_name].plain(args, named)
         due = self.context.time + checks.seconds("seconds", seconds)
         self.timers.start(_name(name), due, [operation.stored_name, arguments])
 
@@ -302,7 +296,7 @@ class CoordinatedMachine(ObjectMachine):
             place = where(error, outside=(package, "<frozen "))
             if self.is_new_message(f"timer {place}"):
                 text = "The timer {name!r} failed with {reason} in {where}; it is tried each minute"
-                _log.warn(text, name=name, reason=reason, where=place)
+                _log.warn(text, name=name, reason=reason + safe_detail(error), where=place)
         return reason
 
     def skipped(self, command: Value, context: Context) -> bool:

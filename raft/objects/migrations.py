@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from raft.errors import BadConfiguration
 from raft.internal_interfaces import NewerState
 from raft.objects.schema import Schema
-from raft.objects.values import BadValue
+from raft.objects.values import safe_detail
 
 Function = TypeVar("Function", bound=Callable[[Any], None])
 
@@ -180,14 +180,11 @@ def without_full_collections(work: Callable[[], bytes]) -> bytes:
 
 
 def failure_text(function: Any, error: Exception) -> str:
-    """Return a message that names a failed migration, its exception's class and the line.
-
-    The exception's text may hold secrets, so it is included only for a `BadValue`.
-    """
+    """Return a message that names a failed migration, its exception's class and the line."""
     frames = traceback.extract_tb(error.__traceback__)
     own = [
         each for each in frames if each.filename == inspect.unwrap(function).__code__.co_filename
     ]
     place = f" in {own[-1].filename}:{own[-1].lineno}" if own else ""
-    detail = f" ({error})" if type(error) is BadValue else ""
+    detail = safe_detail(error)
     return f"the migration {function.__name__}() raised {type(error).__name__}{place}{detail}"

@@ -11,10 +11,11 @@ import math
 from collections.abc import Iterator, Mapping
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from functools import partial
+from functools import lru_cache, partial
 from typing import Annotated, Any, Final, Literal, NamedTuple, Union, get_type_hints
 from uuid import UUID
 
+import attrs
 import msgspec
 from msgspec import UNSET, Struct
 from msgspec import inspect as types
@@ -143,6 +144,26 @@ def record_of(
     return Record(struct, Shape("record", fields=fields))
 
 
+def type_info(annotation: object) -> Any:
+    """Return msgspec's description of an annotation, as it was when the class was analysed.
+
+    msgspec would not recognize a date later on, while a test has replaced its class.
+    """
+    return _type_info(_ByIdentity(annotation))
+
+
+@attrs.frozen
+class _ByIdentity:
+    """A key for an annotation. Some have no hash, and equal ones may differ in their order."""
+
+    annotation: object = attrs.field(eq=id)
+
+
+@lru_cache(maxsize=4096)
+def _type_info(key: _ByIdentity) -> Any:
+    return types.type_info(key.annotation)
+
+
 def shape_of(annotation: object, path: str, is_stored: bool = False) -> Shape:
     """Return the shape of an annotation. If `is_stored` is true, the type must be immutable.
 
@@ -151,7 +172,7 @@ def shape_of(annotation: object, path: str, is_stored: bool = False) -> Shape:
     """
     try:
         check_unions(annotation)
-        info = types.type_info(annotation)
+        info = type_info(annotation)
         msgspec.msgpack.Decoder(annotation)
     except (TypeError, NameError) as error:
         raise BadConfiguration(f"{path}: {error}") from error
@@ -222,6 +243,13 @@ def _record(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> S
         raise BadConfiguration(f"{path}: {kind.__name__} contains itself; refer to it by a key")
     if getattr(info, "array_like", False) or getattr(info, "tag", None) is not None:
         raise BadConfiguration(f"{path}: define {kind.__name__} without array_like and tag")
+    for base in (dict, list, tuple, set, frozenset):
+        # msgspec encodes only the items of such a class, and decodes it to a corrupt object.
+        if issubclass(kind, base):
+            raise BadConfiguration(
+                f"{path}: {kind.__name__} inherits from {base.__name__}, so its fields would be "
+                "lost; remove that base class"
+            )
     if is_stored and not _is_frozen(kind):
         raise BadConfiguration(
             f"{path}: {kind.__name__} can change in place, which cannot be undone; make it frozen"
@@ -304,7 +332,7 @@ def differences(stored: Shape, own: Shape, path: str, is_exact: bool = True) -> 
         return
     for value in stored.values:
         # True equals 1, but msgspec does not read one as the other.
-        if not any(value == it and (type(value) is type(it) or not is_exact) for it in own.values):
+        if not any(value == it and type(value) is type(it) for it in own.values):
             yield f"{path} has lost the value {value!r}"
     yield from _member_differences(stored, own, path)
     for before, now in zip(stored.items, own.items, strict=True):

@@ -22,7 +22,7 @@ from msgspec import UNSET
 from msgspec import inspect as types
 
 from raft.canonical import NAN
-from raft.codec import DEPTH_LIMIT
+from raft.errors import CommandError
 from raft.objects.shapes import (
     BYTES,
     PLAIN_ERRORS,
@@ -32,6 +32,7 @@ from raft.objects.shapes import (
     scalar_type,
     strict_type,
     to_plain,
+    type_info,
     with_plain_keys,
 )
 
@@ -63,6 +64,7 @@ HOOKS: Final = ("__post_init__", "__attrs_post_init__")
 _RECORD_MARKS: Final = ("__attrs_attrs__", "__dataclass_fields__", "__struct_fields__")
 _BUFFERS: Final = (bytearray, memoryview)
 """Their plain form is base64, which would pass for a string."""
+_OWN_REASONS: Final = ("bad-argument", "bad-key", "bad-value", "full", "unknown-command")
 _MINUTE: Final = timedelta(minutes=1)
 _to_builtins: Final = msgspec.to_builtins
 encode_as_given: Final = msgspec.msgpack.Encoder().encode
@@ -73,12 +75,18 @@ class BadValue(TypeError, ValueError):
     """A value would not come back as it was given. The text names types, and never a value."""
 
 
+def safe_detail(error: Exception) -> str:
+    """Return an error's text in parentheses if txraft wrote it, since others may hold secrets."""
+    if type(error) is CommandError and error.reason in _OWN_REASONS:
+        return f" ({error.detail})"
+    return f" ({error})" if type(error) is BadValue else ""
+
+
 class Use(enum.Enum):
     """The purpose of a value, which decides how far the value may differ from its annotation."""
 
     STORED = "It must come back equal, or with the same plain form."
     ARGUMENT = "It may also be in its plain form, or of a subclass that adds no field."
-    TIMER = "Like an argument, but no set and no dict for a record: nodes may disagree on those."
     RESULT = "It may also be a dict or of a subclass, which is cut to the annotated class."
     ANSWER = "The result of a query, which only one node computes, may also be a set."
 
@@ -88,7 +96,7 @@ def flattener(annotation: Any, path: str, use: Use, drops_defaults: bool = False
 
     That function raises `BadValue`, with `path` in its text, for a value that does not fit.
     """
-    return _Builder(use, drops_defaults).of(types.type_info(annotation), path)[1]
+    return _Builder(use, drops_defaults).of(type_info(annotation), path)[1]
 
 
 class _Builder:
@@ -125,10 +133,6 @@ class _Builder:
         another record in a command's result, whose fields no schema has. Otherwise the decoder
         decides later.
         """
-        if self._use is Use.TIMER:
-            if isinstance(value, dict):
-                raise BadValue(f"{path}: expected {expected}, got a dict")
-            plain_of(value, path, DEPTH_LIMIT)
         is_set = isinstance(value, set | frozenset)
         is_other_record = self._use is Use.RESULT and _is_record(value)
         if self._use is Use.STORED or is_other_record or (is_set and self._use is not Use.ANSWER):
@@ -199,7 +203,7 @@ class _Builder:
             if type(key) is tuple:
                 return tuple(map(checked, key))
             return (
-                _normal_datetime(key, path) if type(key) is datetime and use is Use.TIMER else key
+                _normal_datetime(key, path) if type(key) is datetime and use is Use.STORED else key
             )
 
         def flatten(value: Any) -> Any:
@@ -310,7 +314,7 @@ def stands_for(default: object, given: object, content: bytes) -> bool:
 
 def final_type(annotation: Any) -> type | None:
     """Return the annotated type if its instances need no conversion to plain form, or None."""
-    return _final_type(types.type_info(annotation))
+    return _final_type(type_info(annotation))
 
 
 def _final_type(info: Any) -> type | None:
@@ -420,7 +424,7 @@ _NORMAL: Final[dict[type, Callable[[Any, str], Any]]] = {
 
 def parts_of(annotation: Any) -> Iterator[Any]:
     """Yield `msgspec.inspect`'s description of an annotation, and of all types inside it."""
-    waiting = [types.type_info(annotation)]
+    waiting = [type_info(annotation)]
     while waiting:
         yield (info := _bare(waiting.pop()))
         inner = (getattr(info, name, None) for name in ("item_type", "key_type", "value_type"))
@@ -474,7 +478,7 @@ class Converter:
         self._older = None if active == own else strict_type(active) or type(None)
         # Earlier code lacks the new fields, so their values must not make a command fail.
         builder = _Builder(use, False, _field_names(own) - _field_names(active))
-        self._flatten = builder.of(types.type_info(annotation), path)[1]
+        self._flatten = builder.of(type_info(annotation), path)[1]
         self._flatten_decoded = flattener(annotation, path, Use.ANSWER)
         self._has_records = any(each.kind == "record" for each in active.walk())
         # A query stores nothing, and must be able to show what earlier code has stored.
@@ -482,11 +486,13 @@ class Converter:
         self.runs_code = runs_code(annotation)
         # Flattening a stored value has checked its types; the decoder checks all else.
         is_limited = any(each.limits or each.values for each in own.walk())
-        is_flat = use is Use.STORED and not (self.runs_code or is_limited or active != own)
+        # Flattening does not check the keys of a dict, and msgspec sorts them only if they are
+        # strings. Only results and arguments have dicts, and their bytes are not kept.
+        is_row = use is Use.STORED and all(each.kind != "dict" for each in own.walk())
+        is_flat = is_row and not (self.runs_code or is_limited or active != own)
         self._needs_decoding = not is_flat
         self._final = None if is_limited or active != own else final_type(annotation)
-        # Only results have dicts, whose keys need not be strings; their bytes are not kept.
-        self._encode = encode_sorted if use is Use.STORED else encode_as_given
+        self._encode = encode_sorted if is_row else encode_as_given
 
     def encode(self, decoded: object) -> bytes:
         """Return the canonical bytes of a value that `decode` has returned."""

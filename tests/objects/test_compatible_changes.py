@@ -329,6 +329,7 @@ class App(Coordinated):
     "argument",
     [
         ("{'to': 'a'}", "Mail"),
+        ("'2030-01-01T00:00:00+00:00'", "datetime"),
         ("{'to': 'a'}", "Mail | None"),
         ("Order({'to': 'a'})", "Order"),
         ("{frozenset('ab'): 1}", "dict[tuple[str, ...], int]"),
@@ -337,7 +338,7 @@ class App(Coordinated):
 def test_a_timer_refuses_an_argument_on_which_nodes_could_disagree(argument):
     node = node_of(MAIL % argument)
     node.time = 0.0
-    with pytest.raises(BadValue, match="hold a set or a dict in place of a record"):
+    with pytest.raises(BadValue, match=r"start_timer\(\): send\(\)\.mail.*: expected .*, got"):
         node.write(["order"])
 
 
@@ -427,3 +428,55 @@ def test_a_hook_is_not_blamed_for_a_key_that_arrives_as_an_equal_float():
 def test_a_large_int_may_be_the_default_of_a_float(annotation, format):
     node = node_of(f"@define\nclass App(Replicated):\n    limit: {annotation} = 2**63 - 1", format)
     assert node.instance.limit == 2.0**63
+
+
+@pytest.mark.parametrize(
+    ("arguments", "text"),
+    [
+        ("", "needs the argument mail"),
+        ("{}, {}", r"takes the arguments \(mail\)"),
+        ("{}, mail={}", "takes the arguments"),
+        ("letter={}", "takes the arguments"),
+        ("{'a': 1}", "no valid dict"),
+    ],
+)
+def test_a_timer_with_wrong_arguments_is_refused_when_it_starts(arguments, text):
+    node = node_of(MAIL % (arguments, "dict[int, int]"))
+    node.time = 0.0
+    with pytest.raises(BadValue, match=text):
+        node.write(["order"])
+
+
+def test_the_log_names_the_limit_at_which_a_timer_has_failed(logged_texts):
+    node = node_of(
+        "@define\nclass App(Coordinated):\n"
+        "    @command\n    def start(self) -> None: self.start_timer('t', 0, self.mail)\n"
+        "    @command\n    def mail(self) -> None: [self.enqueue('q', n) for n in range(200)]\n"
+    )
+    node.time = 0.0
+    node.write(["start"])
+    node.write(["$timer", "t"])
+    assert any("failed with full (operations" in each for each in logged_texts)
+
+
+@pytest.mark.parametrize("format", [1, 2])
+def test_a_literal_of_numbers_cannot_become_one_of_booleans(format):
+    former = node_of(storing("Literal[0, 1]", "1"), format)
+    with pytest.raises(BadConfiguration, match="has lost the value 0"):
+        upgraded(former, storing("Literal[False, True]", "True"))
+
+
+@pytest.mark.parametrize("base", ["dict", "list", "frozenset"])
+def test_a_record_that_inherits_from_a_container_is_refused(base):
+    row = f"@dataclasses.dataclass(frozen=True)\nclass Row({base}):\n    name: str = ''"
+    with pytest.raises(BadConfiguration, match=f"Row inherits from {base}"):
+        node_of(storing("Row", "Row()", row))
+
+
+def test_the_schema_switches_while_a_test_has_replaced_the_class_datetime(monkeypatch):
+    node = node_of(storing("datetime", "datetime(2030, 1, 1)"))
+    with monkeypatch.context() as patch:
+        patch.setattr("datetime.datetime", type("FakeDatetime", (datetime,), {}))
+        node.machine.switch_schema(node.machine.schema)
+        node.write(["put"])
+    assert node.instance.rows[1].year == 2030

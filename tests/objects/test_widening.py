@@ -186,10 +186,10 @@ def test_a_literal_beside_a_float_may_gain_none():
 
 def test_a_timer_takes_no_set():
     with pytest.raises(BadValue, match="sort it"):
-        flattener(tuple[int, ...], "numbers", Use.TIMER)({1, 2})
+        flattener(tuple[int, ...], "numbers", Use.STORED)({1, 2})
     mail = attrs.make_class("Mail", {"to": attrs.field(type=tuple[str, ...])})
     with pytest.raises(BadValue, match="sort it"):
-        flattener(mail, "mail", Use.TIMER)(mail({"ada", "bob"}))
+        flattener(mail, "mail", Use.STORED)(mail({"ada", "bob"}))
 
 
 @pytest.mark.parametrize("kind", [str, bytes, int, datetime])
