@@ -130,7 +130,7 @@ class CoordinatedMachine(ObjectMachine):
         super()._activate_schema(active)
         self.is_coordinated = "_raft_timers" in active.state
         self._timer_arguments = {
-            name: TimerArguments(each.operation, each.arguments)
+            name: TimerArguments(each.operation, each.arguments, each.strict)
             for name, each in self._commands.items()
             if self.is_coordinated
         }
@@ -348,10 +348,11 @@ class CoordinatedMachine(ObjectMachine):
     def timer_commands(self, time: float, most: int) -> tuple[list[Value], float | None]:
         """See `ITimerMachine`."""
         first = self.timers.first_due
+        if first is None or first > time:
+            self._batches.start_small()
         if first is None or not self.coordination.is_ready:
             return [], None
-        if first <= time:
-            names = self._batches.choose(time, self._clock(), most)
+        if first <= time and (names := self._batches.choose(time, self._clock(), most)):
             return [[TIMER, name] for name in names], first
         return [[TIMER, ""]] if time - self._last_time > SILENCE_SECONDS else [], first
 

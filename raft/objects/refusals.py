@@ -29,7 +29,7 @@ from raft.objects.shapes import (
     strict_type,
     to_plain,
 )
-from raft.objects.values import BadValue, Use, flattener
+from raft.objects.values import BadValue, Use, flattener, flattener_in_force
 
 _ATTRIBUTES: Final = "attributes"
 _PLAIN: Final = (type(None), bool, int, float, str)
@@ -77,7 +77,8 @@ class RefusalType:
         else:
             plain = {name: getattr(refusal, name) for name in struct.__struct_fields__}
             if format > 1:
-                plain = flattener(struct, self.kind.__name__, Use.RESULT)(struct(**plain))
+                flatten = flattener_in_force(struct, self.kind.__name__, Use.RESULT, shape)
+                plain = flatten(struct(**plain))
         plain = projected(to_plain(plain), shape)
         from_plain(plain, struct)
         if shape != (self.fields.shape if format > 1 else format_1.shape_of(self.fields.shape)):

@@ -141,6 +141,8 @@ def record_of(
         struct = msgspec.defstruct(name, specs, kw_only=True, forbid_unknown_fields=is_strict)
     except TypeError as error:
         raise BadConfiguration(f"{path}: a default must be immutable, such as a tuple") from error
+    # Describe it now, while the class is analysed; see `type_info`.
+    type_info(struct)
     return Record(struct, Shape("record", fields=fields))
 
 
@@ -361,6 +363,10 @@ def _union_differences(stored: Shape, own: Shape, path: str, is_exact: bool) -> 
     enums = (each for each in own.items if each.names and not _is_text(each))
     if is_exact and any(not values.issuperset(each.values) for each in enums):
         gained.add("enum")
+    # A Literal refuses other numbers, while an enum leaves them to a float or a Decimal.
+    numbers = (each for each in (*before, *own.items) if each.kind == "enum" and not _is_text(each))
+    if kinds & takes_over.keys() and len({bool(each.names) for each in numbers}) > 1:
+        yield f"{path}: beside a float or a Decimal, an enum and a Literal accept other numbers"
     # msgspec applies the limits of one member to all members for the same type.
     plain = [_plain_type(each) for each in own.items]
     limited = (_plain_type(each) for each in own.items if each.limits and each not in before)

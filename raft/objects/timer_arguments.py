@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
+import decimal
 from collections.abc import Mapping
 from typing import Any
 
-from msgspec import UNSET
+from msgspec import UNSET, ValidationError
 
 from raft.objects.plan import Operation
-from raft.objects.shapes import Shape
-from raft.objects.values import BadValue, Converter, Use
+from raft.objects.shapes import Shape, from_plain
+from raft.objects.values import DECIMALS, BadValue, Converter, Use
 
 
 class TimerArguments:
     """Checks and converts the arguments of one command, under the schema in force."""
 
-    def __init__(self, operation: Operation, active: Shape) -> None:
-        """`active` is the shape that the arguments have in that schema."""
+    def __init__(self, operation: Operation, active: Shape, strict: Any) -> None:
+        """`active` is the arguments' shape in that schema. `strict` is its type, or None."""
+        self._strict = strict
         hints, own = operation.arguments.struct.__annotations__, operation.arguments.shape.fields
         self._path, self._names = f"start_timer(): {operation.name}()", own.keys()
         self._required = {name for name, each in active.fields.items() if each.default is UNSET}
@@ -34,8 +36,23 @@ class TimerArguments:
             raise BadValue(f"{self._path} takes the arguments ({', '.join(self._names)})")
         if missing := self._required - given.keys():
             raise BadValue(f"{self._path} needs the argument {min(missing)}")
-        return {
-            name: converter.checked_row(given[name])[0]
+        plain = {
+            name: _checked(converter, given[name])
             for name, converter in self._converters.items()
             if name in given
         }
+        try:
+            # The command makes this check when the timer fires.
+            if self._strict is not None:
+                from_plain(plain, self._strict)
+        except ValidationError as error:
+            raise BadValue(f"{self._path}: a field of a record is UNSET; use None") from error
+        return plain
+
+
+def _checked(converter: Converter, value: object) -> Any:
+    if not converter.runs_code:
+        return converter.checked_row(value)[0]
+    # When the timer fires, hooks run in this context.
+    with decimal.localcontext(DECIMALS):
+        return converter.checked_row(value)[0]

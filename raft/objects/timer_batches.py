@@ -11,8 +11,8 @@ each node measures these commands, and the leader follows three rules:
 from __future__ import annotations
 
 import math
-from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections import Counter, defaultdict
+from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
@@ -21,8 +21,10 @@ from attrs import Factory, define
 from raft.objects.timers import Timers
 
 BATCH_SECONDS: Final = 0.025
+GROWTH: Final = 8
+"""A command's timers in a batch start at one and grow by this factor, as its work may change."""
 AVERAGED_RUNS: Final = 64
-SLOW_SECONDS: Final = 0.25
+SLOW_SECONDS: Final = 0.2
 LONGEST_SECONDS: Final = 10.0
 """The most that a run counts for, since the process may have been suspended during it."""
 RETRY_SHARE: Final = 0.1
@@ -36,6 +38,10 @@ class _Cost:
     mean_seconds: float = 0.0
     was_slow: bool = False
 
+    @property
+    def may_be_slow(self) -> bool:
+        return self.was_slow or not self.runs
+
 
 @define(eq=False)
 class TimerBatches:
@@ -44,6 +50,8 @@ class TimerBatches:
     timers: Timers
     _costs: defaultdict[tuple[str, bool], _Cost] = Factory(lambda: defaultdict(_Cost))
     """By the name of a command, and whether it is retried."""
+    _previous: dict[bool, Counter[str]] = Factory(dict)
+    """The commands in the previous batch of retries, and in that of first attempts."""
     _slow_not_before: float = -math.inf
     _retries_not_before: float = -math.inf
 
@@ -54,27 +62,39 @@ class TimerBatches:
         cost.mean_seconds += (seconds - cost.mean_seconds) / min(cost.runs, AVERAGED_RUNS)
         cost.was_slow = seconds > SLOW_SECONDS
         if cost.was_slow:
-            # The followers may begin the command only now, which takes half of this pause.
-            self._slow_not_before = now + 2 * seconds
+            # The followers may begin the command only now, which takes a part of this pause.
+            self._slow_not_before = now + 2 * (seconds - SLOW_SECONDS)
         if is_retry:
             end = max(self._retries_not_before, now - seconds) + seconds / RETRY_SHARE
             # The replay of a log runs many retries in a row, whose pauses must not add up.
             self._retries_not_before = min(end, now + max(seconds, SLOW_SECONDS) / RETRY_SHARE)
 
+    def start_small(self) -> None:
+        """Forget the previous batch, because no timer is due."""
+        self._previous.clear()
+
     def choose(self, time: float, now: float, most: int) -> list[str]:
         """Return the names of up to `most` first attempts, and as many retries, due at `time`."""
-        names = list(self._fitting(islice(self.timers.due_first_attempts(time), most), False, now))
+        timers, retries = self.timers, []
         if now >= self._retries_not_before:
-            names += self._fitting(islice(self.timers.due_retries(time), most), True, now)
-        return names
+            retries = self._fitting(islice(timers.due_retries(time), most), True, now)
+            if retries and self._costs[timers.command_name(retries[-1]), True].may_be_slow:
+                return retries
+        return self._fitting(islice(timers.due_first_attempts(time), most), False, now) + retries
 
-    def _fitting(self, names: Iterable[str], is_retry: bool, now: float) -> Iterator[str]:
-        seconds = 0.0
+    def _fitting(self, names: Iterable[str], is_retry: bool, now: float) -> list[str]:
+        previous = self._previous.get(is_retry, Counter())
+        counts = self._previous[is_retry] = Counter()
+        chosen, seconds = [], 0.0
         for name in names:
-            cost = self._costs[self.timers.command_name(name), is_retry]
-            if cost.was_slow and now < self._slow_not_before:
-                return
-            yield name
+            command = self.timers.command_name(name)
+            cost = self._costs[command, is_retry]
+            must_pause = cost.was_slow and now < self._slow_not_before
+            if must_pause or counts[command] >= max(1, GROWTH * previous[command]):
+                break
+            chosen.append(name)
+            counts[command] += 1
             seconds += cost.mean_seconds
-            if cost.was_slow or not cost.runs or seconds >= BATCH_SECONDS:
-                return
+            if cost.may_be_slow or seconds >= BATCH_SECONDS:
+                break
+        return chosen

@@ -10,7 +10,7 @@ import decimal
 import enum
 import math
 import re
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
@@ -20,6 +20,7 @@ from uuid import UUID
 import msgspec
 from msgspec import UNSET
 from msgspec import inspect as types
+from msgspec.structs import replace
 
 from raft.canonical import NAN
 from raft.errors import CommandError
@@ -99,12 +100,43 @@ def flattener(annotation: Any, path: str, use: Use, drops_defaults: bool = False
     return _Builder(use, drops_defaults).of(type_info(annotation), path)[1]
 
 
+def flattener_in_force(annotation: Any, path: str, use: Use, active: Shape) -> Flatten:
+    """Return a `flattener` that leaves out the fields that the shape `active` lacks.
+
+    Earlier code does not have those fields, so their values must not make a command fail.
+    """
+    return _Builder(use, False).of(_in_force(type_info(annotation), active), path)[1]
+
+
+def _in_force(info: Any, active: Shape) -> Any:
+    """Return the description `info` without the fields of records that `active` lacks."""
+    # A union has at most one record or dict, and one list or tuple.
+    shapes = {each.kind: each for each in (active.items if active.kind == "union" else (active,))}
+    match info := _bare(info):
+        case types.UnionType():
+            return replace(info, types=tuple(_in_force(each, active) for each in info.types))
+        case types.ListType() | types.VarTupleType() if "list" in shapes:
+            return replace(info, item_type=_in_force(info.item_type, shapes["list"].items[0]))
+        case types.TupleType() if "tuple" in shapes:
+            items = map(_in_force, info.item_types, shapes["tuple"].items)
+            return replace(info, item_types=tuple(items))
+        case types.DictType() if "dict" in shapes:
+            return replace(info, value_type=_in_force(info.value_type, shapes["dict"].items[1]))
+        case types.DataclassType() | types.StructType() if "record" in shapes:
+            fields = [
+                replace(each, type=_in_force(each.type, field.shape))
+                for each in info.fields
+                if (field := shapes["record"].fields.get(each.encode_name)) is not None
+            ]
+            return replace(info, fields=tuple(fields))
+    return info
+
+
 class _Builder:
     """Builds the function that converts values to plain form, for each part of an annotation."""
 
-    def __init__(self, use: Use, drops_defaults: bool, omitted: Collection[str] = ()) -> None:
-        """Fields of records whose names are in `omitted` are left out, without a check."""
-        self._use, self._drops_defaults, self._omitted = use, drops_defaults, omitted
+    def __init__(self, use: Use, drops_defaults: bool) -> None:
+        self._use, self._drops_defaults = use, drops_defaults
 
     def of(self, info: Any, path: str) -> tuple[tuple[type, ...], Flatten]:
         info = _bare(info)
@@ -195,21 +227,19 @@ class _Builder:
 
     def _dict(self, info: Any, path: str) -> Flatten:
         item = self.of(info.value_type, path)[1]
-        use = self._use
+        stored_key, use = self.of(info.key_type, path)[1], self._use
 
         def checked(key: Any) -> Any:
             if isinstance(key, frozenset):
                 return self._unexpected(key, "a key", path)
-            if type(key) is tuple:
-                return tuple(map(checked, key))
-            return (
-                _normal_datetime(key, path) if type(key) is datetime and use is Use.STORED else key
-            )
+            return tuple(map(checked, key)) if type(key) in (tuple, list) else key
 
         def flatten(value: Any) -> Any:
             if isinstance(value, dict):
                 if use is Use.ARGUMENT or use is Use.ANSWER:
                     return {key: item(each) for key, each in value.items()}
+                if use is Use.STORED:
+                    return {checked(stored_key(key)): item(each) for key, each in value.items()}
                 return {checked(key): item(each) for key, each in value.items()}
             return self._unexpected(value, "a dict", path)
 
@@ -242,7 +272,7 @@ class _Builder:
     def _record(self, info: Any, path: str) -> Flatten:
         kind, cuts = _class_of(info), self._use in (Use.RESULT, Use.ANSWER)
         fields = []
-        for each in (it for it in info.fields if it.encode_name not in self._omitted):
+        for each in info.fields:
             member = self.of(each.type, f"{path}.{each.name}")[1]
             fields.append((each.name, each.encode_name, _final_type(each.type), member))
         # msgspec leaves out the value `UNSET`, and does not report it as a field's default.
@@ -476,9 +506,7 @@ class Converter:
         self.is_in_force = active == own
         self._path, self._own, self._active = path, own, active
         self._older = None if active == own else strict_type(active) or type(None)
-        # Earlier code lacks the new fields, so their values must not make a command fail.
-        builder = _Builder(use, False, _field_names(own) - _field_names(active))
-        self._flatten = builder.of(type_info(annotation), path)[1]
+        self._flatten = flattener_in_force(annotation, path, use, active)
         self._flatten_decoded = flattener(annotation, path, Use.ANSWER)
         self._has_records = any(each.kind == "record" for each in active.walk())
         # A query stores nothing, and must be able to show what earlier code has stored.
@@ -486,12 +514,12 @@ class Converter:
         self.runs_code = runs_code(annotation)
         # Flattening a stored value has checked its types; the decoder checks all else.
         is_limited = any(each.limits or each.values for each in own.walk())
-        # Flattening does not check the keys of a dict, and msgspec sorts them only if they are
-        # strings. Only results and arguments have dicts, and their bytes are not kept.
+        # Only results and arguments have dicts, whose keys msgspec may not be able to sort.
         is_row = use is Use.STORED and all(each.kind != "dict" for each in own.walk())
         is_flat = is_row and not (self.runs_code or is_limited or active != own)
         self._needs_decoding = not is_flat
         self._final = None if is_limited or active != own else final_type(annotation)
+        self._stores_dicts = use is Use.STORED and any(it.kind == "dict" for it in active.walk())
         self._encode = encode_sorted if is_row else encode_as_given
 
     def encode(self, decoded: object) -> bytes:
@@ -522,6 +550,9 @@ class Converter:
         except PLAIN_ERRORS as error:
             raise self._misfit(error) from error
         if self._has_post_init and self.encode(decoded) != content:
+            # `check_stored` would take a key that the hook adds for a record's new field.
+            if self._stores_dicts:
+                raise changed_by_post_init(self._path)
             self.check_stored(content)
         return plain, content, decoded
 
@@ -585,10 +616,6 @@ class Converter:
             normal = to_plain(from_plain(stored, strict_type(self._own)))
             if not _agree(stored, normal, to_plain(self._flatten_decoded(decoded))):
                 raise changed_by_post_init(self._path)
-
-
-def _field_names(shape: Shape) -> set[str]:
-    return {name for each in shape.walk() for name in each.fields}
 
 
 def _agree(pattern: Any, first: Any, second: Any) -> bool:

@@ -437,7 +437,7 @@ def test_a_large_int_may_be_the_default_of_a_float(annotation, format):
         ("{}, {}", r"takes the arguments \(mail\)"),
         ("{}, mail={}", "takes the arguments"),
         ("letter={}", "takes the arguments"),
-        ("{'a': 1}", "no valid dict"),
+        ("{'a': 1}", "expected int, got str"),
     ],
 )
 def test_a_timer_with_wrong_arguments_is_refused_when_it_starts(arguments, text):
@@ -480,3 +480,85 @@ def test_the_schema_switches_while_a_test_has_replaced_the_class_datetime(monkey
         node.machine.switch_schema(node.machine.schema)
         node.write(["put"])
     assert node.instance.rows[1].year == 2030
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        ("tuple[Card, Account]", "(Card(1), Account())"),
+        ("tuple[Card, tuple[Account | None, ...]] | None", "(Card(1), [Account()])"),
+    ],
+)
+def test_a_new_field_is_not_checked_although_another_record_has_its_name(annotation, value):
+    rows = "@frozen\nclass Card:\n    limit: int\n@frozen\nclass Account:\n    name: str = ''\n"
+    former = node_of(storing(annotation, value, rows))
+    larger = upgraded(former, storing(annotation, value, rows + "    limit: float = 2**63 - 1"))
+    assert former.write(["put"]) is larger.write(["put"]) is None
+    assert former.snapshot() == larger.snapshot()
+
+
+LATE = """
+@define
+class Late(Refusal):
+    since: datetime
+    %s
+@define
+class App(Replicated):
+    @command
+    def pay(self) -> None: raise Late(datetime(2030, 1, 1))
+"""
+
+
+def test_a_new_field_of_a_refusal_is_not_checked():
+    larger = upgraded(node_of(LATE % ""), LATE % "tags: tuple[str, ...] = frozenset()")
+    with pytest.raises(CommandError, match="2030"):
+        larger.write(["pay"])
+
+
+def test_a_refusal_keeps_its_date_while_a_test_has_replaced_the_class(monkeypatch):
+    node = node_of(LATE % "")
+    with monkeypatch.context() as patch:
+        patch.setattr("datetime.datetime", type("FakeDatetime", (datetime,), {}))
+        with pytest.raises(CommandError, match="2030"):
+            node.write(["pay"])
+
+
+@pytest.mark.parametrize("step", [1, -1])
+def test_an_enum_and_a_literal_beside_a_float_cannot_replace_each_other(step):
+    limit = "class Limit(enum.IntEnum):\n    NONE = -1"
+    before, after = ["Union[float, Limit]", "Union[float, Literal[-1]]"][::step]
+    with pytest.raises(BadConfiguration, match="an enum and a Literal accept other numbers"):
+        upgraded(node_of(storing(before, "30", limit)), storing(after, "30", limit))
+
+
+PLAN = """
+import decimal, msgspec
+@dataclasses.dataclass
+class Plan:
+    value: %s
+    def __post_init__(self): self.value = %s
+@define
+class App(Coordinated):
+    @command
+    def start(self) -> None:
+        decimal.getcontext().prec = 50
+        self.start_timer("t", 9, self.use, Plan(%s))
+    @command
+    def use(self, plan: Plan) -> None: ...
+"""
+
+
+@pytest.mark.parametrize(
+    "parts",
+    [
+        ("dict[int, int]", "self.value | {len(self.value): 0}", "{}"),
+        ("dict[Decimal, int]", "{key: 2 * it for key, it in self.value.items()}", "{10: 1}"),
+        ("Decimal", "self.value.normalize()", "Decimal(1) / 3"),
+        ("int | msgspec.UnsetType = msgspec.UNSET", "self.value", ""),
+    ],
+)
+def test_a_timer_refuses_a_record_that_would_not_arrive_as_it_is(parts):
+    node = node_of(PLAN % parts)
+    node.time = 0.0
+    with pytest.raises(BadValue, match=r"changes the value|is UNSET"):
+        node.write(["start"])

@@ -8,6 +8,7 @@ from itertools import pairwise
 import pytest
 from attrs import define
 
+from raft.core.options import Options
 from raft.objects import Coordinated, command, timers
 from raft.testing import InProcessCluster
 from tests.objects.shop import Direct
@@ -86,6 +87,47 @@ def test_slow_timers_behind_quick_ones_run_one_at_a_time():
     leader.plan("report", 5, 1, 2)
     assert leader.run_until(40) < 2.1
     assert len(leader.runs) == 305
+
+
+@pytest.mark.parametrize(("verb", "count", "delay"), [("fail", 100, 0), ("expire", 300, 100)])
+def test_other_timers_do_not_enlarge_the_batch_of_a_command_that_became_slow(verb, count, delay):
+    leader = Leader()
+    leader.plan(verb, count, delay, 0 if delay else 0.15)
+    leader.plan("report", 100, 70, 0)
+    leader.run_until(80)
+    leader.plan("report", 20, 100.001 - leader.time, 1)
+    assert 1 <= leader.run_until(110) < 1.2
+
+
+def test_a_slow_retry_and_a_slow_timer_share_no_batch():
+    leader = Leader()
+    leader.plan("fail", 5, 0, 1)
+    leader.plan("report", 30, 61, 1)
+    assert leader.run_until(200) < 1.1
+    assert len(leader.runs) > 40
+
+
+def test_the_leader_records_the_time_during_a_pause():
+    leader = Leader()
+    leader.plan("report", 2, 0, 8)
+    leader.run_until(1)
+    leader.time = 11
+    assert leader.machine.timer_commands(11, 1000)[0] == [["$timer", ""]]
+
+
+def test_a_timer_is_on_time_on_a_node_that_takes_few_turns():
+    starts = []
+    options = Options(heartbeat_seconds=5, election_timeout_seconds=20)
+    code = working(lambda *_: starts.append(cluster.seconds))
+    with InProcessCluster(code, nodes=1, reports=False, options=options) as cluster:
+        for delay in (3.3, 4.1, 7.7, 9.2):
+            client = cluster.client()
+            plan = {"verb": "expire", "count": 1, "delay": delay, "seconds": 0}
+            cluster.run(client.write(["plan", plan]))
+            due = cluster.seconds + delay
+            cluster.run(client.close())
+            cluster.advance(15)
+            assert starts.pop() == pytest.approx(due, abs=0.05)
 
 
 def test_a_quick_timer_runs_in_the_pause_behind_a_slow_one():

@@ -17,12 +17,10 @@ from raft.node.requests.batches import Batch
 from raft.node.turn.turn import Turn
 
 MOST_TIMERS: Final = 1000
-GROWTH: Final = 8
-"""Batches start with one timer and grow by this factor, since a command's duration may change."""
 POLL_SECONDS: Final = 0.02
 """How soon the leader asks again while the state machine delays timers that are due."""
 WAKE_SECONDS: Final = 2.0
-"""A timer due this soon gets its own wake-up, since an idle node takes one turn per second."""
+"""The longest time between two turns while timers exist, since an idle node may take none."""
 BACKOFF_SECONDS: Final = 0.1
 TIMEOUT_SECONDS: Final = 10.0
 """Long enough for slow disks, because batches do not grow while they time out."""
@@ -35,7 +33,7 @@ class DueTimers:
     turn: Turn
     machine: ITimerMachine
     _most: int = 1
-    """The maximum number of timers in the next batch."""
+    """The maximum number of timers in the next batch, which is one until a batch succeeds."""
     _is_in_flight: bool = False
     _not_before: float = 0.0
     _wake_up: Any = None
@@ -47,20 +45,16 @@ class DueTimers:
     def append_due(self) -> None:
         """Append a batch of due timers. Call it only on a leader that has applied its own term.
 
-        It does nothing while a batch is in flight. If a timer will be due soon, it schedules a turn
-        for that time.
+        It does nothing while a batch is in flight. If no timer can run yet, it schedules a turn.
         """
         context = self.turn.context
         if self._is_in_flight:
             return
         now, time = context.clock(), self.turn.log.encoding.now_us() / 1_000_000
         commands, due = context.calls.poll("tick", self.machine.timer_commands, time, self._most)
-        if not commands and due is not None and due <= time:
-            self._wake_in(POLL_SECONDS)
-        elif not commands:
-            self._most = 1
-            if due is not None and due - time < WAKE_SECONDS:
-                self._wake_in(due - time + 0.001)
+        if not commands:
+            if due is not None:
+                self._wake_in(min(due - time + 0.001, WAKE_SECONDS) if due > time else POLL_SECONDS)
         elif now < self._not_before:
             self._wake_in(self._not_before - now)
         else:
@@ -70,13 +64,9 @@ class DueTimers:
             self.turn.pending.write(Batch(payloads, now + TIMEOUT_SECONDS, self._answered))
 
     def _answered(self, result: list[Outcome] | RaftError) -> None:
-        self._is_in_flight = False
-        if isinstance(result, RaftError):
-            self._most = 1
-        else:
-            self._most = min(max(self._most, GROWTH * len(result)), MOST_TIMERS)
+        self._is_in_flight, self._most = False, MOST_TIMERS
         if isinstance(result, RaftError) or result[0][0]:
-            self._not_before = self.turn.context.clock() + BACKOFF_SECONDS
+            self._most, self._not_before = 1, self.turn.context.clock() + BACKOFF_SECONDS
 
     def _wake_in(self, seconds: float) -> None:
         context, call = self.turn.context, self._wake_up
