@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, ParamSpec
 
-from attrs import Factory, asdict, define, fields_dict
+from attrs import Factory, asdict, define
 
 from raft.errors import BadConfiguration
 from raft.objects.replicated import Replicated
@@ -36,7 +36,7 @@ class Coordinated(Replicated):
 
     # It is no attrs class, so a class that changes its base to this one keeps its `attrs.fields`,
     # its `__init__` and its hash. Otherwise its commands could differ on the upgraded nodes.
-    __slots__ = tuple(fields_dict(_TimerFields))
+    __slots__ = ()
     _raft_hidden = _TimerFields
 
     def _adapted(self) -> CoordinatedMachine:

@@ -26,7 +26,16 @@ class Replicated:
       code, such a field loses its content, and such a command is refused.
     """
 
-    __slots__ = ("__weakref__", "_machine")
+    # The hidden fields of `Coordinated` have their slots here. Only one of a class's bases may add
+    # slots, and `@define` adds them to the application's own base class.
+    __slots__ = (
+        "__weakref__",
+        "_machine",
+        "_raft_agenda",
+        "_raft_failing",
+        "_raft_offset",
+        "_raft_timers",
+    )
 
     _machine: ObjectMachine | None
     _version: ClassVar[int] = 1

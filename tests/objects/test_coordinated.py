@@ -243,6 +243,20 @@ def test_a_method_may_have_the_name_of_a_verb_of_coordination(theatre):
     assert theatre.run(theatre.locks.get("key")).value == 5
 
 
+@pytest.mark.parametrize("bases", [(PlainHall, Coordinated), (Coordinated, PlainHall)])
+def test_a_class_with_slots_gains_timers_from_a_second_base_class(bases):
+    @define
+    class Both(*bases):
+        @command
+        def reserve_later(self, seat: str) -> None:
+            self.start_timer(seat, 5, self.reserve, seat, "Ada")
+
+    with SimCluster(Both) as cluster:
+        cluster.write(["reserve_later", {"seat": "A1"}])
+        cluster.run(6)
+        assert cluster.read(["holder", {"seat": "A1"}]) == "Ada"
+
+
 def test_a_reserved_name_is_refused():
     @define
     class Meter(Coordinated):
