@@ -121,6 +121,16 @@ async def test_a_migration_can_be_tried_first_and_a_long_one_costs_no_election(c
     assert raft("read", ["row", {"key": 1}], "--timeout", "30") == "500\n"
     assert (await cluster.status(leader))["term"] == term
 
+    # A replay finds an edit after which the migration raises, as a start does.
+    await cluster.stop()
+    (tmp_path / "app.py").write_text(second.format(divisor="row"))
+    report = raft("replay", "--config", cluster.node(leader).config_path, code=1)
+    assert "differs from the node's checkpoint" in report
+    assert "did not happen in this replay: the migration divide() raised ZeroDiv" in report
+    (tmp_path / "app.py").write_text(second.format(divisor="(row + 1)"))
+    await cluster.start()
+    raft("read", ["row", {"key": 1}], "--timeout", "30")
+
     # After a snapshot, a trial no longer needs the body of the migration.
     raft("snapshot", "-e", cluster.addresses[0], "--timeout", "30")
     await cluster.stop()

@@ -301,8 +301,14 @@ class _Run:
         is_compared = comparison and index in comparison.state_indexes
         is_stored = index in self._snapshots.stored
         self._check_divergence(replica)
+        failed = [each for each in replica.skips.unconfirmed if each > self._source.snapshot_index]
+        if failed:
+            error = replica.skips.migration_error
+            self.report.note(
+                f"The switch at entry {max(failed)} did not happen in this replay: {error}."
+            )
         if (stored := self._log.checkpoint) is not None and stored.last_index == index:
-            self._snapshots.compare_checkpoint(replica.checkpoint(), stored)
+            self._snapshots.compare_checkpoint(replica.checkpoint(), stored, len(failed))
         if not (is_recorded or is_compared or is_stored):
             return
         state, size_bytes = self._hash(replica)
