@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import enum
 import math
+from collections import UserDict, UserList, UserString
 from collections.abc import Iterator, Mapping
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import lru_cache, partial
+from types import BuiltinFunctionType
 from typing import Annotated, Any, Final, Literal, NamedTuple, Union, get_type_hints
 from uuid import UUID
 
@@ -21,6 +23,7 @@ from msgspec import UNSET, Struct
 from msgspec import inspect as types
 
 from raft.errors import BadConfiguration
+from raft.objects.methods import Refusal
 from raft.objects.unions import check_unions
 
 _SCALARS: Final[dict[str, tuple[type, Any]]] = {
@@ -245,13 +248,11 @@ def _record(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> S
         raise BadConfiguration(f"{path}: {kind.__name__} contains itself; refer to it by a key")
     if getattr(info, "array_like", False) or getattr(info, "tag", None) is not None:
         raise BadConfiguration(f"{path}: define {kind.__name__} without array_like and tag")
-    for base in (dict, list, tuple, set, frozenset):
-        # msgspec encodes only the items of such a class, and decodes it to a corrupt object.
-        if issubclass(kind, base):
-            raise BadConfiguration(
-                f"{path}: {kind.__name__} inherits from {base.__name__}, so its fields would be "
-                "lost; remove that base class"
-            )
+    for base in filter(_holds_data, kind.__mro__) if not issubclass(kind, Refusal) else ():
+        raise BadConfiguration(
+            f"{path}: {kind.__name__} inherits from {base.__name__}, whose data would be lost; "
+            "remove that base class, and keep the data in a field"
+        )
     if is_stored and not _is_frozen(kind):
         raise BadConfiguration(
             f"{path}: {kind.__name__} can change in place, which cannot be undone; make it frozen"
@@ -267,6 +268,15 @@ def _record(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> S
             default = constant(each.default_factory, at)
         fields[each.encode_name] = field_of(shape, default, at)
     return Shape("record", fields=fields)
+
+
+def _holds_data(base: type) -> bool:
+    """Return whether a base class, such as `dict` or `Exception`, has data besides the fields.
+
+    msgspec makes a record without calling its constructor, so that part of the object is corrupt.
+    """
+    is_built_in = isinstance(vars(base).get("__new__"), BuiltinFunctionType) and base is not object
+    return is_built_in or base in (UserDict, UserList, UserString)
 
 
 def _is_frozen(kind: Any) -> bool:

@@ -10,6 +10,7 @@ from msgspec import UNSET, ValidationError
 
 from raft.objects.plan import Operation
 from raft.objects.shapes import Shape, from_plain
+from raft.objects.timers import encoded
 from raft.objects.values import DECIMALS, BadValue, Converter, Use
 
 
@@ -37,7 +38,7 @@ class TimerArguments:
         if missing := self._required - given.keys():
             raise BadValue(f"{self._path} needs the argument {min(missing)}")
         plain = {
-            name: _checked(converter, given[name])
+            name: _checked(converter, given[name], f"{self._path}.{name}")
             for name, converter in self._converters.items()
             if name in given
         }
@@ -50,9 +51,15 @@ class TimerArguments:
         return plain
 
 
-def _checked(converter: Converter, value: object) -> Any:
+def _checked(converter: Converter, value: object, path: str) -> Any:
     if not converter.runs_code:
         return converter.checked_row(value)[0]
     # When the timer fires, hooks run in this context.
     with decimal.localcontext(DECIMALS):
-        return converter.checked_row(value)[0]
+        plain = converter.checked_row(value)[0]
+        try:
+            if converter.stores_dicts:
+                converter.decode(encoded(plain))
+        except (TypeError, ValueError, ValidationError) as error:
+            raise BadValue(f"{path}: a hook refuses the value once its dicts are sorted") from error
+    return plain

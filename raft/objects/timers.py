@@ -42,13 +42,13 @@ _BEFORE_ALL: Final = (-math.inf, "")
 _decode_name: Final = msgspec.msgpack.Decoder(tuple[str, msgspec.Raw]).decode
 
 
-def _encoded(command: list[Any]) -> bytes:
-    """Encode a command with sorted keys, because a dict that was made from a set has any order."""
+def encoded(plain: Any) -> bytes:
+    """Encode a value with sorted keys, because a dict that was made from a set has any order."""
     try:
-        return encode_sorted(command)
+        return encode_sorted(plain)
     except TypeError:
         # msgspec sorts only keys that are strings.
-        return encode_as_given(_sorted(command))
+        return encode_as_given(_sorted(plain))
 
 
 def _sorted(value: Any) -> Any:
@@ -136,7 +136,7 @@ class Timers:
 
         Raises `CommandError` if a new timer would exceed `MOST_TIMERS`.
         """
-        self._store(name, due, _encoded(command))
+        self._store(name, due, encoded(command))
 
     def _store(self, name: str, due: float, command: bytes) -> None:
         if not self.cancel(name) and len(self._timers) >= MOST_TIMERS:

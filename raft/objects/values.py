@@ -193,7 +193,7 @@ class _Builder:
 
     def _literal(self, kinds: tuple[type, ...], path: str) -> Flatten:
         def flatten(value: Any) -> Any:
-            if isinstance(value, kinds):
+            if type(value) in kinds:
                 return value
             # Accept what the plain type does, because a Literal may be widened to that type.
             with suppress(*PLAIN_ERRORS):
@@ -497,6 +497,7 @@ class Converter:
         rules: equal for two converters that give the same plain form for the same value.
         is_in_force: whether the schema in force has the annotation's own shape.
         runs_code: whether decoding runs validators or hooks of the application.
+        stores_dicts: whether the value is stored and may hold a dict, as only a timer's can.
     """
 
     def __init__(self, annotation: Any, path: str, use: Use, own: Shape, active: Shape) -> None:
@@ -519,7 +520,7 @@ class Converter:
         is_flat = is_row and not (self.runs_code or is_limited or active != own)
         self._needs_decoding = not is_flat
         self._final = None if is_limited or active != own else final_type(annotation)
-        self._stores_dicts = use is Use.STORED and any(it.kind == "dict" for it in active.walk())
+        self.stores_dicts = use is Use.STORED and any(it.kind == "dict" for it in active.walk())
         self._encode = encode_sorted if is_row else encode_as_given
 
     def encode(self, decoded: object) -> bytes:
@@ -551,7 +552,7 @@ class Converter:
             raise self._misfit(error) from error
         if self._has_post_init and self.encode(decoded) != content:
             # `check_stored` would take a key that the hook adds for a record's new field.
-            if self._stores_dicts:
+            if self.stores_dicts:
                 raise changed_by_post_init(self._path)
             self.check_stored(content)
         return plain, content, decoded

@@ -466,11 +466,21 @@ def test_a_literal_of_numbers_cannot_become_one_of_booleans(format):
         upgraded(former, storing("Literal[False, True]", "True"))
 
 
-@pytest.mark.parametrize("base", ["dict", "list", "frozenset"])
-def test_a_record_that_inherits_from_a_container_is_refused(base):
-    row = f"@dataclasses.dataclass(frozen=True)\nclass Row({base}):\n    name: str = ''"
+@pytest.mark.parametrize(
+    "base", "dict list frozenset deque UserDict float str date Decimal Exception".split()
+)
+def test_a_record_that_inherits_from_a_built_in_type_is_refused(base):
+    row = "from collections import *\n@dataclasses.dataclass(frozen=True)\n"
     with pytest.raises(BadConfiguration, match=f"Row inherits from {base}"):
-        node_of(storing("Row", "Row()", row))
+        node_of(storing("Row", "Row()", f"{row}class Row({base}):\n    name: str = ''"))
+
+
+@pytest.mark.parametrize("base", ["Refusal", "abc.ABC", "typing.Generic[typing.AnyStr]"])
+def test_a_record_may_have_a_base_without_data(base):
+    row = "import abc, typing\n@dataclasses.dataclass(frozen=True)\n"
+    node = node_of(storing("Row", "Row('a')", f"{row}class Row({base}):\n    name: str"))
+    node.write(["put"])
+    assert "name='a'" in str(node.instance.rows[1])
 
 
 def test_the_schema_switches_while_a_test_has_replaced_the_class_datetime(monkeypatch):
@@ -561,4 +571,30 @@ def test_a_timer_refuses_a_record_that_would_not_arrive_as_it_is(parts):
     node = node_of(PLAN % parts)
     node.time = 0.0
     with pytest.raises(BadValue, match=r"changes the value|is UNSET"):
+        node.write(["start"])
+
+
+COUNTS = """
+import typing
+class Channel(str): ...
+@dataclasses.dataclass
+class Counts:
+    parts: dict[%s, int]
+    def __post_init__(self):
+        if list(self.parts)[0] != "sms": raise ValueError
+@define
+class App(Coordinated):
+    @command
+    def start(self) -> None: self.start_timer("t", 9, self.use, Counts(%s))
+    @command
+    def use(self, counts: Counts) -> None: ...
+"""
+
+
+@pytest.mark.parametrize("key", ["str", "typing.Literal['mail', 'sms']"])
+@pytest.mark.parametrize("parts", ["{Channel('sms'): 1}", "{'sms': 1, 'mail': 2}"])
+def test_a_timer_checks_a_dict_as_it_will_arrive(key, parts):
+    node = node_of(COUNTS % (key, parts))
+    node.time = 0.0
+    with pytest.raises(BadValue, match=r"got Channel|once its dicts are sorted"):
         node.write(["start"])
