@@ -4,16 +4,18 @@ A node serves no client while it applies a timer's command, and an entry cannot 
 each node measures these commands, and the leader follows three rules:
 
 - A batch holds about `BATCH_SECONDS` of work, so that writes proceed between batches.
-- A pause separates two slow timers, because a new client needs several round trips.
+- Pauses separate the slow timers of a series, because a new client needs several round trips.
 - Retries get a limited share of the time, and other timers never queue behind them.
 """
 
 from __future__ import annotations
 
 import math
-from collections import Counter, defaultdict
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterable
+from functools import reduce
 from itertools import islice
+from operator import or_
 from typing import Final
 
 from attrs import Factory, define
@@ -23,8 +25,13 @@ from raft.objects.timers import Timers
 BATCH_SECONDS: Final = 0.025
 GROWTH: Final = 8
 """A command's timers in a batch start at one and grow by this factor, as its work may change."""
+REMEMBERED_BATCHES: Final = 16
+"""The timers of several commands may alternate, so each grows from the largest of these batches."""
 AVERAGED_RUNS: Final = 64
-SLOW_SECONDS: Final = 0.2
+SLOW_SECONDS: Final = 0.1
+"""Twice this is below the default election timeout, beyond which ticks would wait for a stall."""
+SERIES_SECONDS: Final = 1.0
+"""A slow timer continues a series if it begins this soon after the pause of the previous one."""
 LONGEST_SECONDS: Final = 10.0
 """The most that a run counts for, since the process may have been suspended during it."""
 RETRY_SHARE: Final = 0.1
@@ -50,8 +57,9 @@ class TimerBatches:
     timers: Timers
     _costs: defaultdict[tuple[str, bool], _Cost] = Factory(lambda: defaultdict(_Cost))
     """By the name of a command, and whether it is retried."""
-    _previous: dict[bool, Counter[str]] = Factory(dict)
-    """The commands in the previous batch of retries, and in that of first attempts."""
+    _previous: dict[bool, deque[Counter[str]]] = Factory(dict)
+    """The commands in the previous batches of retries, and in those of first attempts."""
+    _series_end: float = -math.inf
     _slow_not_before: float = -math.inf
     _retries_not_before: float = -math.inf
 
@@ -63,14 +71,17 @@ class TimerBatches:
         cost.was_slow = seconds > SLOW_SECONDS
         if cost.was_slow:
             # The followers may begin the command only now, which takes a part of this pause.
-            self._slow_not_before = now + 2 * (seconds - SLOW_SECONDS)
+            pause_end = now + 2 * (seconds - SLOW_SECONDS)
+            if began < self._series_end:
+                self._slow_not_before = pause_end
+            self._series_end = pause_end + SERIES_SECONDS
         if is_retry:
             end = max(self._retries_not_before, now - seconds) + seconds / RETRY_SHARE
             # The replay of a log runs many retries in a row, whose pauses must not add up.
             self._retries_not_before = min(end, now + max(seconds, SLOW_SECONDS) / RETRY_SHARE)
 
     def start_small(self) -> None:
-        """Forget the previous batch, because no timer is due."""
+        """Forget the previous batches, because no timer is due."""
         self._previous.clear()
 
     def choose(self, time: float, now: float, most: int) -> list[str]:
@@ -83,8 +94,9 @@ class TimerBatches:
         return self._fitting(islice(timers.due_first_attempts(time), most), False, now) + retries
 
     def _fitting(self, names: Iterable[str], is_retry: bool, now: float) -> list[str]:
-        previous = self._previous.get(is_retry, Counter())
-        counts = self._previous[is_retry] = Counter()
+        batches = self._previous.setdefault(is_retry, deque(maxlen=REMEMBERED_BATCHES))
+        previous = reduce(or_, filter(None, batches), Counter[str]())
+        batches.append(counts := Counter[str]())
         chosen, seconds = [], 0.0
         for name in names:
             command = self.timers.command_name(name)

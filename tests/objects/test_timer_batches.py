@@ -78,7 +78,7 @@ def test_a_node_pauses_between_slow_timers():
         plan = {"verb": "fail", "count": 5, "delay": 1, "seconds": 2}
         cluster.run(cluster.client().write(["plan", plan]))
         cluster.advance(40)
-    assert [round(later - earlier) for earlier, later in pairwise(starts)] == [6] * 4
+    assert [round(later - earlier) for earlier, later in pairwise(starts)] == [2, 6, 6, 6]
 
 
 def test_slow_timers_behind_quick_ones_run_one_at_a_time():
@@ -99,6 +99,41 @@ def test_other_timers_do_not_enlarge_the_batch_of_a_command_that_became_slow(ver
     assert 1 <= leader.run_until(110) < 1.2
 
 
+def test_batches_grow_although_commands_alternate_in_short_runs():
+    leader, batches = Leader(), 0
+    for number in range(600):
+        verb = ("expire", "report", "fail")[number // 2 % 3]
+        leader.machine._atomically(
+            leader,
+            leader.machine.timers.start,
+            f"{number:03}",
+            1.0,
+            [verb, {"name": "", "seconds": 0}],
+        )
+    leader.time = 1.0
+    while commands := leader.machine.timer_commands(1.0, 1000)[0]:
+        batches += 1
+        for each in commands:
+            leader.write(each)
+    assert (len(leader.runs), batches < 20) == (600, True)
+
+
+def test_one_slow_run_delays_no_later_timer():
+    leader = Leader()
+    leader.plan("report", 1, 1, 4)
+    leader.run_until(2)
+    leader.plan("report", 1, 0.5, 0)
+    leader.run_until(5.7)
+    assert len(leader.runs) == 2
+
+
+def test_timers_that_take_half_the_election_timeout_are_separated_by_pauses():
+    leader = Leader()
+    leader.plan("report", 10, 0, Options().election_timeout_seconds / 2)
+    leader.run_until(10)
+    assert all(later - earlier > 0.24 for (_, earlier), (_, later) in pairwise(leader.runs[1:]))
+
+
 def test_a_slow_retry_and_a_slow_timer_share_no_batch():
     leader = Leader()
     leader.plan("fail", 5, 0, 1)
@@ -109,10 +144,10 @@ def test_a_slow_retry_and_a_slow_timer_share_no_batch():
 
 def test_the_leader_records_the_time_during_a_pause():
     leader = Leader()
-    leader.plan("report", 2, 0, 8)
-    leader.run_until(1)
-    leader.time = 11
-    assert leader.machine.timer_commands(11, 1000)[0] == [["$timer", ""]]
+    leader.plan("report", 3, 0, 8)
+    leader.run_until(9)
+    leader.time = 19
+    assert leader.machine.timer_commands(19, 1000)[0] == [["$timer", ""]]
 
 
 def test_a_timer_is_on_time_on_a_node_that_takes_few_turns():
@@ -132,10 +167,10 @@ def test_a_timer_is_on_time_on_a_node_that_takes_few_turns():
 
 def test_a_quick_timer_runs_in_the_pause_behind_a_slow_one():
     leader = Leader()
-    leader.plan("report", 1, 1, 2)
-    leader.plan("expire", 1, 4, 0)
-    leader.run_until(4.1)
-    assert [name for name, _ in leader.runs] == ["report 0", "expire 0"]
+    leader.plan("report", 2, 1, 2)
+    leader.plan("expire", 1, 6, 0)
+    leader.run_until(6.1)
+    assert [name for name, _ in leader.runs] == ["report 0", "report 1", "expire 0"]
 
 
 def test_retries_take_a_tenth_of_the_time_and_delay_no_other_timer(monkeypatch):
