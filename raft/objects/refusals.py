@@ -5,13 +5,14 @@ from __future__ import annotations
 import dataclasses
 import inspect
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any, Final, get_origin, get_type_hints
 
 import attrs
 import msgspec
-from attrs import frozen
+from attrs import field, frozen
 
 from raft.errors import BadConfiguration
 from raft.objects import format_1
@@ -29,7 +30,7 @@ from raft.objects.shapes import (
     strict_type,
     to_plain,
 )
-from raft.objects.values import BadValue, Use, flattener, flattener_in_force
+from raft.objects.values import BadValue, Flatten, Use, flattener, flattener_in_force
 
 _ATTRIBUTES: Final = "attributes"
 _PLAIN: Final = (type(None), bool, int, float, str)
@@ -45,6 +46,8 @@ class RefusalType:
     kind: type[Refusal]
     stored_name: str
     fields: Record
+    _checks: dict[tuple[int, int], tuple[Shape, Flatten, Any]] = field(factory=dict, eq=False)
+    """The results of `_checks_for` by format and `id` of the shape, which is kept alive too."""
 
     @classmethod
     def of(cls, kind: Any, stored_name: str) -> RefusalType:
@@ -72,17 +75,19 @@ class RefusalType:
 
     def _detail(self, refusal: Refusal, shape: Shape, format: int) -> str:
         struct = self.fields.struct
+        if (key := (format, id(shape))) not in self._checks:
+            self._checks[key] = shape, *self._checks_for(shape, format)
+        _, flatten, strict = self._checks[key]
         if not _has_fields(self.kind):
             plain: Any = {"args": [str(each) for each in refusal.args]} if refusal.args else {}
         else:
             plain = {name: getattr(refusal, name) for name in struct.__struct_fields__}
             if format > 1:
-                flatten = flattener_in_force(struct, self.kind.__name__, Use.RESULT, shape)
                 plain = flatten(struct(**plain))
         plain = projected(to_plain(plain), shape)
         from_plain(plain, struct)
-        if shape != (self.fields.shape if format > 1 else format_1.shape_of(self.fields.shape)):
-            from_plain(plain, strict_type(shape))
+        if strict is not None:
+            from_plain(plain, strict)
         if format > 1:
             if not _has_fields(self.kind) and (attributes := dict(self._attributes(refusal))):
                 plain[_ATTRIBUTES] = attributes
@@ -90,8 +95,14 @@ class RefusalType:
         # Sort the fields, because newer code may declare them in another order.
         return msgspec.json.encode(_sorted(plain)).decode()
 
+    def _checks_for(self, shape: Shape, format: int) -> tuple[Flatten, Any]:
+        """Return the flattener of the fields in `shape`, and its strict type if one is needed."""
+        own = self.fields.shape if format > 1 else format_1.shape_of(self.fields.shape)
+        flatten = flattener_in_force(self.fields.struct, self.kind.__name__, Use.RESULT, shape)
+        return flatten, None if shape == own else strict_type(shape)
+
     def _attributes(self, refusal: Refusal) -> Iterator[tuple[str, Any]]:
-        hints = self._parameters()
+        hints = _parameters(self.kind)
         for name, value in vars(refusal).items():
             if not name.startswith("_") and (name in hints or type(value) in _PLAIN):
                 with suppress(*PLAIN_ERRORS):
@@ -99,23 +110,13 @@ class RefusalType:
                     msgspec.json.encode(plain := to_plain(flatten(value)))
                     yield name, plain
 
-    def _parameters(self) -> dict[str, Any]:
-        """Return the annotations of `__init__` that have supported types."""
-        found = {}
-        with suppress(NameError, TypeError, AttributeError):
-            for name, hint in get_type_hints(self.kind.__init__).items():
-                with suppress(BadConfiguration):
-                    shape_of(hint, name)
-                    found[name] = hint
-        return found
-
     def made(self, detail: str) -> Refusal:
         """Rebuild the `Refusal` exception from `detail`, the JSON that a node encoded it as."""
         decoded = msgspec.json.decode(detail, type=self.fields.struct, strict=False)
         values = msgspec.structs.asdict(decoded)
         if _has_fields(self.kind):
             return self.kind(**values)
-        refusal, hints = self._with_args(values["args"]), self._parameters()
+        refusal, hints = self._with_args(values["args"]), _parameters(self.kind)
         for name, plain in msgspec.json.decode(detail).get(_ATTRIBUTES, {}).items():
             with suppress(*PLAIN_ERRORS):
                 plain = msgspec.convert(plain, hints.get(name, Any), strict=not _is_special(plain))
@@ -130,6 +131,20 @@ class RefusalType:
         refusal = self.kind.__new__(self.kind)
         refusal.args = args
         return refusal
+
+
+def _read_parameters(kind: Any) -> dict[str, Any]:
+    """Return the annotations of a refusal's `__init__` that have supported types."""
+    found = {}
+    with suppress(NameError, TypeError, AttributeError):
+        for name, hint in get_type_hints(kind.__init__).items():
+            with suppress(BadConfiguration):
+                shape_of(hint, name)
+                found[name] = hint
+    return found
+
+
+_parameters: Final[Callable[[type], dict[str, Any]]] = lru_cache(1024)(_read_parameters)
 
 
 def _is_special(plain: object) -> bool:
