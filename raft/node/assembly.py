@@ -204,12 +204,19 @@ def _recover(node: Components, directory: DataDirectory) -> Recovered:
         run("restore", node.replica.restore, meta, chunks)
     if node.settings.hold or directory.divergence() is not None:
         return recovered
-    records = stored_records(node.storage, recovered, node.replica.last_applied + 1)
-    is_joining = _is_joining(recovered, directory)
-    run("check_schema", node.replica.check_log, records, recovered.skips.values(), is_joining)
+    is_joining, first = _is_joining(recovered, directory), node.replica.last_applied + 1
+
+    def check_unapplied() -> None:
+        records = stored_records(node.storage, recovered, node.replica.last_applied + 1)
+        run("check_schema", node.replica.check_log, records, recovered.skips.values(), is_joining)
+
+    check_unapplied()
     node.changed_replay = replay_to_checkpoint(
         node.replica, node.machine_calls, node.storage, recovered, directory.checkpoint()
     )
+    if node.replica.revived_index >= first:
+        # The schema of a restored backup is known only now.
+        check_unapplied()
     return recovered
 
 
@@ -221,8 +228,8 @@ def _build_membership(
     node.founding = BootstrapWatch(context)
     node.clones = ClonedDirectories(node.clock, network)
     node.turn.heard = node.clones.heard
-    node.upgrades = Upgrades(context, network, node.waiters)
     node.divergence = DivergenceWatch(context, network, diverged)
+    node.upgrades = Upgrades(context, network, node.waiters, lambda: bool(node.divergence.dispute))
     node.turn.applying.is_incomparable = node.divergence.is_incomparable
     node.versions = MachineVersions(context, node.pending, network, node.upgrades, node.divergence)
     node.pending.first_schema = node.versions.first_schema

@@ -186,8 +186,8 @@ def _check_names(kind: Any, stored: Mapping[str, str]) -> None:
     for each in sorted({*kind._renamed, *kind._retired} - stored.keys()):
         raise BadConfiguration(
             f"{name}: `renamed` or `retired` has {each!r}, which is not a field, method or "
-            "refusal of the class; give its current name, and keep the definition of what is "
-            "retired"
+            "refusal of the class; give its current name. What is retired needs its definition "
+            "until each node has a snapshot from after the switch; then delete the name here too"
         )
     for each, stored_name in stored.items():
         if list(stored.values()).count(stored_name) > 1 or not stored_name.isidentifier():

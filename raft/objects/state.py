@@ -189,6 +189,7 @@ class State:
         undo: while a command runs, the table, key, former row and new row of each change.
         last_row: caches the conversion of the last stored row, in case the command returns it.
         progress: counts the rows that migrations have read or written.
+        discarded: the fields to which commands have written although they are not in force.
     """
 
     def __init__(self, plan: Plan, instance: Any) -> None:
@@ -196,6 +197,7 @@ class State:
         self.undo: list[tuple[TableStorage, Any, Any, Any]] | None = None
         self.last_row = NO_ROW
         self.progress = 0
+        self.discarded: set[str] = set()
         self._plan, self._instance = plan, instance
         self._scalars = [each for each in plan.fields if not each.is_table]
         self._tables = {
@@ -371,6 +373,7 @@ class State:
         for storage, key, before, row in undo if len(undo) < 2 else _merged(undo):
             if not storage.is_active:
                 has_inactive = True
+                self.discarded.add(storage.field.name)
                 continue
             if storage.is_visible:
                 keys.append((storage.field.name, key))
@@ -409,6 +412,7 @@ class State:
             raise kind(f"{self._names[at]} cannot be replaced; use its clear() and update()")
         before, converter = self._values[at], self._converters.get(self._scalars[at].stored_name)
         if converter is None:
+            self.discarded.add(self._names[at])
             return before, None
         if converter.runs_code and self._active.format > 1:
             _, content, stored = _with_default_decimals(converter.checked, found)

@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+import time
 from functools import partial
 from pathlib import Path
 
@@ -107,9 +108,11 @@ async def test_a_migration_can_be_tried_first_and_a_long_one_costs_no_election(c
     assert failure in raft(*replay, code=1)
     (tmp_path / "app.py").write_text(second.format(divisor="__import__('sys').exit()"))
     assert "would stop every node: SystemExit" in raft(*replay, code=1)
-    (tmp_path / "app.py").write_text(second.format(divisor="(row + 1)"))
+    is_recent = f"(self.context.date.timestamp() > {time.time()})"
+    (tmp_path / "app.py").write_text(second.format(divisor=is_recent))
     assert "The switch to this code succeeds" in raft(*replay)
 
+    (tmp_path / "app.py").write_text(second.format(divisor="(row + 1)"))
     for node in cluster.nodes.values():
         text = node.config_path.read_text()
         node.config_path.write_text(text.replace("[node]\n", '[node]\nupgrades = "manual"\n'))

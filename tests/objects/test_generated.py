@@ -17,3 +17,14 @@ def test_a_class_equals_its_model_and_an_edit_is_refused_or_keeps_all_values(fir
     hashes = [run_seed(seed, counts) for seed in range(first, first + 15)]
     assert min(counts[each] for each in ("calls refused", "edits refused", "edits accepted")) > 0
     assert with_another_hash_seed(range(first, first + 3)) == hashes[:3]
+
+
+@pytest.mark.parametrize(
+    ("edit", "counted"), [("migrate", "migrations"), ("fail to migrate", "failed migrations")]
+)
+def test_a_migration_moves_every_value_or_changes_nothing(edit, counted):
+    counts = Counter()
+    for seed in range(6):
+        run_seed(seed, counts, edit)
+    assert counts[counted] >= 4
+    assert counts["timers"] > 0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import itertools
 import math
 from dataclasses import dataclass
 
@@ -18,6 +19,7 @@ from raft.node.bounds import Bounds
 from raft.node.health.divergence import MOST_COMPARED
 from raft.node.requests.waiters import Waiters
 from raft.objects import Coordinated, Replicated, Table, command, migration, query
+from raft.objects.machine import ObjectMachine
 from raft.objects.schema import Schema
 from raft.replica import Replica
 from raft.replica.digest import Digest
@@ -393,7 +395,21 @@ def test_a_switch_runs_one_migration_so_the_release_in_between_is_needed(hotel, 
     assert hotel.read(["state"]) == [11, 0, ["L"]]
 
 
-def test_the_leader_refuses_a_switch_that_no_start_has_checked(tmp_path):
+def test_a_start_checks_the_switch_from_the_schema_of_a_restored_backup(tmp_path):
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        add(hotel, "Ada Lovelace")
+        hotel.run(hotel.caller.backup(tmp_path / "backup"))
+        roll_out(hotel, Renamed)
+        hotel.run(hotel.caller.finalize_upgrade())
+        hotel.run(hotel.caller.restore(tmp_path / "backup", replace=True))
+        hotel.advance(2)
+        with pytest.raises(BadConfiguration, match="upgrade to the release of version 2 first"):
+            hotel.install("n1", Abbreviated)
+        hotel.install("n1", Renamed)
+
+
+def test_the_leader_refuses_a_switch_that_no_start_has_checked(tmp_path, monkeypatch):
+    monkeypatch.setattr(ObjectMachine, "check_start", lambda *_: None)
     with Deployment(Hotel, upgrades="manual") as hotel:
         add(hotel, "Ada Lovelace")
         hotel.run(hotel.caller.backup(tmp_path / "backup"))
@@ -891,6 +907,73 @@ def test_a_command_that_knows_only_the_migrated_field_is_refused(hotel):
     hotel.install("n1", Both)
     roll_out(hotel, Both)
     assert (hotel.read(["state"])[0], hotel.failures()) == (1, {})
+
+
+def test_a_check_of_an_earlier_version_does_not_adapt_a_command_to_a_migration(hotel):
+    @define
+    class Third(Renamed, version=3, retired=["guests", "people"]):
+        names: Table[int, str] = Factory(Table)
+
+        @migration(3)
+        def join_names(self) -> None:
+            self.names.update((number, each.last) for number, each in self.people.items())
+
+    @define
+    class Adapted(Third):
+        @command
+        def add(self, name: str, age: int) -> None:
+            if self.active_version <= 2:
+                super().add(name, age)
+                self.people.get(0)
+
+    roll_out(hotel, Renamed)
+    with pytest.raises(BadConfiguration, match=r"people is migrated.*active_version with 3"):
+        hotel.install("n1", Third)
+    hotel.install("n1", Adapted)
+
+
+@pytest.mark.parametrize("writes_both", [False, True])
+def test_a_node_warns_if_it_discards_a_write_to_a_migrated_field(hotel, writes_both, logged_texts):
+    @define
+    class Overlooked(Renamed):
+        @command
+        def add(self, name: str, age: int) -> None:
+            Hotel.add.function(self, name, age)
+            if writes_both:
+                self.people[self.count] = self.person(name)
+
+    roll_out(hotel, Overlooked)
+    for _ in range(2):
+        add(hotel, "Grace Hopper")
+    warnings = [each for each in logged_texts if "guests, which is migrated and retired" in each]
+    assert len(warnings) == (0 if writes_both else 3)
+
+
+@pytest.mark.parametrize("upgrades", ["manual", "automatic"])
+def test_no_migration_begins_while_the_states_are_in_dispute(upgrades):
+    numbers = itertools.count()
+
+    @define
+    class Careless(Hotel):
+        @command
+        def stamp(self) -> None:
+            self.count = next(numbers)
+
+    @define
+    class Next(Renamed):
+        @command
+        def stamp(self) -> None: ...
+
+    with Deployment(Careless, upgrades=upgrades) as hotel:
+        add(hotel, "Plato")
+        hotel.write(["stamp"])
+        for node in hotel.nodes.values():
+            hotel.run(node.take_snapshot())
+        hotel.code = Next
+        restart_all(hotel)
+        with pytest.raises(Refused, match="the states of the nodes differ"):
+            hotel.run(hotel.caller.finalize_upgrade())
+        assert not any(node.replica.skips.done for node in hotel.nodes.values())
 
 
 def migrate_under_writes(hotel, leader_code, follower_code):

@@ -45,7 +45,7 @@ _log = Logger()
 RETRY_SECONDS = 1.0
 """How long the leader waits before it retries a switch that was refused."""
 AGREEMENT_SECONDS = 0.05
-"""How often the leader checks whether a migration that failed here has failed on a majority."""
+"""How often the leader checks whether a majority has its digest, before or after a migration."""
 
 _NOT_FINAL = (
     "which would prevent a rollback to the previous release; run raft upgrade finalize first, or "
@@ -63,6 +63,9 @@ class Digests(Protocol):
 
     def ask(self, index: int) -> None:
         """Compare the digests of all members at entry `index`."""
+
+    def is_incomparable(self, index: int) -> bool:
+        """Return whether digests are in dispute, or a peer that applied entry `index` had none."""
 
 
 def _numbers(engine: str) -> list[int]:
@@ -88,7 +91,7 @@ class MachineVersions:
     _confirming: tuple[int, float] = (0, 0.0)
     """(index, deadline) of the failed switch for which a SKIP entry is in flight."""
     _compared_index: int = 0
-    """The last failed switch at which this node has asked the members for their digests."""
+    """The last entry at which this node has asked the members for their digests."""
 
     @property
     def required(self) -> int:
@@ -297,20 +300,24 @@ class MachineVersions:
             if version > versions.active:
                 self._append(version)
         if self.upgrades.has_new_schema and self._knows_members and not self._with_another_schema:
-            self._append_schema()
+            self._append_schema(server.state.first_index)
 
     def _confirm_failed_switch(self) -> None:
         """Append a skip for a switch whose migration has failed; see `raft.replica.skips`."""
         now, index = self.context.clock(), min(self.context.replica.skips.unconfirmed)
+        # The migration may have succeeded on a majority, which a skip entry would stop.
+        if self._is_agreed(index) and (self._confirming[0] != index or now >= self._confirming[1]):
+            self._confirming = index, now + self.context.settings.timeout_seconds
+            self.pending.write(Batch([encode_skip(index)], self._confirming[1], nobody, Kind.SKIP))
+
+    def _is_agreed(self, index: int) -> bool:
+        """Return whether a majority has had this node's digest since entry `index`; else ask."""
         if self.divergence.agreed_index < index and self._compared_index != index:
             self._compared_index = index
             self.divergence.ask(index)
         if self.divergence.agreed_index < index:
-            # The migration may have succeeded on a majority, which a skip entry would stop.
-            self.context.turns.review_by(now + AGREEMENT_SECONDS)
-        elif self._confirming[0] != index or now >= self._confirming[1]:
-            self._confirming = index, now + self.context.settings.timeout_seconds
-            self.pending.write(Batch([encode_skip(index)], self._confirming[1], nobody, Kind.SKIP))
+            self.context.turns.review_by(self.context.clock() + AGREEMENT_SECONDS)
+        return self.divergence.agreed_index >= index
 
     def _check_newcomers(self, newcomers: tuple[str, ...]) -> None:
         for newcomer in newcomers:
@@ -324,11 +331,15 @@ class MachineVersions:
         is_changing = server.configuration.is_joint or server.configuration.target
         return membership.may_change(server) and not is_changing
 
-    def _append_schema(self) -> None:
-        """Append the switch to this node's schema, once the earlier terms are applied."""
+    def _append_schema(self, first_index: int) -> None:
+        """Append the switch to this node's schema, once this term's `first_index` is applied."""
         context, machine, now = self.context, self.context.replica.schemas, self.context.clock()
         is_current = context.replica.last_applied_term == context.server.current_term
         if machine is None or not is_current or now < self._not_before:
+            return
+        # Nodes that have just started do not know yet whether their states are in dispute.
+        compares = self.upgrades.has_migration and not self.divergence.is_incomparable(first_index)
+        if compares and not self._is_agreed(first_index):
             return
         term = context.server.current_term
         self._not_before, self._switch_end = now + context.settings.timeout_seconds, (term, NEVER)

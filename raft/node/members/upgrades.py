@@ -6,6 +6,7 @@ upgrades announces that in its handshake, and one such member is enough to hold 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from attrs import Factory, define
@@ -22,6 +23,11 @@ from raft.transport.peer.network import PeerNetwork
 MANUAL: Final = "upgrade"
 """The marker in a handshake's `withheld` that means `node.upgrades = "manual"`."""
 
+_DISPUTED: Final = (
+    "the states of the nodes differ, and a migration needs a majority that agrees; end that "
+    "dispute first (docs/howto/troubleshooting.md)"
+)
+
 
 @define(eq=False)
 class Upgrades:
@@ -30,6 +36,8 @@ class Upgrades:
     context: NodeContext
     network: PeerNetwork
     waiters: Waiters
+    is_disputed: Callable[[], bool]
+    """Returns whether the states of the nodes differ, and none has a majority."""
     _finalizing: list[int] = Factory(list)
     """For each waiting call of `finalize`, the number of skipped entries when it began."""
 
@@ -76,8 +84,19 @@ class Upgrades:
     @property
     def switch_obstacle(self) -> str:
         """Why the switch to this node's schema would lose data and is refused, or ""."""
+        replica = self.context.replica
+        if (machine := replica.class_machine) is None or not self.has_new_schema:
+            return ""
+        # No majority could confirm a failure, so the writes behind it would not be safe.
+        if self.is_disputed() and not replica.skips.unconfirmed and self.has_migration:
+            return _DISPUTED
+        return machine.switch_obstacle()
+
+    @property
+    def has_migration(self) -> bool:
+        """Whether the switch to this node's schema runs a migration."""
         machine = self.context.replica.class_machine
-        return machine.switch_obstacle() if machine is not None and self.has_new_schema else ""
+        return machine is not None and machine.migrates_to(machine.schema)
 
     @property
     def may_switch(self) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from raft.codec import ENCODE_ERRORS, Codec
@@ -17,6 +18,7 @@ from raft.replica.restoration import RestorationState
 SLICE_SECONDS: Final = 0.02
 """The duration of one step, which bounds the number of results held in memory."""
 QUERY_SECONDS: Final = 86_400.0
+_MICROSECOND: Final = timedelta(microseconds=1)
 
 
 class _ObservedOutcomes(Outcomes):
@@ -96,6 +98,8 @@ class ReplayingReplica(Replica):
         if obstacle := self.class_machine.switch_obstacle():
             raise BadConfiguration(obstacle)
         self._enter(self.last_applied + 1, self.last_applied_term, *[self.last_time_us] * 2)
+        # The real switch is yet to come, and the last entry may be days old.
+        self._context.appended_us += (datetime.now(UTC) - self._context.date) // _MICROSECOND
         try:
             self.class_machine.switch_to(self.class_machine.schema, self._context)
         except MigrationFailed as error:

@@ -116,6 +116,12 @@ LATER = """
         self.start_timer("value", 0.5, self.set_{name}, {passed}value)
 """
 MIGRATION = """
+    @property
+    def home(self):
+        return self.moved if self.active_version >= 2 else self.{name}
+    @home.setter
+    def home(self, value):
+        setattr(self, "moved" if self.active_version >= 2 else {name!r}, value)
     @migration(2)
     def move(self) -> None:
         self.count += 1000
@@ -149,6 +155,8 @@ class Program:
     bump: str = "by"
     more: str = ""
     more_fields: list[str] = field(default_factory=list)
+    moved: str = ""
+    """The field that a migration moves, which the methods then reach as `home`."""
 
     @classmethod
     def draw(cls, rng: random.Random) -> Program:
@@ -188,6 +196,8 @@ class Program:
                 key, passed = (f"key: {each.key.annotation}, ", "key, ") if each.key else ("", "")
                 methods.append(LATER.format(**names, key=key, passed=passed))
         methods.append(TIMERS if self.base == "Coordinated" else "")
+        if self.moved:
+            methods = [each.replace(f"self.{self.moved}", "self.home") for each in methods]
         stored = {each.name: [value for value, _ in each.stored] for each in self.fields}
         lines = "".join(f"    {each}\n" for each in declared)
         base = BASE.format(**{**vars(self), "fields": lines})
@@ -200,13 +210,13 @@ class Program:
         exec(compile(self.source(), module.__name__, "exec", dont_inherit=True), vars(module))
         return module
 
-    def edited(self, rng: random.Random) -> tuple[str, Program]:
-        """Return the name of an edit, and the program after it."""
+    def edited(self, rng: random.Random, name: str = "") -> tuple[str, Program]:
+        """Return the name of an edit, drawn unless it is given, and the program after it."""
         new = copy.deepcopy(self)
         enums = [each for each in new.classes if isinstance(each, Enum)]
         records = [each for each in new.classes if isinstance(each, Record)]
         names = [*ANY_CLASS, *(WITH_ENUM if enums else ()), *(WITH_RECORD if records else ())]
-        name = rng.choice(names)
+        name = name or rng.choice(names)
         subjects = enums if name in WITH_ENUM else records if name in WITH_RECORD else [new]
         {**ANY_CLASS, **WITH_ENUM, **WITH_RECORD}[name](rng.choice(subjects))
         return name, new
@@ -231,7 +241,8 @@ def _migrate(program: Program, fails: bool = False) -> None:
         copied = f".update(self.{first.name}.items())"
     program.more_fields.append(f"moved: {kind} = {default}")
     program.keywords = f", version=2, retired=[{first.name!r}]"
-    program.more = MIGRATION.format(copy=copied, fails=fails)
+    program.moved = first.name
+    program.more = MIGRATION.format(name=first.name, copy=copied, fails=fails)
 
 
 @dataclass

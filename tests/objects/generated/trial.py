@@ -89,10 +89,10 @@ def is_ordered(key):
 class Trial:
     """One class on three nodes. `trace` has all outcomes, for a process with another hash seed."""
 
-    def __init__(self, seed):
+    def __init__(self, seed, edit_name=""):
         self.rng, self.trace, self.counts = random.Random(seed), [], Counter()
         self.program = Program.draw(self.rng)
-        self.instances = {}
+        self.instances, self.edit_name, self.moved = {}, edit_name, ""
 
     def run(self):
         try:
@@ -125,7 +125,7 @@ class Trial:
     def state_of(self, instance):
         state = {}
         for name in ["count", "numbers", *(each.name for each in self.program.fields)]:
-            value = getattr(instance, name, None)
+            value = getattr(instance, "moved" if name == self.moved else name, None)
             is_table = isinstance(value, Table)
             state[name] = dict(map(described, value.items())) if is_table else described(value)
         return state
@@ -278,7 +278,7 @@ class Trial:
                 self.check("a foreign backup changes the state")
 
     def edit(self):
-        (name, edited), former = self.program.edited(self.rng), self.module
+        (name, edited), former = self.program.edited(self.rng, self.edit_name), self.module
         try:
             new = edited.load()
         except (AssertionError, ValueError, AttributeError, TypeError):
@@ -295,29 +295,30 @@ class Trial:
                 self.counts["edits refused"] += 1
                 self.module = former
                 self.cluster.restart(id)
-            if name == "migrate" and id == "n3" and self.module is new:
-                self.expect_migration()
-                break
+            if edited.moved and id == "n3" and self.module is new:
+                self.expect_migration(fails=name != "migrate")
             self.check(f"the edit '{name}' changes the state")
             if name in HARMLESS:
                 self.module = former
                 self.change(self.rng.choice(self.program.fields))
         self.check(f"the edit '{name}' changes the state")
 
-    def expect_migration(self):
-        """Let the model hold the first field's content in the new field, also after a replay."""
-        first = self.program.fields[0]
-        self.model["moved"] = self.model.pop(first.name)
-        self.model["count"] += 1000
-        first.name = "moved"
+    def expect_migration(self, fails):
+        """Expect the first field's content in the new field, or no change, also after a replay."""
         self.cluster.advance(5)
+        error = self.cluster.nodes[self.cluster.leader].status()["migration_error"]
+        if ("raised KeyError" not in error) if fails else error:
+            raise Fault("a migration has another outcome", error)
+        if not fails:
+            self.moved = self.program.fields[0].name
+            self.model["count"] += 1000
         self.restart("n1")
-        self.counts["migrations"] += 1
+        self.counts["failed migrations" if fails else "migrations"] += 1
 
 
-def run_seed(seed, counts):
+def run_seed(seed, counts, edit_name=""):
     """Return a hash of all outcomes; raise `Fault`."""
-    trial = Trial(seed)
+    trial = Trial(seed, edit_name)
     try:
         trial.run()
     finally:
