@@ -9,14 +9,14 @@ the start; the schema guards them.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from inspect import Signature
 from typing import Any, Final
 
-from msgspec import UNSET
+from msgspec import UNSET, ValidationError, convert, defstruct
 
 from raft.errors import BadCommand, CommandError
-from raft.objects.shapes import PLAIN_ERRORS, Record, Shape, from_plain, to_plain
+from raft.objects.shapes import PLAIN_ERRORS, Record, Shape, to_plain
 from raft.objects.values import (
     Use,
     changed_by_post_init,
@@ -70,6 +70,7 @@ class CallEncoder:
         """Take the method's names in the code and on the wire, and its parameters."""
         (self._name, self._stored_name), self._is_command = names, is_command
         self._signature, self._struct = signature, arguments.struct
+        self._builtin_types = arguments.shape.builtin_types()
         hints = arguments.struct.__annotations__
         self._full = {name: flattener(hint, name, Use.ARGUMENT) for name, hint in hints.items()}
         self._final = {name: final_type(hint) for name, hint in hints.items()}
@@ -132,7 +133,7 @@ class CallEncoder:
             for name, value in given.items():
                 flat[name] = value if type(value) is final[name] else full[name](value)
             plain: dict[str, Any] = to_plain(flat)
-            arrived = from_plain(plain, self._struct)
+            arrived = convert(plain, self._struct, builtin_types=self._builtin_types)
             encode_as_given(plain)
             for name in self._with_hooks:
                 if name in given:
@@ -149,6 +150,22 @@ class CallEncoder:
         # Equality accepts a key that arrives as an equal float, and the bytes accept a NaN.
         if before != after and content_of(before) != content_of(after):
             raise changed_by_post_init(name)
+
+
+def result_decoder(annotation: Any, shape: Shape) -> Callable[[object], Any]:
+    """Return a function that converts a plain result to its annotated type."""
+    # msgspec analyses a struct only once, but any other type for each value.
+    holder: Any = defstruct("Result", [("value", annotation)], array_like=True)
+    builtin_types = shape.builtin_types()
+
+    def decode(plain: object) -> Any:
+        try:
+            return convert((plain,), holder, builtin_types=builtin_types).value
+        except ValidationError as error:
+            text = str(error).replace(" - at `$[0]`", "").replace("`$[0]", "`$")
+            raise ValidationError(text) from error
+
+    return decode
 
 
 def _has_defaults(shape: Shape) -> bool:

@@ -29,7 +29,7 @@ from raft.objects.methods import Refusal
 from raft.objects.plan import Operation, plan_of
 from raft.objects.schema import FORMAT as SCHEMA_FORMAT
 from raft.objects.schema import Schema, Signature
-from raft.objects.shapes import BYTES, PLAIN_ERRORS, Shape, from_plain, strict_type, to_plain
+from raft.objects.shapes import PLAIN_ERRORS, Shape, from_plain, strict_type, to_plain
 from raft.objects.state import END, FORMAT, NO_ROW, Content, State
 from raft.objects.validators import describe_validators
 from raft.objects.values import DECIMALS, BadValue, Converter, Use
@@ -62,6 +62,7 @@ class _Callable:
     has_hooks: bool
     reuses_row: bool
     is_format_1: bool
+    builtin_types: tuple[type, ...] | None
 
     @classmethod
     def of(cls, operation: Operation, schema: Schema | None = None) -> _Callable:
@@ -82,7 +83,8 @@ class _Callable:
         has_hooks = result.runs_code and schema is not None and schema.format > 1
         may_change = any(each.kind in ("list", "tuple") for each in operation.result.walk())
         reuses_row = not may_change or is_format_1
-        return cls(operation, active.arguments, strict, result, has_hooks, reuses_row, is_format_1)
+        flags = has_hooks, reuses_row, is_format_1
+        return cls(operation, active.arguments, strict, result, *flags, own.builtin_types())
 
     def typed(self, given: Any) -> dict[str, Any]:
         """Convert the plain arguments `given` to their annotated types, and return them by name.
@@ -92,7 +94,8 @@ class _Callable:
         try:
             if self.strict is not None:
                 from_plain(given, self.strict)
-            return _asdict(_convert(given, self.operation.arguments.struct, builtin_types=BYTES))
+            struct = self.operation.arguments.struct
+            return _asdict(_convert(given, struct, builtin_types=self.builtin_types))
         except PLAIN_ERRORS:
             at = f"{self.operation.stored_name}({self._wrong_argument(given)})"
             raise CommandError(BAD_ARGUMENT, f"{at} does not fit the schema; {_REMEDY}") from None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import os
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from types import CellType
 from typing import Annotated, Any, Final, get_args, get_origin
 
@@ -15,7 +15,7 @@ from msgspec import NODEFAULT
 from msgspec import inspect as types
 
 from raft.errors import BadConfiguration, CommandError
-from raft.objects.calls import CallEncoder
+from raft.objects.calls import CallEncoder, result_decoder
 from raft.objects.methods import Method, Refusal
 from raft.objects.migrations import migrations_of
 from raft.objects.refusals import RefusalType, refusals_of, subclasses
@@ -66,6 +66,7 @@ class Operation:
     result_type: Any
     result: Shape
     encoder: CallEncoder
+    decode_result: Callable[[object], Any]
 
 
 @frozen
@@ -77,11 +78,8 @@ class StateField:
     types: tuple[Any, ...]
     field: Field
     default: Any
-
-    @property
-    def is_hidden(self) -> bool:
-        """Whether this is one of txraft's internal fields, which no `Change` reports."""
-        return self.name.startswith("_raft_")
+    is_hidden: bool
+    """Whether this is one of txraft's internal fields, which no `Change` reports."""
 
     @property
     def is_table(self) -> bool:
@@ -258,7 +256,8 @@ def _state_fields(kind: Any, renamed: Mapping[str, str]) -> Iterator[StateField]
             shape = _table_shape(parts, path)
         else:
             parts, shape = (hints[name],), shape_of(hints[name], path, is_stored=True)
-        yield StateField(name, stored_name, parts, field_of(shape, default, path), default)
+        field = field_of(shape, default, path)
+        yield StateField(name, stored_name, parts, field, default, name.startswith("_raft_"))
 
 
 def _without_alias(hint: Any) -> Any:
@@ -325,4 +324,5 @@ def _operation(kind: Any, name: str, method: Method[..., Any]) -> Operation:
         result_type=hints["return"],
         result=result,
         encoder=CallEncoder((name, stored_name), method.is_command, signature, arguments),
+        decode_result=result_decoder(hints["return"], result),
     )

@@ -202,7 +202,7 @@ class _Proxy(Remote):
         if self._finishing is not None and operation.is_command:
             self._finishing._settle()  # type: ignore[attr-defined]
         try:
-            return from_plain(result, operation.result_type)
+            return operation.decode_result(result)
         except PLAIN_ERRORS as error:
             kind = ResultDropped if operation.is_command else BadCommand
             text = f"the result of {operation.name}() does not fit this code: {error}"

@@ -92,6 +92,10 @@ class Shape(Struct, frozen=True, omit_defaults=True):
         for each in (*self.items, *(field.shape for field in self.fields.values())):
             yield from each.walk()
 
+    def builtin_types(self) -> tuple[type, ...] | None:
+        """Return that option of msgspec for values of this shape. It is faster without one."""
+        return BYTES if any(each.kind == "bytes" for each in self.walk()) else None
+
     def members(self, path: str) -> Iterator[str]:
         """Yield a path for each member and alias of each enum inside this shape."""
         yield from (f"{path}: member {each}" for each in self.names.items())

@@ -382,20 +382,24 @@ class State:
                 effects.append((storage.field.stored_name, plain, storage.values.canonical(row)))
             elif before is not MISSING:
                 effects.append((storage.field.stored_name, plain, b""))
-        for at, found in enumerate(self._read(instance)):
+        current, is_replaced = self._read(instance), False
+        for at, found in enumerate(current):
             if found is not values[at]:
-                name = self._names[at]
                 stored, content = self._checked_field(at, found)
-                _assign(instance, name, stored)
+                field = self._scalars[at]
+                if stored is not found:
+                    is_replaced = True
+                    _assign(instance, field.name, stored)
                 if content is not None:
-                    keys += [] if self._scalars[at].is_hidden else [(name, None)]
-                    effects.append((self._scalars[at].stored_name, None, content))
+                    if not field.is_hidden:
+                        keys.append((field.name, None))
+                    effects.append((field.stored_name, None, content))
         # A command may go through a set, and so write the same rows in another order on each node.
         effects.sort()
         content = _encode(effects) if effects else b""
         if finish is not None:
             content += finish()
-        self._values = self._read(instance)
+        self._values = self._read(instance) if is_replaced else current
         for storage, key, row, _ in reversed(undo) if has_inactive else ():
             if not storage.is_active:
                 storage.rows.exchange(key, row)

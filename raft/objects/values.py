@@ -284,22 +284,25 @@ class _Builder:
 
         members = {stored_name: member for _, stored_name, _, member in fields}
 
-        def is_whole_argument(value: Any) -> bool:
-            return self._use is Use.ARGUMENT and to_plain(value).keys() <= members.keys()
+        def unrelated(value: Any) -> Any:
+            if self._use is Use.RESULT and isinstance(value, dict):
+                # Later code cuts it to the schema in force, and must get the same.
+                value = with_plain_keys(value)
+                return {at: each(value[at]) for at, each in members.items() if at in value}
+            return self._unexpected(value, kind.__name__, path)
+
+        def check_subclass(value: Any) -> None:
+            if not (cuts or (self._use is Use.ARGUMENT and to_plain(value).keys() <= {*members})):
+                raise BadValue(
+                    f"{path}: a {type(value).__name__} would come back as a {kind.__name__}; "
+                    f"give {kind.__name__} the fields of its subclasses, as optional ones"
+                )
 
         def flatten(value: Any) -> Any:
             if type(value) is not kind:
                 if not isinstance(value, kind):
-                    if self._use is Use.RESULT and isinstance(value, dict):
-                        # Later code cuts it to the schema in force, and must get the same.
-                        value = with_plain_keys(value)
-                        return {at: each(value[at]) for at, each in members.items() if at in value}
-                    return self._unexpected(value, kind.__name__, path)
-                if not (cuts or is_whole_argument(value)):
-                    raise BadValue(
-                        f"{path}: a {type(value).__name__} would come back as a {kind.__name__}; "
-                        f"give {kind.__name__} the fields of its subclasses, as optional ones"
-                    )
+                    return unrelated(value)
+                check_subclass(value)
             flat = {}
             for name, stored_name, final, member in fields:
                 found = getattr(value, name)
@@ -519,6 +522,7 @@ class Converter:
         is_row = use is Use.STORED and all(each.kind != "dict" for each in own.walk())
         is_flat = is_row and not (self.runs_code or is_limited or active != own)
         self._needs_decoding = not is_flat
+        self._builtin_types = own.builtin_types()
         self._final = None if is_limited or active != own else final_type(annotation)
         self.stores_dicts = use is Use.STORED and any(it.kind == "dict" for it in active.walk())
         self._encode = encode_sorted if is_row else encode_as_given
@@ -535,7 +539,7 @@ class Converter:
         """
         try:
             if type(value) is self._final:
-                plain = _to_builtins(value, builtin_types=BYTES)
+                plain = _to_builtins(value, builtin_types=self._builtin_types)
                 return plain, encode_as_given(plain), value
             if self._older is not None:
                 # Earlier code ignores the further keys of a dict, so they must not be checked.
@@ -562,7 +566,7 @@ class Converter:
         if self._needs_decoding:
             return self.checked(value)[:2]
         try:
-            plain = _to_builtins(self._flatten(value), builtin_types=BYTES)
+            plain = _to_builtins(self._flatten(value), builtin_types=self._builtin_types)
             return plain, encode_sorted(plain)
         except (BadValue, RecursionError):
             raise
