@@ -6,6 +6,7 @@ import gc
 import itertools
 import math
 from dataclasses import dataclass
+from functools import partial
 
 import pytest
 from attrs import Factory, define, frozen
@@ -1072,7 +1073,10 @@ def test_a_switch_that_is_not_applied_in_time_is_not_appended_again():
         assert len(leader.status()["skipped"]) == 1
 
 
-def test_a_migration_collects_its_cyclic_garbage(hotel):
+def test_a_migration_collects_its_cyclic_garbage(hotel, request):
+    # The tests of the simulator's commands raise the thresholds of their process.
+    request.addfinalizer(partial(gc.set_threshold, *gc.get_threshold()))
+    gc.set_threshold(700, 10, 10)
     freed, before = [], gc.get_threshold()
 
     class Cycle:
