@@ -42,7 +42,11 @@ class RaftError(Exception):
         """Support pickling and copying without the constructor, whose parameters are not `args`."""
         state = object.__getstate__(self)
         attributes, slots = state if isinstance(state, tuple) else (state, {})
-        return _rebuilt, (type(self), _ARGS.__get__(self), {**(attributes or {}), **slots})
+        return _rebuilt, (type(self), _args_of(self), {**(attributes or {}), **slots})
+
+    def __repr__(self) -> str:
+        _ARGS.__set__(self, _args_of(self))
+        return super().__repr__()
 
     def to_wire(self) -> dict[str, Fact]:
         """Return the attributes named in `facts` as plain values, and the text as `message`."""
@@ -56,9 +60,14 @@ _ARGS = vars(BaseException)["args"]
 """The descriptor of `BaseException.args`, which works even if a subclass has a field `args`."""
 
 
+def _args_of(error: RaftError) -> tuple[object, ...]:
+    # A `Refusal` that msgspec has decoded as a value has none, on which `BaseException` crashes.
+    return _ARGS.__get__(error) or ()
+
+
 def _given(error: RaftError) -> str:
     texts = []
-    for arg in _ARGS.__get__(error):
+    for arg in _args_of(error):
         try:
             texts.append(str(arg))
         except Exception:

@@ -252,7 +252,8 @@ def _record(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> S
         raise BadConfiguration(f"{path}: {kind.__name__} contains itself; refer to it by a key")
     if getattr(info, "array_like", False) or getattr(info, "tag", None) is not None:
         raise BadConfiguration(f"{path}: define {kind.__name__} without array_like and tag")
-    for base in filter(_holds_data, kind.__mro__) if not issubclass(kind, Refusal) else ():
+    allowed = Refusal.__mro__ if issubclass(kind, Refusal) else ()
+    for base in (each for each in kind.__mro__ if _holds_data(each) and each not in allowed):
         raise BadConfiguration(
             f"{path}: {kind.__name__} inherits from {base.__name__}, whose data would be lost; "
             "remove that base class, and keep the data in a field"
@@ -279,8 +280,8 @@ def _holds_data(base: type) -> bool:
 
     msgspec makes a record without calling its constructor, so that part of the object is corrupt.
     """
-    is_built_in = isinstance(vars(base).get("__new__"), BuiltinFunctionType) and base is not object
-    return is_built_in or base in (UserDict, UserList, UserString)
+    is_native = isinstance(vars(base).get("__new__"), BuiltinFunctionType)
+    return (is_native and base is not object) or base in (UserDict, UserList, UserString)
 
 
 def _is_frozen(kind: Any) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from datetime import datetime, timedelta, timezone
 
 import pytest
@@ -598,3 +599,14 @@ def test_a_timer_checks_a_dict_as_it_will_arrive(key, parts):
     node.time = 0.0
     with pytest.raises(BadValue, match=r"got Channel|once its dicts are sorted"):
         node.write(["start"])
+
+
+@pytest.mark.parametrize("options", ["", "repr=False"])
+def test_a_refusal_that_is_a_value_can_be_printed_and_copied(options):
+    row = f"@dataclasses.dataclass(frozen=True, {options})\nclass Row(Refusal):\n    name: str"
+    node = node_of(storing("Row", "Row('a')", row))
+    node.write(["put"])
+    assert "Row(" in str(node.instance.rows[1])
+    assert copy.copy(node.instance.rows[1]).name == "a"
+    with pytest.raises(BadConfiguration, match=r"Row inherits from (Key|Lookup)Error"):
+        node_of(storing("Row", "Row('a')", row.replace("(Refusal", "(KeyError, Refusal")))
