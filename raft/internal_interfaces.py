@@ -94,7 +94,10 @@ class ITimerMachine(IClassMachine):
         """Return the total number of timers, and the number that are failing or paused."""
 
     def skipped(command: Value, context: Context) -> bool:
-        """Pause the timer whose command is being skipped; return whether it was a timer command."""
+        """Pause the timer whose command is being skipped, if any; return False for a tick.
+
+        If the result is false, the leader appends no further tick with that command's verb.
+        """
 
 
 class MigrationFailed(Exception):

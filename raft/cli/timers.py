@@ -55,7 +55,8 @@ def _connect(cluster: Cluster) -> Iterator[BlockingClient]:
 def list_(cluster: Cluster, as_json: bool, failing: bool, limit: int, after: str | None) -> None:
     """List the timers by name, with the seconds until each is due.
 
-    Long commands are shortened; --json shows them whole.
+    The seconds count from the last log entry, which is up to 10 s old. Long commands are shortened;
+    --json shows them whole.
     """
     rows: list[list[Any]] = []
     with _connect(cluster) as client:

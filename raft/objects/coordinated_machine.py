@@ -225,7 +225,7 @@ class CoordinatedMachine(ObjectMachine):
     def _is_for_coordination(self, words: Any, calls: Collection[str]) -> bool:
         if type(words) is not list or not words or type(verb := words[0]) is not str:
             return False
-        is_call = verb in calls and (len(words) == 1 or type(words[1]) is dict)
+        is_call = verb in calls if len(words) == 1 else type(words[1]) is dict and verb != "limits"
         return verb in _VERBS and self.is_coordinated and not is_call
 
     def apply(self, command: Any, context: Context) -> Value:
@@ -307,7 +307,7 @@ class CoordinatedMachine(ObjectMachine):
                 if self.is_coordinated and self.timers.due_command(name, context.time):
                     self._atomically(context, self.timers.pause, name, context.time)
                 return True
-        return False
+        return not self._is_for_coordination(command, self._commands)
 
     def role_of(self, command: Any) -> str:
         """Return the role that a client with a certificate needs for `command`."""
@@ -343,7 +343,8 @@ class CoordinatedMachine(ObjectMachine):
 
     def use_clock(self, clock: Callable[[], float]) -> None:
         """See `ITimerMachine`."""
-        self._clock = clock
+        # The timers that a start has replayed until now seemed to take no time.
+        self._clock, self._batches = clock, TimerBatches(self.timers)
 
     def timer_commands(self, time: float, most: int) -> tuple[list[Value], float | None]:
         """See `ITimerMachine`."""

@@ -13,9 +13,7 @@ from __future__ import annotations
 import math
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterable
-from functools import reduce
 from itertools import islice
-from operator import or_
 from typing import Final
 
 from attrs import Factory, define
@@ -26,7 +24,7 @@ BATCH_SECONDS: Final = 0.025
 GROWTH: Final = 8
 """A command's timers in a batch start at one and grow by this factor, as its work may change."""
 REMEMBERED_BATCHES: Final = 16
-"""The timers of several commands may alternate, so each grows from the largest of these batches."""
+"""A command that was in one of these starts at `GROWTH`, since several commands may alternate."""
 AVERAGED_RUNS: Final = 64
 SLOW_SECONDS: Final = 0.1
 """Twice this is below the default election timeout, beyond which ticks would wait for a stall."""
@@ -95,7 +93,8 @@ class TimerBatches:
 
     def _fitting(self, names: Iterable[str], is_retry: bool, now: float) -> list[str]:
         batches = self._previous.setdefault(is_retry, deque(maxlen=REMEMBERED_BATCHES))
-        previous = reduce(or_, filter(None, batches), Counter[str]())
+        previous = Counter({name: 1 for each in batches for name in each})
+        previous |= batches[-1] if batches else previous
         batches.append(counts := Counter[str]())
         chosen, seconds = [], 0.0
         for name in names:

@@ -1067,7 +1067,7 @@ class Replica:
         payload = bytes(self._payload(records, offset))
         if kind == Kind.COMMAND:
             self._enter(index, term, max(time_us, self.last_time_us), time_us)
-            if not self._pauses_timer(payload):
+            if not self._handles_skip(payload):
                 self.skips.withheld.add(verb_of(payload))
         elif kind == Kind.RESTORE:
             self._work.drop()
@@ -1086,10 +1086,10 @@ class Replica:
         self._advance(index + 1, term, max(time_us, self.last_time_us))
         return offset + HEADER_BYTES + int(length)
 
-    def _pauses_timer(self, payload: bytes) -> bool:
-        """Report a skipped command to a machine with timers; return whether it was a timer's.
+    def _handles_skip(self, payload: bytes) -> bool:
+        """Report a skipped command to a machine with timers; return whether it was no tick.
 
-        If it was, the state machine pauses that timer.
+        If it was a timer's command, the state machine pauses that timer.
         """
         machine = ITimerMachine(self.machine, None)
         try:

@@ -27,6 +27,7 @@ from raft.replica.machine import CommandContext
 from raft.testing import SimCluster, check_determinism
 from tests.node.deployment import Deployment, roll_out, skip_the_failure
 from tests.objects.coordinated_hall import Hall, Taken
+from tests.objects.shop import Direct
 
 
 @define
@@ -255,6 +256,36 @@ def test_a_class_with_slots_gains_timers_from_a_second_base_class(bases):
         cluster.write(["reserve_later", {"seat": "A1"}])
         cluster.run(6)
         assert cluster.read(["holder", {"seat": "A1"}]) == "Ada"
+
+
+def test_a_call_with_the_name_of_a_verb_is_never_taken_for_coordination():
+    node = Direct(Hall())
+    node.time = 0.0
+    with pytest.raises(CommandError, match="add is not in the schema"):
+        node.write(["add", {"amount": 1}, {"if": [], "then": []}])
+    assert node.machine.skipped(["tick", {}], node)
+    assert not node.machine.skipped(["tick", 1.0], node)
+
+
+def test_a_simulated_cluster_names_the_timer_that_has_stopped_its_nodes():
+    @define
+    class Stopping(Coordinated):
+        @command
+        def plan(self) -> None:
+            self.start_timer("stop", 1, self.stop)
+
+        @command
+        def stop(self) -> None:
+            raise PermissionError
+
+    def use():
+        with SimCluster(Stopping) as cluster:
+            cluster.write(["plan"])
+            cluster.run(3)
+            cluster.write(["plan"])
+
+    with pytest.raises(Timeout, match="PermissionError"):
+        use()
 
 
 def test_a_reserved_name_is_refused():

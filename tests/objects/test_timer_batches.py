@@ -118,6 +118,28 @@ def test_batches_grow_although_commands_alternate_in_short_runs():
     assert (len(leader.runs), batches < 20) == (600, True)
 
 
+def test_a_command_starts_small_again_behind_the_timers_of_another():
+    leader = Leader()
+    leader.plan("expire", 300, 1, 0)
+    leader.plan("report", 3, 1.001, 0.03)
+    for number in range(50):
+        arguments = ["expire", {"name": "", "seconds": 0.09}]
+        leader.machine._atomically(
+            leader, leader.machine.timers.start, f"{number}", 1.002, arguments
+        )
+    leader.time = 2
+    assert leader.run_until(10) < 0.8
+
+
+def test_the_replay_at_a_start_teaches_no_durations():
+    leader = Leader()
+    leader.machine.use_clock(float)
+    leader.plan("report", 100, 0, 0.09)
+    leader.run_until(5)
+    leader.machine.use_clock(lambda: leader.time)
+    assert leader.run_until(20) < 0.1
+
+
 def test_one_slow_run_delays_no_later_timer():
     leader = Leader()
     leader.plan("report", 1, 1, 4)

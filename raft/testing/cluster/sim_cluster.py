@@ -395,8 +395,13 @@ class SimCluster(Generic[M]):
         where: TracebackType | None,
     ) -> None:
         try:
+            self.check()
+        except MachineFault as fault:
             if error is None:
-                self.check()
+                raise
+            # A node that has stopped is the cause of many a timeout.
+            if not isinstance(error, MachineFault):
+                error.add_note(f"The state machine has a fault: {fault}")
         finally:
             self.close()
 
