@@ -24,9 +24,6 @@ from raft.objects.table import Table
 
 _CONTAINERS: Final = (dict, list, set, deque, bytearray, Table)
 _DATA: Final = (*_CONTAINERS, int, float, str, bytes, tuple, Decimal, date, time, timedelta)
-_ANY_VERSION: Final = "any version"
-_OFFSETS: Final = {"<": (0,), ">=": (0,), "<=": (1,), ">": (1,), "==": (0, 1), "!=": (0, 1)}
-"""For a comparison with a version, the distances to those at which its result changes."""
 NO_FIELD: Final = (
     "is no field, so no snapshot would hold it; write @attrs.define above the class, and give the "
     "attribute an annotation and a default. If it is local to a node, let its name begin with _"
@@ -125,37 +122,21 @@ def check_retired(plan: Plan, kind: type, stored: Schema) -> None:
             )
 
 
-def check_moved(plan: Plan, kind: type, stored: Schema) -> None:
-    """Raise `BadConfiguration` if a command knows only the field from which a migration moves data.
+def check_version_guards(plan: Plan, kind: type) -> None:
+    """Raise `BadConfiguration` if a command of a class with a migration uses a retired field.
 
-    After the switch from `stored`, that command would succeed, but its writes would be discarded.
+    That is allowed if it checks the version. `State.commit` refuses the writes that this misses.
     """
-    erased = set(_erased(plan, stored))
-    for version in migrations.due(stored, plan.schema):
-        moved = _fields_used(plan, kind, plan.migrations[version])
-        adapted = {f"version {version}", _ANY_VERSION, *moved - erased}
-        for each in plan.operations.values():
-            used = set(_names_used(kind, each.function, set(), with_guarded=True))
-            is_served = each.is_command and each.stored_name in plan.schema.commands
-            if is_served and (names := sorted(used & moved & erased)) and not used & adapted:
-                raise BadConfiguration(
-                    f"{plan.name}.{names[0]} is migrated and retired, but the command {each.name} "
-                    "still uses it; after the switch it would find the field empty, and its writes "
-                    f"would be lost. Let the command compare self.active_version with {version}, "
-                    "or retire it"
-                )
-
-
-def migration_targets(plan: Plan, kind: type) -> dict[str, tuple[int, set[str]]]:
-    """Return, for each retired field that a migration uses, its version and its other fields."""
     retired = {each.name for each in plan.fields if each.stored_name in plan.schema.retired}
-    used = {at: _fields_used(plan, kind, each) for at, each in plan.migrations.items() if retired}
-    return {name: (at, used[at] - retired) for at in used for name in used[at] & retired}
-
-
-def _fields_used(plan: Plan, kind: type, function: Any) -> set[str]:
-    names = {each.name for each in plan.fields}
-    return names.intersection(_names_used(kind, function, set(), with_guarded=True))
+    for each in plan.operations.values() if plan.migrations and retired else ():
+        used = set(_names_used(kind, each.function, set(), with_guarded=True))
+        is_served = each.is_command and each.stored_name in plan.schema.commands
+        if is_served and used & retired and "active_version" not in used:
+            raise BadConfiguration(
+                f"{plan.name}.{min(used & retired)} is retired, but the command {each.name} still "
+                "uses it; after the switch it would find the field empty, and fail if it writes to "
+                "it. Let the command check self.active_version, or retire it"
+            )
 
 
 def _erased(plan: Plan, stored: Schema) -> list[str]:
@@ -188,7 +169,6 @@ def _names_used(kind: type, function: Any, seen: set[str], with_guarded: bool) -
     """Yield the attributes of `self` that a method and its helpers use.
 
     One that reads `active_version` is assumed to guard its uses, and counts only `with_guarded`.
-    It also yields the results of `_versions_checked`.
     """
     code = getattr(inspect.unwrap(function), "__code__", None)
     names = set(_names_in(code, code.co_varnames[0])) if code and code.co_argcount else ()
@@ -206,24 +186,11 @@ def _names_used(kind: type, function: Any, seen: set[str], with_guarded: bool) -
 def _names_in(code: CodeType, own: str) -> Iterator[str]:
     # An augmented assignment copies `self` before it reads the attribute.
     ignored = ("EXTENDED_ARG", "COPY")
-    steps = [each for each in dis.get_instructions(code) if each.opname not in ignored]
-    for at, (first, second) in enumerate(pairwise(steps)):
+    steps = (each for each in dis.get_instructions(code) if each.opname not in ignored)
+    for first, second in pairwise(steps):
         loaded = first.argval[-1:] if isinstance(first.argval, tuple) else (first.argval,)
         if loaded == (own,) and second.opname.endswith(("_ATTR", "_METHOD")):
             yield second.argval
-            if second.argval == "active_version":
-                yield from _versions_checked(steps[at + 2 : at + 4])
     for each in code.co_consts:
         if isinstance(each, CodeType):
             yield from _names_in(each, own)
-
-
-def _versions_checked(steps: list[dis.Instruction]) -> list[str]:
-    """Return "version N" if `steps` compare `active_version` so that N differs from N - 1.
-
-    The result is `_ANY_VERSION` for any other use of it.
-    """
-    match [each.argval for each in steps]:
-        case [int(number), str(sign)] if sign in _OFFSETS and steps[1].opname == "COMPARE_OP":
-            return [f"version {number + each}" for each in _OFFSETS[sign]]
-    return [_ANY_VERSION]

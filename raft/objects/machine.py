@@ -155,6 +155,7 @@ class ObjectMachine:
         """Take over `instance`; raise `BadConfiguration` if its class cannot be replicated."""
         self.plan = plan = plan_of(type(instance))
         class_checks.check_instance(plan, instance)
+        class_checks.check_version_guards(plan, type(instance))
         self.schema, self.active_schema = plan.schema.encode(), b""
         self.abilities = plan.abilities.encode() + b"%d" % migrations.oldest(plan.migrations)
         self.validators = describe_validators({it.stored_name: it.types[-1] for it in plan.fields})
@@ -168,7 +169,6 @@ class ObjectMachine:
         self._attributes = Attributes(plan, instance)
         self._state = State(plan, instance)
         self._stored_names = {each.name: each.stored_name for each in plan.fields}
-        self._migration_targets = class_checks.migration_targets(plan, type(instance))
         operations = plan.operations.values()
         self._queries = {
             each.stored_name: _Callable.of(each) for each in operations if not each.is_command
@@ -250,7 +250,6 @@ class ObjectMachine:
         migrations.check_versions(self.plan.name, self.plan.schema, stored)
         class_checks.check_retired_fields(self.plan, stored)
         class_checks.check_retired(self.plan, type(self._instance), stored)
-        class_checks.check_moved(self.plan, type(self._instance), stored)
 
     def switch_obstacle(self) -> str:
         """See `IClassMachine`."""
@@ -285,7 +284,7 @@ class ObjectMachine:
         before, after, is_first = self.active, Schema.decode(schema), not self.active_schema
         due = [] if is_first else migrations.due(before, after)
         self._state.put_back_fields()
-        if before.format < after.format:
+        if before.format < after.format and not due:
             self._state.drop_unknown_fields()
         effects = self._migrate(due, migrations.between(before, after), context) if due else b""
         self._activate_schema(after)
@@ -378,32 +377,16 @@ class ObjectMachine:
             keys, effects = state.commit(self._finish)
         except BaseException as error:
             state.roll_back()
-            state.discarded.clear()
             self._explain(error)
             raise
         finally:
             self.context = state.undo = None
             decimal.setcontext(outer)
-        if state.discarded:
-            self._warn_of_lost_writes(keys)
         if keys:
             self.changes.add(context.index, keys)
         if effects:
             self.record_effects(context.index, effects, self.active.format > 1)
         return result
-
-    def _warn_of_lost_writes(self, kept: list[changes.Key]) -> None:
-        """Warn if a command wrote to a migrated field, and to none of the migration's targets."""
-        for name in self._state.discarded & self._migration_targets.keys():
-            version, targets = self._migration_targets[name]
-            is_lost = version <= self.active.version and targets.isdisjoint(at for at, _ in kept)
-            if is_lost and self.is_new_message(f"discarded {name}"):
-                _log.warn(
-                    "A command has written to {field}, which is migrated and retired, so that "
-                    "write is discarded; correct the command in a new version",
-                    field=f"{self.plan.name}.{name}",
-                )
-        self._state.discarded.clear()
 
     def begin_nested(self) -> Callable[[], None]:
         """Begin a command within another one; return a function that undoes it if it raises."""

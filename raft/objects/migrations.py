@@ -41,6 +41,10 @@ def migration(version: int) -> Callable[[Function], Function]:
         raise BadConfiguration("write @migration(2), with the version for which it runs")
 
     def mark(function: Function) -> Function:
+        if getattr(function, _VERSION, version) != version:
+            raise BadConfiguration(
+                f"{function.__name__}() is marked for two versions; write a method for each"
+            )
         setattr(function, _VERSION, version)
         return function
 

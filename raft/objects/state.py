@@ -176,6 +176,13 @@ def _stored_default(field: StateField) -> Any:
     return float(field.default) if is_float else field.default
 
 
+def _written_though_retired(field: StateField) -> BadValue:
+    return BadValue(
+        f"it writes to {field.name}, which is retired; a command must drop that write in a new "
+        "version, and a migration must drop it or run in a release that does not retire the field"
+    )
+
+
 def _is_naive(key: Any) -> bool:
     if isinstance(key, tuple):
         return any(map(_is_naive, key))
@@ -189,7 +196,6 @@ class State:
         undo: while a command runs, the table, key, former row and new row of each change.
         last_row: caches the conversion of the last stored row, in case the command returns it.
         progress: counts the rows that migrations have read or written.
-        discarded: the fields to which commands have written although they are not in force.
     """
 
     def __init__(self, plan: Plan, instance: Any) -> None:
@@ -197,7 +203,6 @@ class State:
         self.undo: list[tuple[TableStorage, Any, Any, Any]] | None = None
         self.last_row = NO_ROW
         self.progress = 0
-        self.discarded: set[str] = set()
         self._plan, self._instance = plan, instance
         self._scalars = [each for each in plan.fields if not each.is_table]
         self._tables = {
@@ -316,21 +321,23 @@ class State:
     def migrate(self, during: Schema, run: Callable[[], object]) -> bytes:
         """Run a migration under the schema `during`. An error undoes it.
 
-        It fails if it writes to a table that is retired already, because those rows would be lost.
-
         Returns bytes for the digest: the changed fields, and a checksum of each table that was
         written.
         """
         before, values = self._active, self._values
         leaves = {name: each.rows.frozen() for name, each in self._tables.items()}
         try:
+            if before.format < during.format:
+                self.drop_unknown_fields()
             self.use_schema(during)
             self.undo = written = _WrittenTables(self)
             for storage in self._tables.values():
                 storage.decode = storage.counting_decode  # type: ignore[method-assign]
             if run() is not None:
                 raise BadValue("it must return None; a coroutine or a generator would not run")
-            self._refuse_retired(written.tables, during)
+            for storage in sorted(written.tables, key=attrgetter("field.name")):
+                if self._is_protected(storage.field):
+                    raise _written_though_retired(storage.field)
             effects = self.commit()[1]
             tables = sorted(each.field.stored_name for each in written.tables if each.is_active)
             return effects + _encode([(name, self._tables[name].checksum()) for name in tables])
@@ -348,16 +355,16 @@ class State:
                 while all_keys:
                     del all_keys[-1], all_rows[-1]
 
-    def _refuse_retired(self, written: set[TableStorage], during: Schema) -> None:
-        # Later code that replays the switch may have further tables, or use a retired one again.
-        retired = ({*during.retired} & {*self._plan.schema.retired}) - during.state.keys()
-        for name in sorted(
-            each.field.name for each in written if each.field.stored_name in retired
-        ):
-            raise BadValue(
-                f"it writes to {name}, which is retired; remove that write, or install a release "
-                "in which the table is not retired"
-            )
+    def _is_protected(self, field: StateField) -> bool:
+        """Return whether a write to a field fails, although the field is not in force.
+
+        Such writes are discarded, so that a field can be added or retired without a new version.
+        But a migration may have moved the field, and then the data of that write would be lost.
+        """
+        active, name = self._active, field.stored_name
+        # Later code that replays the log may use a retired field again.
+        is_retired = name in active.retired and name in self._plan.schema.retired
+        return is_retired and bool(active.migrations) and name not in active.state
 
     def commit(self, finish: Callable[[], bytes] | None = None) -> tuple[list[Key], bytes]:
         """Keep the changes of the running command; raise for a bad value.
@@ -372,8 +379,9 @@ class State:
         undo, values = self.undo or [], self._values
         for storage, key, before, row in undo if len(undo) < 2 else _merged(undo):
             if not storage.is_active:
+                if self._is_protected(storage.field):
+                    raise _written_though_retired(storage.field)
                 has_inactive = True
-                self.discarded.add(storage.field.name)
                 continue
             if storage.is_visible:
                 keys.append((storage.field.name, key))
@@ -416,7 +424,9 @@ class State:
             raise kind(f"{self._names[at]} cannot be replaced; use its clear() and update()")
         before, converter = self._values[at], self._converters.get(self._scalars[at].stored_name)
         if converter is None:
-            self.discarded.add(self._names[at])
+            # Whether two equal values are one object differs between nodes.
+            if self._is_protected(self._scalars[at]) and found != before:
+                raise _written_though_retired(self._scalars[at])
             return before, None
         if converter.runs_code and self._active.format > 1:
             _, content, stored = _with_default_decimals(converter.checked, found)

@@ -12,10 +12,18 @@ import pytest
 from attrs import Factory, define, frozen
 
 from raft import Member
-from raft.errors import BadBackup, BadConfiguration, CommandError, RaftError, Refused, Timeout
+from raft.errors import (
+    BadBackup,
+    BadConfiguration,
+    CommandError,
+    CommandFailed,
+    RaftError,
+    Refused,
+    Timeout,
+)
 from raft.formats import records
 from raft.interfaces import IStateMachine
-from raft.internal_interfaces import NewerState
+from raft.internal_interfaces import MigrationFailed, NewerState
 from raft.node.bounds import Bounds
 from raft.node.health.divergence import MOST_COMPARED
 from raft.node.requests.waiters import Waiters
@@ -28,6 +36,7 @@ from raft.storage.memory import MemoryStorage
 from raft.testing import SimCluster
 from raft.transport.wire import StateDigest
 from tests.node.deployment import Deployment, roll_out, skip_the_failure
+from tests.objects.shop import Direct
 
 
 @frozen
@@ -886,68 +895,76 @@ def test_a_new_member_waits_for_the_skip_behind_a_failed_migration(code):
         assert len({each.status()["digest"] for each in hotel.nodes.values()}) == 1
 
 
-def test_a_command_that_knows_only_the_migrated_field_is_refused(hotel):
+def test_a_command_that_uses_a_migrated_field_in_every_version_is_refused():
     @define
     class Forgotten(Renamed):
         @command
         def add(self, name: str, age: int) -> None:
             self.count += 1
-            self.guests[self.count] = Guest(name, age)
-
-    @define
-    class Both(Renamed):
-        @command
-        def add(self, name: str, age: int) -> None:
-            self.count += 1
             self.guests[self.count], self.people[self.count] = Guest(name, age), self.person(name)
 
-    with pytest.raises(
-        BadConfiguration, match="guests is migrated and retired, but the command add"
-    ):
-        hotel.install("n1", Forgotten)
-    hotel.install("n1", Both)
-    roll_out(hotel, Both)
-    assert (hotel.read(["state"])[0], hotel.failures()) == (1, {})
+    with pytest.raises(BadConfiguration, match="guests is retired, but the command add"):
+        IStateMachine(Forgotten())
 
 
-def test_a_check_of_an_earlier_version_does_not_adapt_a_command_to_a_migration(hotel):
+@pytest.mark.parametrize("retired", ["guests", "count"])
+def test_a_write_to_a_migrated_field_fails_instead_of_being_lost(hotel, retired, logged_texts):
     @define
-    class Third(Renamed, version=3, retired=["guests", "people"]):
-        names: Table[int, str] = Factory(Table)
-
-        @migration(3)
-        def join_names(self) -> None:
-            self.names.update((number, each.last) for number, each in self.people.items())
-
-    @define
-    class Adapted(Third):
+    class Overlooked(Renamed, retired=[retired]):
         @command
         def add(self, name: str, age: int) -> None:
-            if self.active_version <= 2:
-                super().add(name, age)
-                self.people.get(0)
-
-    roll_out(hotel, Renamed)
-    with pytest.raises(BadConfiguration, match=r"people is migrated.*active_version with 3"):
-        hotel.install("n1", Third)
-    hotel.install("n1", Adapted)
-
-
-@pytest.mark.parametrize("writes_both", [False, True])
-def test_a_node_warns_if_it_discards_a_write_to_a_migrated_field(hotel, writes_both, logged_texts):
-    @define
-    class Overlooked(Renamed):
-        @command
-        def add(self, name: str, age: int) -> None:
+            self.runs += 10
             Hotel.add.function(self, name, age)
-            if writes_both:
-                self.people[self.count] = self.person(name)
 
     roll_out(hotel, Overlooked)
-    for _ in range(2):
+    before = hotel.read(["state"])
+    with pytest.raises(CommandFailed):
         add(hotel, "Grace Hopper")
-    warnings = [each for each in logged_texts if "guests, which is migrated and retired" in each]
-    assert len(warnings) == (0 if writes_both else 3)
+    assert any(f"it writes to {retired}, which is retired" in each for each in logged_texts)
+    restart_all(hotel)
+    assert (hotel.read(["state"]), hotel.failures()) == (before, {})
+
+
+def test_a_method_cannot_be_the_migration_of_two_versions():
+    with pytest.raises(BadConfiguration, match="marked for two versions"):
+        migration(2)(migration(3)(lambda self: None))
+
+
+def test_a_failed_migration_leaves_the_rows_of_format_1_as_they_are():
+    @frozen
+    class Regular(Guest):
+        visits: int = 3
+
+    @define
+    class Storing(Hotel):
+        @command
+        def add(self, name: str, age: int) -> None:
+            self.guests[1] = Regular(name, age)
+
+    machine = IStateMachine(Storing())
+    former = Direct(machine._instance, machine.compatible_schema)
+    former.write(["add", {"name": "Plato", "age": 80}])
+    node = Direct(Renamed(), machine.compatible_schema)
+    node.machine.restore(iter([former.snapshot()]))
+    with pytest.raises(MigrationFailed):
+        node.machine.switch_to(node.machine.schema, node)
+    assert b"visits" in node.snapshot()
+
+
+def test_agreement_with_a_copy_does_not_rule_out_a_dispute(hotel):
+    leader = hotel.nodes[hotel.leader]
+    copy, other = sorted(hotel.nodes.keys() - {hotel.leader})
+    hotel.crash(other)
+    watch = hotel.nodes[copy].divergence
+    hotel.nodes[copy].replica.copied_index = watch._confirmed_index + 1
+    add(hotel, "Grace Hopper")
+    index = leader.replica.last_applied
+    hotel.advance(2)
+    assert leader.divergence.agreed_index >= index
+    assert not leader.divergence.is_settled(index)
+    hotel.install(other)
+    hotel.advance(3)
+    assert leader.divergence.is_settled(index)
 
 
 @pytest.mark.parametrize("upgrades", ["manual", "automatic"])
@@ -975,6 +992,7 @@ def test_no_migration_begins_while_the_states_are_in_dispute(upgrades):
         with pytest.raises(Refused, match="the states of the nodes differ"):
             hotel.run(hotel.caller.finalize_upgrade())
         assert not any(node.replica.skips.done for node in hotel.nodes.values())
+        assert "End the dispute" in str(hotel.nodes[hotel.leader].status()["problems"])
 
 
 def migrate_under_writes(hotel, leader_code, follower_code):
@@ -1260,7 +1278,7 @@ def test_a_migration_cannot_hide_that_of_an_unrelated_base():
 
 def test_a_migration_whose_body_does_not_run_fails(hotel):
     @define
-    class Lazy(Hotel, version=2, retired=["guests"]):
+    class Lazy(Hotel, version=2, retired=["guests", "add"]):
         @migration(2)
         async def move_guests(self):
             yield

@@ -152,6 +152,8 @@ class DivergenceWatch:
     """The last entry at which other nodes confirmed this node's digest."""
     _incomparable_index: int = 0
     """The last entry for which a peer had no digest, or one of another origin."""
+    _other_origin_index: int = 0
+    """The last entry for which a peer had a digest of another origin."""
     _asked_index: int = 0
     _ask_at: float = 0.0
     _snapshot_index: int = 0
@@ -211,6 +213,14 @@ class DivergenceWatch:
         """Return whether digests are in dispute, or a peer that applied entry `index` had none."""
         return self.dispute is not None or self._incomparable_index >= index
 
+    def is_settled(self, index: int) -> bool:
+        """Return whether a comparison at or after entry `index` has ruled out a dispute.
+
+        Agreement with a copy of this node's state does not. Digests of different origins count as
+        settled, because they may never become comparable.
+        """
+        return max(self._confirmed_index, self._other_origin_index) >= index
+
     def _send_digest(self, index: int, asks: bool = False) -> None:
         digest = self.context.replica.rolling
         value = digest.at(index)
@@ -245,6 +255,8 @@ class DivergenceWatch:
         if message.value is None or message.origin != context.replica.rolling.origin:
             self._incomparable_index = max(self._incomparable_index, message.index)
         if message.value is not None:
+            if message.origin != context.replica.rolling.origin:
+                self._other_origin_index = max(self._other_origin_index, message.index)
             self._record(sender, message.index, message.origin, message.value)
             if message.copied:
                 self._copies[sender] = self._member(sender) or "", message.index

@@ -64,8 +64,8 @@ class Digests(Protocol):
     def ask(self, index: int) -> None:
         """Compare the digests of all members at entry `index`."""
 
-    def is_incomparable(self, index: int) -> bool:
-        """Return whether digests are in dispute, or a peer that applied entry `index` had none."""
+    def is_settled(self, index: int) -> bool:
+        """Return whether a comparison at or after entry `index` has ruled out a dispute."""
 
 
 def _numbers(engine: str) -> list[int]:
@@ -305,19 +305,19 @@ class MachineVersions:
     def _confirm_failed_switch(self) -> None:
         """Append a skip for a switch whose migration has failed; see `raft.replica.skips`."""
         now, index = self.context.clock(), min(self.context.replica.skips.unconfirmed)
-        # The migration may have succeeded on a majority, which a skip entry would stop.
-        if self._is_agreed(index) and (self._confirming[0] != index or now >= self._confirming[1]):
+        if self.divergence.agreed_index < index:
+            # The migration may have succeeded on a majority, which a skip entry would stop.
+            self._await_digests(index)
+        elif self._confirming[0] != index or now >= self._confirming[1]:
             self._confirming = index, now + self.context.settings.timeout_seconds
             self.pending.write(Batch([encode_skip(index)], self._confirming[1], nobody, Kind.SKIP))
 
-    def _is_agreed(self, index: int) -> bool:
-        """Return whether a majority has had this node's digest since entry `index`; else ask."""
-        if self.divergence.agreed_index < index and self._compared_index != index:
+    def _await_digests(self, index: int) -> None:
+        """Ask the members once for their digests at entry `index`, and check again soon."""
+        if self._compared_index != index:
             self._compared_index = index
             self.divergence.ask(index)
-        if self.divergence.agreed_index < index:
-            self.context.turns.review_by(self.context.clock() + AGREEMENT_SECONDS)
-        return self.divergence.agreed_index >= index
+        self.context.turns.review_by(self.context.clock() + AGREEMENT_SECONDS)
 
     def _check_newcomers(self, newcomers: tuple[str, ...]) -> None:
         for newcomer in newcomers:
@@ -338,8 +338,8 @@ class MachineVersions:
         if machine is None or not is_current or now < self._not_before:
             return
         # Nodes that have just started do not know yet whether their states are in dispute.
-        compares = self.upgrades.has_migration and not self.divergence.is_incomparable(first_index)
-        if compares and not self._is_agreed(first_index):
+        if self.upgrades.has_migration and not self.divergence.is_settled(first_index):
+            self._await_digests(first_index)
             return
         term = context.server.current_term
         self._not_before, self._switch_end = now + context.settings.timeout_seconds, (term, NEVER)
