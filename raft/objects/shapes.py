@@ -252,7 +252,9 @@ def _record(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> S
         raise BadConfiguration(f"{path}: {kind.__name__} contains itself; refer to it by a key")
     if getattr(info, "array_like", False) or getattr(info, "tag", None) is not None:
         raise BadConfiguration(f"{path}: define {kind.__name__} without array_like and tag")
-    allowed = Refusal.__mro__ if issubclass(kind, Refusal) else ()
+    # The methods of `Refusal` hide those of a later exception class that adds no data.
+    later = kind.__mro__[kind.__mro__.index(Refusal) :] if issubclass(kind, Refusal) else ()
+    allowed = [each for each in later if each.__basicsize__ == Exception.__basicsize__]
     for base in (each for each in kind.__mro__ if _holds_data(each) and each not in allowed):
         raise BadConfiguration(
             f"{path}: {kind.__name__} inherits from {base.__name__}, whose data would be lost; "

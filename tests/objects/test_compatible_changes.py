@@ -476,7 +476,9 @@ def test_a_record_that_inherits_from_a_built_in_type_is_refused(base):
         node_of(storing("Row", "Row()", f"{row}class Row({base}):\n    name: str = ''"))
 
 
-@pytest.mark.parametrize("base", ["Refusal", "abc.ABC", "typing.Generic[typing.AnyStr]"])
+@pytest.mark.parametrize(
+    "base", ["Refusal", "Refusal, ValueError", "abc.ABC", "typing.Generic[typing.AnyStr]"]
+)
 def test_a_record_may_have_a_base_without_data(base):
     row = "import abc, typing\n@dataclasses.dataclass(frozen=True)\n"
     node = node_of(storing("Row", "Row('a')", f"{row}class Row({base}):\n    name: str"))

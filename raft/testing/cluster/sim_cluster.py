@@ -401,7 +401,8 @@ class SimCluster(Generic[M]):
                 raise
             # A node that has stopped is the cause of many a timeout.
             if not isinstance(error, MachineFault):
-                error.add_note(f"The state machine has a fault: {fault}")
+                # `add_note` fails for an exception that is a frozen dataclass.
+                vars(error).setdefault("__notes__", []).append(f"The machine has a fault: {fault}")
         finally:
             self.close()
 
