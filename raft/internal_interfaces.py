@@ -55,8 +55,11 @@ class IClassMachine(ISchemaStateMachine):
     def ignores_schema(schema: bytes) -> bool:
         """Return whether an entry that switches to `schema` has no effect on any node."""
 
-    def migrates_to(schema: bytes) -> bool:
-        """Return whether the switch from the active schema to `schema` has a migration."""
+    def migrates_to(schema: bytes, before: bytes | None = None) -> bool:
+        """Return whether the switch from `before` to `schema` may have a migration.
+
+        `before` is the active schema by default. It is empty for the unknown one of a backup.
+        """
 
     def switch_to(schema: bytes, context: Context | None) -> None:
         """Switch like `switch_schema`, and run the migrations with the context of the entry.

@@ -28,7 +28,7 @@ _TIMER: Final = "This timer is paused until you run raft timers resume, or cance
 _SWITCH: Final = (
     "The version switch does not happen. The leader tries it again once every node has been "
     "restarted after the skip, so correct the code first. A switch with a migration waits for raft "
-    "upgrade finalize instead."
+    "upgrade finalize instead, or for the restore of a backup."
 )
 CONSEQUENCES: Final = {
     "command": _COMMAND,
@@ -55,7 +55,9 @@ class SkipPlan:
 
     def past(self) -> list[str]:
         """Return the ids of the nodes that have already applied the entry to be skipped."""
-        return [row.id for row in self.rows if _number(row, "last_applied") >= self.index]
+        # A node with --hold has not replayed its log.
+        keys = "last_applied", "checkpoint_index"
+        return [row.id for row in self.rows if any(_number(row, at) >= self.index for at in keys)]
 
     def silent(self) -> list[str]:
         """Return the nodes that did not answer the request for their status."""
@@ -179,7 +181,8 @@ def check(plan: SkipPlan, force: bool) -> None:
         raise Refused(
             f"entry {plan.index} was already applied by {', '.join(past)}: run the same "
             "release on the other nodes, or let them join again with empty data directories; "
-            "--force skips it anyway, and any node that has applied it will stop"
+            "--force skips it anyway; a node that has applied it may then stop, and writes that "
+            "were acknowledged after it may be lost"
         )
 
 

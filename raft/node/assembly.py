@@ -24,7 +24,7 @@ from raft.node.frontend.local_calls import LocalReads, LocalWrites
 from raft.node.frontend.session_entries import SessionEntries
 from raft.node.frontend.waiting_queries import WaitingQueries
 from raft.node.frontend.write_once import WriteOnce
-from raft.node.health.checkpoints import CheckpointWriter, replay_to_checkpoint
+from raft.node.health.checkpoints import CheckpointWriter, checkpoint_index, replay_to_checkpoint
 from raft.node.health.client_port import ClientPortCheck
 from raft.node.health.copied_state import CopiedState
 from raft.node.health.divergence import DivergenceFound, DivergenceWatch
@@ -159,6 +159,7 @@ class Assembly:
             started_at=started_at,
             self_check=node.self_check,
             changed_replay=node.changed_replay,
+            checkpoint_index=node.checkpoint_index,
             ticks=node.ticks,
         )
         node.self_check.start()
@@ -202,21 +203,28 @@ def _recover(node: Components, directory: DataDirectory) -> Recovered:
     if recovered.snapshot is not None and recovered.snapshot.index > node.replica.last_applied:
         meta, chunks = node.storage.open_snapshot(recovered.snapshot.index)
         run("restore", node.replica.restore, meta, chunks)
+    stored = directory.checkpoint()
+    node.checkpoint_index = checkpoint_index(stored, node.replica, recovered)
     if node.settings.hold or directory.divergence() is not None:
         return recovered
     is_joining, first = _is_joining(recovered, directory), node.replica.last_applied + 1
 
+    skipped = recovered.skips.values()
+
     def check_unapplied() -> None:
         records = stored_records(node.storage, recovered, node.replica.last_applied + 1)
-        run("check_schema", node.replica.check_log, records, recovered.skips.values(), is_joining)
+        run("check_schema", node.replica.check_log, records, skipped, is_joining)
 
     check_unapplied()
     node.changed_replay = replay_to_checkpoint(
-        node.replica, node.machine_calls, node.storage, recovered, directory.checkpoint()
+        node.replica, node.machine_calls, node.storage, recovered, stored
     )
     if node.replica.revived_index >= first:
         # The schema of a restored backup is known only now.
         check_unapplied()
+    if stored and not is_joining and (machine := node.replica.class_machine) is not None:
+        records = stored_records(node.storage, recovered, node.replica.last_applied + 1)
+        run("check_schema", schemas.check_unfinished_switch, machine, records, skipped)
     return recovered
 
 

@@ -99,6 +99,7 @@ class Components:
     checkpoints: CheckpointWriter
     copied_state: CopiedState
     changed_replay: tuple[int, int] | None = None
+    checkpoint_index: int = 0
     unfit_leader: UnfitLeader
     slowness: SlownessWatch
     slow_calls: SlowCalls

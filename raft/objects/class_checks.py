@@ -19,6 +19,7 @@ from raft.interfaces import IStateMachine
 from raft.objects import migrations
 from raft.objects.methods import Method
 from raft.objects.plan import Plan, cached_names
+from raft.objects.retired import unusable_fields
 from raft.objects.schema import Schema
 from raft.objects.table import Table
 
@@ -122,20 +123,20 @@ def check_retired(plan: Plan, kind: type, stored: Schema) -> None:
             )
 
 
-def check_version_guards(plan: Plan, kind: type) -> None:
-    """Raise `BadConfiguration` if a command of a class with a migration uses a retired field.
+def check_version_guards(plan: Plan, kind: type, schema: Schema) -> None:
+    """Raise `BadConfiguration` if a command would fail under `schema`, at a retired field.
 
-    That is allowed if it checks the version. `State.commit` refuses the writes that this misses.
+    A command that names `active_version` is assumed to avoid that use.
     """
-    retired = {each.name for each in plan.fields if each.stored_name in plan.schema.retired}
-    for each in plan.operations.values() if plan.migrations and retired else ():
+    retired = {each.name for each in plan.fields if each.stored_name in unusable_fields(schema)}
+    for each in plan.operations.values() if retired else ():
         used = set(_names_used(kind, each.function, set(), with_guarded=True))
-        is_served = each.is_command and each.stored_name in plan.schema.commands
+        is_served = each.is_command and each.stored_name in schema.commands
         if is_served and used & retired and "active_version" not in used:
             raise BadConfiguration(
-                f"{plan.name}.{min(used & retired)} is retired, but the command {each.name} still "
-                "uses it; after the switch it would find the field empty, and fail if it writes to "
-                "it. Let the command check self.active_version, or retire it"
+                f"{plan.name}.{min(used & retired)} is retired in version {schema.version}, but "
+                f"the command {each.name} still uses it, and would fail. Let that command itself "
+                "check self.active_version, or retire it"
             )
 
 

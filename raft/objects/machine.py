@@ -155,7 +155,7 @@ class ObjectMachine:
         """Take over `instance`; raise `BadConfiguration` if its class cannot be replicated."""
         self.plan = plan = plan_of(type(instance))
         class_checks.check_instance(plan, instance)
-        class_checks.check_version_guards(plan, type(instance))
+        class_checks.check_version_guards(plan, type(instance), plan.schema)
         self.schema, self.active_schema = plan.schema.encode(), b""
         self.abilities = plan.abilities.encode() + b"%d" % migrations.oldest(plan.migrations)
         self.validators = describe_validators({it.stored_name: it.types[-1] for it in plan.fields})
@@ -250,6 +250,7 @@ class ObjectMachine:
         migrations.check_versions(self.plan.name, self.plan.schema, stored)
         class_checks.check_retired_fields(self.plan, stored)
         class_checks.check_retired(self.plan, type(self._instance), stored)
+        class_checks.check_version_guards(self.plan, type(self._instance), stored)
 
     def switch_obstacle(self) -> str:
         """See `IClassMachine`."""
@@ -271,9 +272,12 @@ class ObjectMachine:
         values = (value for shape in found.shapes() for value in shape.values)
         return found.format == 1 and any(isinstance(each, bool) for each in values)
 
-    def migrates_to(self, schema: bytes) -> bool:
+    def migrates_to(self, schema: bytes, before: bytes | None = None) -> bool:
         """See `IClassMachine`."""
-        return bool(self.active_schema and migrations.due(self.active, Schema.decode(schema)))
+        if before is None:
+            return bool(self.active_schema and migrations.due(self.active, Schema.decode(schema)))
+        after = Schema.decode(schema)
+        return bool(migrations.due(Schema.decode(before), after) if before else after.migrations)
 
     def switch_schema(self, schema: bytes) -> None:
         """See `ISchemaStateMachine`."""

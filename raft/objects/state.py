@@ -30,6 +30,7 @@ from raft.objects.changes import Key
 from raft.objects.format_1 import InstanceConverter
 from raft.objects.keys import comparable
 from raft.objects.plan import Plan, StateField
+from raft.objects.retired import Retired, refuse, unusable_fields
 from raft.objects.schema import Schema
 from raft.objects.shapes import to_plain
 from raft.objects.table import MISSING, SortedRows, Storage, Table
@@ -176,13 +177,6 @@ def _stored_default(field: StateField) -> Any:
     return float(field.default) if is_float else field.default
 
 
-def _written_though_retired(field: StateField) -> BadValue:
-    return BadValue(
-        f"it writes to {field.name}, which is retired; a command must drop that write in a new "
-        "version, and a migration must drop it or run in a release that does not retire the field"
-    )
-
-
 def _is_naive(key: Any) -> bool:
     if isinstance(key, tuple):
         return any(map(_is_naive, key))
@@ -231,8 +225,11 @@ class State:
                     f"{plan.name}.{each.name} differs from its default; make the object without "
                     "arguments, and change it by commands"
                 )
-        for storage in self._tables.values():
-            getattr(instance, storage.field.name)._storage = storage
+        self._table_objects = {
+            name: getattr(instance, each.field.name) for name, each in self._tables.items()
+        }
+        for name, table in self._table_objects.items():
+            table._storage = self._tables[name]
         self._values = self._read(instance)
         try:
             self.use_schema(plan.schema, resets=True)
@@ -262,6 +259,10 @@ class State:
                 erased = storage.rows
                 storage.reset()
                 _free(erased)
+                _assign(self._instance, storage.field.name, self._table_objects[name])
+        for each in self._plan.fields:
+            if each.stored_name in unusable_fields(active):
+                _assign(self._instance, each.name, Retired(f"{self._plan.name}.{each.name}"))
         self._values = self._read(self._instance)
 
     def checked_default(self, field: StateField, check: Callable[..., T], *default: Any) -> T:
@@ -335,9 +336,6 @@ class State:
                 storage.decode = storage.counting_decode  # type: ignore[method-assign]
             if run() is not None:
                 raise BadValue("it must return None; a coroutine or a generator would not run")
-            for storage in sorted(written.tables, key=attrgetter("field.name")):
-                if self._is_protected(storage.field):
-                    raise _written_though_retired(storage.field)
             effects = self.commit()[1]
             tables = sorted(each.field.stored_name for each in written.tables if each.is_active)
             return effects + _encode([(name, self._tables[name].checksum()) for name in tables])
@@ -355,17 +353,6 @@ class State:
                 while all_keys:
                     del all_keys[-1], all_rows[-1]
 
-    def _is_protected(self, field: StateField) -> bool:
-        """Return whether a write to a field fails, although the field is not in force.
-
-        Such writes are discarded, so that a field can be added or retired without a new version.
-        But a migration may have moved the field, and then the data of that write would be lost.
-        """
-        active, name = self._active, field.stored_name
-        # Later code that replays the log may use a retired field again.
-        is_retired = name in active.retired and name in self._plan.schema.retired
-        return is_retired and bool(active.migrations) and name not in active.state
-
     def commit(self, finish: Callable[[], bytes] | None = None) -> tuple[list[Key], bytes]:
         """Keep the changes of the running command; raise for a bad value.
 
@@ -379,8 +366,6 @@ class State:
         undo, values = self.undo or [], self._values
         for storage, key, before, row in undo if len(undo) < 2 else _merged(undo):
             if not storage.is_active:
-                if self._is_protected(storage.field):
-                    raise _written_though_retired(storage.field)
                 has_inactive = True
                 continue
             if storage.is_visible:
@@ -419,14 +404,13 @@ class State:
         Returns the value to store, and its encoding if it differs from the previous one, or else
         None.
         """
+        if type(before := self._values[at]) is Retired:
+            refuse(before)
         if at >= len(self._scalars):
             kind = TypeError if self._active.format == 1 else BadValue
             raise kind(f"{self._names[at]} cannot be replaced; use its clear() and update()")
-        before, converter = self._values[at], self._converters.get(self._scalars[at].stored_name)
+        converter = self._converters.get(self._scalars[at].stored_name)
         if converter is None:
-            # Whether two equal values are one object differs between nodes.
-            if self._is_protected(self._scalars[at]) and found != before:
-                raise _written_though_retired(self._scalars[at])
             return before, None
         if converter.runs_code and self._active.format > 1:
             _, content, stored = _with_default_decimals(converter.checked, found)

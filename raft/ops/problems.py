@@ -306,16 +306,6 @@ def _of_cluster(status: Facts) -> Iterator[Problem]:
         yield _dispute(status)
 
 
-_AFTER_A_DISPUTE: Final = (("End the dispute, and then try again:", "raft upgrade finalize"),)
-_AFTER_A_FAILED_MIGRATION: Final = (
-    (
-        "Correct the migration or the data, and try it first on a stopped node:",
-        "raft replay --config NODE.toml --migrate",
-    ),
-    ("Once every node has the correction, try the switch again:", "raft upgrade finalize"),
-)
-
-
 def _dispute(status: Facts) -> Problem:
     sides = " against ".join(_names(side) for side in status["disputed"])
     since = f"Since entry {status['disputed_index']:,}: {sides}."
@@ -434,7 +424,12 @@ def _of_code(status: Facts) -> Iterator[Problem]:
             "migration",
             "",
             f"The nodes still behave as the previous version, and the data is unchanged: {error}.",
-            *(_AFTER_A_DISPUTE if status["disputed"] else _AFTER_A_FAILED_MIGRATION),
+            *([("End the dispute before you change the code.", "")] if status["disputed"] else []),
+            (
+                "If it has failed, correct it or the data, and try it first on a stopped node:",
+                "raft replay --config NODE.toml --migrate",
+            ),
+            ("Once every node has the correction, try the switch again:", "raft upgrade finalize"),
         )
     elif "switch" in status.get("paused", ()):
         yield _problem(

@@ -105,6 +105,39 @@ def check_log(
     return last
 
 
+def check_unfinished_switch(
+    machine: IClassMachine, records: Iterable[Record], skipped: Collection[int]
+) -> None:
+    """Raise `BadConfiguration` if this code would run a migration for another release's switch.
+
+    The migration would run under that switch's schema, which discards what a corrected release has
+    added, and erases what it no longer retires. That is safe only in the replay of a switch that
+    has succeeded. `records` are the entries that this node is not known to have applied.
+    """
+    last, unfinished = machine.active_schema, 0
+    for record in records:
+        if record.kind == Kind.RESTORE:
+            last, unfinished = b"", 0
+        elif record.kind == Kind.SCHEMA:
+            replaced, schema = decode_schema(record.payload)
+            if replaced == fingerprint(last):
+                # A leader has appended this entry under the last schema.
+                unfinished = 0
+            if record.index not in skipped and (not last or replaced == fingerprint(last)):
+                is_doubtful = schema != machine.schema and bool(replaced)
+                if is_doubtful and machine.migrates_to(schema, last):
+                    unfinished = record.index
+                last = schema
+    if unfinished:
+        raise BadConfiguration(
+            f"entry {unfinished} of the log is a switch with a migration that this node has not "
+            "completed, and this code has another schema than that switch, so the migration could "
+            "lose data. Run the release that asked for the switch until the node has applied it. "
+            f"If no node can apply it, raft skip {unfinished} (docs/howto/skip.md), and then start "
+            "this code"
+        )
+
+
 def _checked(machine: ISchemaStateMachine, record: Record) -> bytes:
     (replaced, schema), index = decode_schema(record.payload), record.index
     try:

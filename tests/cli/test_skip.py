@@ -28,6 +28,7 @@ class Asked:
             "command": ["set", "poison", 1],
         }
         self.applied = {A: 56, B: 0, C: 12}
+        self.checkpoints = {A: 56, B: 0, C: 0}
         self.silent: set[str] = set()
         self.skipped: list[int] = []
         self.error: Exception | None = None
@@ -40,7 +41,11 @@ class Asked:
         if address in self.silent:
             raise Timeout()
         id = {A: "a", B: "b", C: "c"}[address]
-        return {"id": id, "last_applied": self.applied[address], "members": []}
+        indexes = {
+            "last_applied": self.applied[address],
+            "checkpoint_index": self.checkpoints[address],
+        }
+        return {"id": id, **indexes, "members": []}
 
     def skip(self, index: int, timeout: float) -> Deferred[int]:
         self.skipped.append(index)
@@ -115,6 +120,12 @@ def test_where_a_server_has_applied_it_only_force_helps(
     assert asked.skipped == []
     assert typed("57", "--yes", "--force") == 0
     assert asked.skipped == [57]
+
+
+def test_a_checkpoint_shows_that_a_held_node_has_applied_it(asked, capsys):
+    asked.checkpoints[C] = 57
+    assert typed("57", "--yes") == 1
+    assert "already applied by c:" in capsys.readouterr().err
 
 
 def test_who_does_not_answer_is_named(asked: Asked, capsys: pytest.CaptureFixture[str]) -> None:

@@ -90,7 +90,8 @@ class Renamed(Hotel, version=2, retired=["guests"]):
 
     @query
     def state(self) -> tuple[int, int, list[str]]:
-        return self.runs, len(self.guests), [each.last for each in self.people.values()]
+        rows = len(self.guests) if self.active_version < 2 else 0
+        return self.runs, rows, [each.last for each in self.people.values()]
 
 
 @define
@@ -468,7 +469,7 @@ def test_no_migration_runs_beside_a_retired_field_that_the_cluster_never_had(hot
     roll_out(hotel, Later)
     with pytest.raises(BadBackup, match=r"Later\.people is retired, and the release"):
         hotel.run(hotel.caller.restore(tmp_path / "backup", replace=True))
-    assert (hotel.read(["state"]), hotel.failures()) == ([1, 0, []], {})
+    assert (hotel.nodes["n1"].replica.machine._instance.runs, hotel.failures()) == (1, {})
 
 
 def test_a_field_that_was_retired_before_a_migration_may_stay_and_come_back(hotel):
@@ -481,14 +482,16 @@ def test_a_field_that_was_retired_before_a_migration_may_stay_and_come_back(hote
         calls: int = 0
 
     @define
-    class Counting(Migrating, retired=["guests"]):
+    class Counting(Migrating, version=3, retired=["guests"]):
         def person(self, name: str) -> Person:
-            self.calls += 1
+            if self.active_version >= 3:
+                self.calls += 1
             return Person(*name.split())
 
     for code in (Retiring, Migrating, Counting):
         roll_out(hotel, code)
-    assert (hotel.read(["state"]), hotel.failures()) == ([1, 0, ["Lovelace"]], {})
+    add(hotel, "Grace Hopper")
+    assert (hotel.nodes["n1"].replica.machine._instance.calls, hotel.failures()) == (1, {})
 
 
 def test_a_migration_cannot_move_rows_into_a_retired_table(hotel):
@@ -502,7 +505,7 @@ def test_a_migration_cannot_move_rows_into_a_retired_table(hotel):
     roll_out(hotel, Retiring)
     roll_out(hotel, Mistaken)
     error = hotel.nodes[hotel.leader].status()["migration_error"]
-    assert "it writes to people, which is retired" in error
+    assert "people is retired, and the class has a migration" in error
     roll_out(hotel, Renamed)
     hotel.run(hotel.caller.finalize_upgrade())
     restart_all(hotel)
@@ -818,6 +821,7 @@ def test_only_finalize_tries_a_failed_migration_again(hotel, from_snapshot):
     assert (hotel.read(["state"]), hotel.problems()) == ([0, 2, []], ["migration"])
     assert len(hotel.nodes[hotel.leader].status()["skipped"]) == 1
     hotel.run(hotel.caller.finalize_upgrade())
+    hotel.advance(2)
     roll_out(hotel, Third)
     hotel.advance(3)
     assert hotel.read(["state"]) == [11, 0, ["Lovelace", ""]]
@@ -903,26 +907,119 @@ def test_a_command_that_uses_a_migrated_field_in_every_version_is_refused():
             self.count += 1
             self.guests[self.count], self.people[self.count] = Guest(name, age), self.person(name)
 
-    with pytest.raises(BadConfiguration, match="guests is retired, but the command add"):
+    with pytest.raises(
+        BadConfiguration, match="guests is retired in version 2, but the command add"
+    ):
         IStateMachine(Forgotten())
 
 
-@pytest.mark.parametrize("retired", ["guests", "count"])
-def test_a_write_to_a_migrated_field_fails_instead_of_being_lost(hotel, retired, logged_texts):
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda self: self.guests.update({1: Guest("Ada", 36)}),
+        lambda self: self.guests.pop(1, None),
+        lambda self: 1 in self.guests,
+        lambda self: setattr(self, "count", 0),
+        lambda self: setattr(self, "count", self.count + 1),
+        lambda self: f"{self.count}",
+        lambda self: self.count == 0,
+    ],
+)
+def test_a_use_of_a_migrated_field_fails_instead_of_being_lost(hotel, use, logged_texts):
     @define
-    class Overlooked(Renamed, retired=[retired]):
+    class Overlooked(Renamed, retired=["guests", "count"]):
         @command
         def add(self, name: str, age: int) -> None:
             self.runs += 10
-            Hotel.add.function(self, name, age)
+            use(self)
 
+    for node in hotel.nodes.values():
+        hotel.run(node.take_snapshot())
     roll_out(hotel, Overlooked)
-    before = hotel.read(["state"])
     with pytest.raises(CommandFailed):
         add(hotel, "Grace Hopper")
-    assert any(f"it writes to {retired}, which is retired" in each for each in logged_texts)
+    assert any("is retired, and the class has a migration" in each for each in logged_texts)
     restart_all(hotel)
-    assert (hotel.read(["state"]), hotel.failures()) == (before, {})
+    assert (hotel.read(["state"]), hotel.failures()) == ([1, 0, ["Lovelace"]], {})
+
+
+def test_nodes_agree_while_they_go_back_to_code_that_has_not_retired_a_field(hotel):
+    @define
+    class Retiring(Renamed, retired=["guests", "count"]): ...
+
+    for code in (Renamed, Retiring):
+        roll_out(hotel, code)
+    for id in sorted(hotel.nodes):
+        with pytest.raises(CommandFailed):
+            add(hotel, "Grace Hopper")
+        hotel.install(id, Renamed)
+        hotel.advance(3)
+    add(hotel, "Alan Turing")
+    assert (hotel.read(["state"]), hotel.failures()) == ([1, 0, ["Turing"]], {})
+
+
+def test_a_field_comes_back_only_with_a_check_of_the_version(hotel):
+    @define
+    class Retiring(Renamed, retired=["guests", "calls"]):
+        calls: int = 0
+
+        @command
+        def ring(self) -> None: ...
+
+    @define
+    class Counting(Retiring, retired=["guests"]):
+        @command
+        def ring(self) -> None:
+            self.calls += 1
+
+    for code in (Renamed, Retiring):
+        roll_out(hotel, code)
+    with pytest.raises(BadConfiguration, match="calls is retired in version 2, but the command"):
+        hotel.install("n1", Counting)
+
+
+def test_a_migration_does_not_run_under_the_schema_of_a_faulty_release(hotel):
+    @define
+    class Keeping(Corrected, retired=[]): ...
+
+    roll_out(hotel, Exhausted)
+    hotel.until(lambda: len(hotel.failures()) >= 2)
+    failed = min(hotel.failures())
+    with pytest.raises(BadConfiguration, match=r"has not completed.*raft skip \d+"):
+        hotel.install(failed, Keeping)
+    hotel.install(failed, Exhausted)
+    hotel.code = Keeping
+    skip_the_failure(hotel)
+    hotel.run(hotel.caller.finalize_upgrade())
+    assert (hotel.read(["state"]), len(hotel.read(["everyone"]))) == ([1, 0, ["Lovelace"]], 1)
+
+
+def test_a_held_node_reports_what_it_had_applied(hotel):
+    applied = hotel.nodes["n1"].replica.last_applied
+    hotel.install("n1", hold=True)
+    status = hotel.nodes["n1"].status()
+    assert (status["last_applied"], status["checkpoint_index"]) == (0, applied)
+
+
+def test_a_migration_waits_for_a_comparison_of_the_latest_commands():
+    numbers = itertools.count()
+
+    @define
+    class Careless(Hotel):
+        @command
+        def stamp(self) -> None:
+            self.count = next(numbers)
+
+    @define
+    class Next(Renamed):
+        stamp = Careless.stamp
+
+    with Deployment(Careless, upgrades="manual") as hotel:
+        add(hotel, "Plato")
+        roll_out(hotel, Next)
+        hotel.run(hotel.caller.write(["stamp"]))
+        with pytest.raises(Refused, match="the states of the nodes differ"):
+            hotel.run(hotel.caller.finalize_upgrade())
 
 
 def test_a_method_cannot_be_the_migration_of_two_versions():

@@ -83,6 +83,12 @@ def replay_to_checkpoint(
     )
 
 
+def checkpoint_index(stored: Checkpoint | None, replica: Replica, recovered: Recovered) -> int:
+    """Return the last entry that a starting node is known to have applied as the log says."""
+    is_usable = stored is not None and _is_usable(stored, replica, recovered)
+    return stored.last_index if stored is not None and is_usable else replica.last_applied
+
+
 def _is_usable(stored: Checkpoint, replica: Replica, recovered: Recovered) -> bool:
     """Return whether the log still has the committed entries that led to a checkpoint."""
     index = stored.last_index

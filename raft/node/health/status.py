@@ -80,6 +80,7 @@ KEYS: Final[Mapping[str, str]] = {
     "leaderless_seconds": "The length of the current period without a leader, or of the last one.",
     "commit_index": "The last committed entry.",
     "last_applied": "The last entry that the state machine has applied.",
+    "checkpoint_index": "The last entry that the node is known to have applied before its start.",
     "last_index": "The last entry of the log.",
     "first_index": "The first entry of the log.",
     "snapshot_index": "The last entry that the newest snapshot covers.",
@@ -213,6 +214,7 @@ class Parts:
     started_at: float
     self_check: SelfCheck
     changed_replay: tuple[int, int] | None
+    checkpoint_index: int
     ticks: Ticks | None
 
 
@@ -300,6 +302,7 @@ def _plain(parts: Parts, usage: Mapping[str, object]) -> dict[str, Any]:
         "founding_waits_for": [] if is_barred(context.server) else parts.founding.awaited,
         "commit_index": server.commit_index,
         "last_applied": replica.last_applied,
+        "checkpoint_index": parts.checkpoint_index,
         "last_index": log.last_index,
         "first_index": log.first_index,
         "snapshot_index": server.snapshot_index,

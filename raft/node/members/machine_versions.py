@@ -90,6 +90,8 @@ class MachineVersions:
     """(term, index) of an entry at or after the last switch that this node has appended."""
     _confirming: tuple[int, float] = (0, 0.0)
     """(index, deadline) of the failed switch for which a SKIP entry is in flight."""
+    _due_index: int = 0
+    """The entry that was applied when a migration became due, while it waits for digests."""
     _compared_index: int = 0
     """The last entry at which this node has asked the members for their digests."""
 
@@ -282,6 +284,7 @@ class MachineVersions:
         switch whose migration has failed is followed by an entry that skips it.
         """
         server = self.context.server
+        due_index, self._due_index = self._due_index, 0
         if not isinstance(server.state, Leader) or self.context.settings.hold:
             return
         if server.configuration.target:
@@ -300,7 +303,7 @@ class MachineVersions:
             if version > versions.active:
                 self._append(version)
         if self.upgrades.has_new_schema and self._knows_members and not self._with_another_schema:
-            self._append_schema(server.state.first_index)
+            self._append_schema(due_index or replica.last_applied)
 
     def _confirm_failed_switch(self) -> None:
         """Append a skip for a switch whose migration has failed; see `raft.replica.skips`."""
@@ -331,15 +334,19 @@ class MachineVersions:
         is_changing = server.configuration.is_joint or server.configuration.target
         return membership.may_change(server) and not is_changing
 
-    def _append_schema(self, first_index: int) -> None:
-        """Append the switch to this node's schema, once this term's `first_index` is applied."""
+    def _append_schema(self, due_index: int) -> None:
+        """Append the switch to this node's schema, once the earlier terms are applied.
+
+        One with a migration also waits until the members' states are compared at `due_index`,
+        because the nodes may not know yet that they are in dispute.
+        """
         context, machine, now = self.context, self.context.replica.schemas, self.context.clock()
         is_current = context.replica.last_applied_term == context.server.current_term
         if machine is None or not is_current or now < self._not_before:
             return
-        # Nodes that have just started do not know yet whether their states are in dispute.
-        if self.upgrades.has_migration and not self.divergence.is_settled(first_index):
-            self._await_digests(first_index)
+        if self.upgrades.has_migration and not self.divergence.is_settled(due_index):
+            self._due_index = due_index
+            self._await_digests(due_index)
             return
         term = context.server.current_term
         self._not_before, self._switch_end = now + context.settings.timeout_seconds, (term, NEVER)

@@ -17,6 +17,7 @@ from raft.errors import BadConfiguration, StorageFailed
 from raft.formats.records import HEADER, HEADER_BYTES, SESSION_HEADER, Kind, session_id
 from raft.objects.schema import Schema
 from raft.replica import Result
+from raft.replica.schemas import check_unfinished_switch
 from raft.runtime.scratch import make_scratch, remove_scratch
 from raft.tools.replay.comparison import RecordingComparison, SnapshotComparison, StoredState
 from raft.tools.replay.recording import Entry, Recording, RecordingWriter, State
@@ -309,6 +310,10 @@ class _Run:
             )
         if (stored := self._log.checkpoint) is not None and stored.last_index == index:
             self._snapshots.compare_checkpoint(replica.checkpoint(), stored, len(failed))
+            if (machine := replica.class_machine) is not None:
+                records = self._log.records(index + 1, self._source.last_index + 1)
+                with _as_a_node():
+                    check_unfinished_switch(machine, records, self._log.skips.values())
         if not (is_recorded or is_compared or is_stored):
             return
         state, size_bytes = self._hash(replica)
