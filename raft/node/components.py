@@ -156,7 +156,9 @@ class Components:
         if self.listener.unflushed or self.listener.reading.end is not None:
             self.listener.flush()
         if self.turns.is_open:
-            if not self.turn.took_fast_path:
+            # A restored backup may need a switch, which should come before further writes.
+            is_revived = self.replica.revived_index == self.replica.last_applied
+            if is_revived or not self.turn.took_fast_path:
                 self.members.update()
                 self.versions.update()
                 self.self_check.memory.update()
@@ -295,7 +297,7 @@ class Components:
                     id=self.settings.id,
                 )
         if self.serving.failure is None:
-            self.checkpoints.finish()
+            self.checkpoints.write_durably()
         self.machine_calls.run("close", self.replica.close)
         # If a thread may still be writing, keep the directory locked until the process exits.
         if self.directory is not None and all(closed for closed, _ in results[: len(files)]):

@@ -133,10 +133,11 @@ def check_version_guards(plan: Plan, kind: type, schema: Schema) -> None:
         used = set(_names_used(kind, each.function, set(), with_guarded=True))
         is_served = each.is_command and each.stored_name in schema.commands
         if is_served and used & retired and "active_version" not in used:
+            remedy = "retire it" if schema is plan.schema else "give a new field another name"
             raise BadConfiguration(
                 f"{plan.name}.{min(used & retired)} is retired in version {schema.version}, but "
-                f"the command {each.name} still uses it, and would fail. Let that command itself "
-                "check self.active_version, or retire it"
+                f"the command {each.name} uses it, and would fail. Let that command itself check "
+                f"self.active_version, or {remedy}"
             )
 
 

@@ -204,7 +204,7 @@ class CoordinatedMachine(ObjectMachine):
         """See `Coordinated.enqueue`."""
         self._check_in_force()
         if self.is_migrating:
-            raise BadValue("a migration cannot enqueue a job; let it start a timer that does")
+            self._state.fail("a migration cannot enqueue a job; let it start a timer that does")
         options = {"delay": checks.seconds("delay", delay), "attempts": attempts}
         # As for a client's `put`, the command around the value takes one level.
         job = plain_of(value, "a job", DEPTH_LIMIT - 1)

@@ -205,6 +205,7 @@ class ObjectMachine:
     def _check_replays(self, stored: Schema) -> None:
         self.plan.abilities.check_replays(stored, self.plan.name)
         migrations.check_bodies(self.plan.name, self.plan.migrations, stored)
+        class_checks.check_version_guards(self.plan, type(self._instance), stored)
 
     def check_start(self, schema: bytes) -> None:
         """See `IClassMachine`."""
@@ -250,7 +251,6 @@ class ObjectMachine:
         migrations.check_versions(self.plan.name, self.plan.schema, stored)
         class_checks.check_retired_fields(self.plan, stored)
         class_checks.check_retired(self.plan, type(self._instance), stored)
-        class_checks.check_version_guards(self.plan, type(self._instance), stored)
 
     def switch_obstacle(self) -> str:
         """See `IClassMachine`."""
@@ -395,7 +395,7 @@ class ObjectMachine:
     def begin_nested(self) -> Callable[[], None]:
         """Begin a command within another one; return a function that undoes it if it raises."""
         if self.is_migrating:
-            raise BadValue("a migration cannot call a command, whose body may change later")
+            self._state.fail("a migration cannot call a command, whose body may change later")
         if self.active.format == 1:
             return lambda: None
         savepoint = self._state.savepoint()
@@ -433,9 +433,15 @@ class ObjectMachine:
 
     def _run(self, method: _Callable, given: Any) -> Value:
         state = self._state
-        state.last_row = NO_ROW
+        state.last_row, state.failure = NO_ROW, None
         try:
-            result = method.operation.function(self._instance, **method.typed(given))
+            try:
+                result = method.operation.function(self._instance, **method.typed(given))
+            except Exception:
+                if state.failure is None:
+                    raise
+            if state.failure is not None:
+                raise state.failure
             # Many commands return the row that they have stored, and that is checked already.
             row, rules, plain = state.last_row
             if row is not result or rules != method.result.rules or not method.reuses_row:

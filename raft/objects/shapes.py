@@ -7,6 +7,7 @@ form, which `msgspec.to_builtins` gives: a record is a dict, and a date or a Dec
 from __future__ import annotations
 
 import enum
+import inspect
 import math
 from collections import UserDict, UserList, UserString
 from collections.abc import Iterator, Mapping
@@ -252,10 +253,12 @@ def _record(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> S
         raise BadConfiguration(f"{path}: {kind.__name__} contains itself; refer to it by a key")
     if getattr(info, "array_like", False) or getattr(info, "tag", None) is not None:
         raise BadConfiguration(f"{path}: define {kind.__name__} without array_like and tag")
-    # The methods of `Refusal` hide those of a later exception class that adds no data.
-    later = kind.__mro__[kind.__mro__.index(Refusal) :] if issubclass(kind, Refusal) else ()
-    allowed = [each for each in later if each.__basicsize__ == Exception.__basicsize__]
-    for base in (each for each in kind.__mro__ if _holds_data(each) and each not in allowed):
+    # A refusal may have exception bases that add no data, unless their `__str__`, which would
+    # crash without `args`, is the one in use.
+    is_refusal = issubclass(kind, Refusal) and inspect.isfunction(kind.__str__)
+    for base in filter(_holds_data, kind.__mro__):
+        if is_refusal and base.__basicsize__ == Exception.__basicsize__:
+            continue
         raise BadConfiguration(
             f"{path}: {kind.__name__} inherits from {base.__name__}, whose data would be lost; "
             "remove that base class, and keep the data in a field"

@@ -18,7 +18,7 @@ import decimal
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from operator import attrgetter, is_not
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NoReturn, TypeVar
 
 import msgspec
 from attrs import Factory, define
@@ -30,7 +30,7 @@ from raft.objects.changes import Key
 from raft.objects.format_1 import InstanceConverter
 from raft.objects.keys import comparable
 from raft.objects.plan import Plan, StateField
-from raft.objects.retired import Retired, refuse, unusable_fields
+from raft.objects.retired import Retired, guard, unusable_fields
 from raft.objects.schema import Schema
 from raft.objects.shapes import to_plain
 from raft.objects.table import MISSING, SortedRows, Storage, Table
@@ -190,6 +190,7 @@ class State:
         undo: while a command runs, the table, key, former row and new row of each change.
         last_row: caches the conversion of the last stored row, in case the command returns it.
         progress: counts the rows that migrations have read or written.
+        failure: the error with which the running call has to end, even if it has caught it.
     """
 
     def __init__(self, plan: Plan, instance: Any) -> None:
@@ -197,6 +198,7 @@ class State:
         self.undo: list[tuple[TableStorage, Any, Any, Any]] | None = None
         self.last_row = NO_ROW
         self.progress = 0
+        self.failure: BadValue | None = None
         self._plan, self._instance = plan, instance
         self._scalars = [each for each in plan.fields if not each.is_table]
         self._tables = {
@@ -207,8 +209,10 @@ class State:
         self._names = [
             each.name for each in (*self._scalars, *(t.field for t in self._tables.values()))
         ]
+        self._paths = list(self._names)
+        """The names under which the fields can be read even if they are retired."""
         # With two more names the result is a tuple for any number of fields.
-        self._read = attrgetter(*self._names, "__class__", "__class__")
+        self._read = attrgetter(*self._paths, "__class__", "__class__")
         self._converters: dict[str, Converter] = {}
         self._contents: dict[int, tuple[Any, bytes]] = {}
         """By a field's position, a recent value with its bytes."""
@@ -259,11 +263,29 @@ class State:
                 erased = storage.rows
                 storage.reset()
                 _free(erased)
+                self._table_objects[name]._storage = storage
                 _assign(self._instance, storage.field.name, self._table_objects[name])
         for each in self._plan.fields:
             if each.stored_name in unusable_fields(active):
-                _assign(self._instance, each.name, Retired(f"{self._plan.name}.{each.name}"))
+                self._make_unusable(each)
         self._values = self._read(self._instance)
+
+    def _make_unusable(self, field: StateField) -> None:
+        self._paths[self._names.index(field.name)] = guard(type(self._instance), field.name)
+        self._read = attrgetter(*self._paths, "__class__", "__class__")
+        retired = Retired(f"{self._plan.name}.{field.name}", self.fail)
+        _assign(self._instance, field.name, retired)
+        if field.is_table:
+            # The object may refer to the table under a private name too.
+            self._table_objects[field.stored_name]._storage = retired
+
+    def fail(self, message: str) -> NoReturn:
+        """Raise `BadValue` for a mistake in the code, and fail the call even if it catches that.
+
+        A loop that skips bad rows would otherwise skip every row, and succeed.
+        """
+        self.failure = BadValue(message)
+        raise self.failure
 
     def checked_default(self, field: StateField, check: Callable[..., T], *default: Any) -> T:
         """Call `check` for a default, which may need the decimal context in which it was made."""
@@ -282,8 +304,10 @@ class State:
         """
         changed = [
             (name, before)
-            for name, before in zip(self._names, values or self._values, strict=False)
-            if getattr(self._instance, name, MISSING) is not before
+            for name, path, before in zip(
+                self._names, self._paths, values or self._values, strict=False
+            )
+            if getattr(self._instance, path, MISSING) is not before
         ]
         for name, before in changed:
             _assign(self._instance, name, before)
@@ -334,7 +358,11 @@ class State:
             self.undo = written = _WrittenTables(self)
             for storage in self._tables.values():
                 storage.decode = storage.counting_decode  # type: ignore[method-assign]
-            if run() is not None:
+            self.failure = None
+            result = run()
+            if self.failure is not None:
+                raise self.failure
+            if result is not None:
                 raise BadValue("it must return None; a coroutine or a generator would not run")
             effects = self.commit()[1]
             tables = sorted(each.field.stored_name for each in written.tables if each.is_active)
@@ -405,7 +433,7 @@ class State:
         None.
         """
         if type(before := self._values[at]) is Retired:
-            refuse(before)
+            before.refuse()
         if at >= len(self._scalars):
             kind = TypeError if self._active.format == 1 else BadValue
             raise kind(f"{self._names[at]} cannot be replaced; use its clear() and update()")

@@ -419,18 +419,8 @@ def _of_code(status: Facts) -> Iterator[Problem]:
             ("Correct the data, or the code in a new version: docs/howto/coordinated.md.", ""),
             ("Then resume or cancel each timer:", "raft timers resume NAME"),
         )
-    if error := status.get("migration_error"):
-        yield _problem(
-            "migration",
-            "",
-            f"The nodes still behave as the previous version, and the data is unchanged: {error}.",
-            *([("End the dispute before you change the code.", "")] if status["disputed"] else []),
-            (
-                "If it has failed, correct it or the data, and try it first on a stopped node:",
-                "raft replay --config NODE.toml --migrate",
-            ),
-            ("Once every node has the correction, try the switch again:", "raft upgrade finalize"),
-        )
+    if status.get("migration_error"):
+        yield _failed_migration(status)
     elif "switch" in status.get("paused", ()):
         yield _problem(
             "switch-paused", "", "The nodes still behave as the previous version.", again
@@ -444,6 +434,21 @@ def _of_code(status: Facts) -> Iterator[Problem]:
             f"{named}. The same statement may store different values.",
             ("Finish the upgrade as described in docs/howto/sqlite.md.", ""),
         )
+
+
+def _failed_migration(status: Facts) -> Problem:
+    error = status["migration_error"]
+    return _problem(
+        "migration",
+        "",
+        f"The nodes still behave as the previous version, and the data is unchanged: {error}.",
+        *([("End the dispute before you change the code.", "")] if status["disputed"] else []),
+        (
+            "If it has failed, correct it or the data, and try it first on a stopped node:",
+            "raft replay --config NODE.toml --migrate",
+        ),
+        ("Once every node has the correction, try the switch again:", "raft upgrade finalize"),
+    )
 
 
 def _no_majority(status: Facts) -> Problem:

@@ -198,6 +198,8 @@ class Replica:
         recovery: the record of the cluster's last recovery from a single survivor, or None.
         copied_index: the index of the last snapshot from another node that replaced the state, or
             0.
+        migrated_index: the last entry at which a migration has succeeded here, or 0. A call of
+            `apply` ends with such an entry.
         revived_index: the index of the last restore or recovery that this node applied, or 0.
         is_diverged: whether the state is known to differ from the cluster's. If so, nothing is
             applied or answered until the node stops.
@@ -244,7 +246,7 @@ class Replica:
         self.configuration = Configuration()
         self.configuration_index = 0
         self.recovery: RecoveryNote | None = None
-        self.copied_index = self.revived_index = self.marked_index = 0
+        self.copied_index = self.revived_index = self.marked_index = self.migrated_index = 0
         self._backup_time_us: int | None = None
         """The cluster time of a backup, from its restore until `_revive`."""
         self._clock, self._slice_seconds = clock, slice_seconds
@@ -1169,8 +1171,11 @@ class Replica:
             elif kind == Kind.VERSION:
                 self.versions.switch(decode_version(payload), index)
             elif kind == Kind.SCHEMA:
+                migrates = schemas.migrates(self.class_machine, payload)
                 if schemas.switch(self.schemas, payload, self._context):
                     self.skips.migration_error = ""
+                    if migrates:
+                        self.migrated_index, self._slice_ends = index, True
             elif kind == Kind.QUOTA:
                 # A backup may have brought back a version without quotas.
                 if self.quota is not None and self.quota.inherited_bytes is not None:

@@ -133,8 +133,8 @@ def check_unfinished_switch(
             f"entry {unfinished} of the log is a switch with a migration that this node has not "
             "completed, and this code has another schema than that switch, so the migration could "
             "lose data. Run the release that asked for the switch until the node has applied it. "
-            f"If no node can apply it, raft skip {unfinished} (docs/howto/skip.md), and then start "
-            "this code"
+            f"If entry {unfinished} itself stops every node, start this one with --hold, run raft "
+            f"skip {unfinished} unless that is done (docs/howto/skip.md), and then start this code"
         )
 
 

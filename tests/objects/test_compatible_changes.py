@@ -477,7 +477,14 @@ def test_a_record_that_inherits_from_a_built_in_type_is_refused(base):
 
 
 @pytest.mark.parametrize(
-    "base", ["Refusal", "Refusal, ValueError", "abc.ABC", "typing.Generic[typing.AnyStr]"]
+    "base",
+    [
+        "Refusal",
+        "Refusal, ValueError",
+        "ValueError, Refusal",
+        "abc.ABC",
+        "typing.Generic[typing.AnyStr]",
+    ],
 )
 def test_a_record_may_have_a_base_without_data(base):
     row = "import abc, typing\n@dataclasses.dataclass(frozen=True)\n"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import itertools
 import math
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -102,6 +103,11 @@ class Corrected(Renamed):
 
 def add(cluster, name):
     cluster.write(["add", {"name": name, "age": 36}])
+
+
+def ignoring_errors(work):
+    with suppress(Exception):
+        return work()
 
 
 def restart_all(cluster):
@@ -923,6 +929,11 @@ def test_a_command_that_uses_a_migrated_field_in_every_version_is_refused():
         lambda self: setattr(self, "count", self.count + 1),
         lambda self: f"{self.count}",
         lambda self: self.count == 0,
+        lambda self: self.count is None,
+        lambda self: self.people.get(self.count),
+        lambda self: getattr(self, "guests", None),
+        lambda self: ignoring_errors(lambda: self.guests.clear()),
+        lambda self: ignoring_errors(lambda: self.count) or 1 // 0,
     ],
 )
 def test_a_use_of_a_migrated_field_fails_instead_of_being_lost(hotel, use, logged_texts):
@@ -941,6 +952,129 @@ def test_a_use_of_a_migrated_field_fails_instead_of_being_lost(hotel, use, logge
     assert any("is retired, and the class has a migration" in each for each in logged_texts)
     restart_all(hotel)
     assert (hotel.read(["state"]), hotel.failures()) == ([1, 0, ["Lovelace"]], {})
+
+
+@pytest.mark.parametrize("slots", [False, True])
+def test_a_migrated_field_fails_only_in_its_own_object_and_not_in_its_repr(slots):
+    @define(slots=slots)
+    class Shop(Replicated, version=2, retired=["old"]):
+        old: int = 7
+
+        @migration(2)
+        def move(self) -> None: ...
+
+        @query
+        def peek(self) -> int:
+            return self.old
+
+        @query
+        def show(self) -> str:
+            return repr(self)
+
+    with SimCluster(Shop) as cluster:
+        with pytest.raises(CommandFailed):
+            cluster.read(["peek"])
+        assert cluster.read(["show"]).endswith("Shop(old=<retired>)")
+    assert (Shop().old, Shop(old=3).old) == (7, 3)
+
+
+def test_a_migrated_table_cannot_be_used_through_a_private_attribute():
+    @define(slots=False)
+    class Shop(Replicated, version=2, retired=["old"]):
+        old: Table[int, int] = Factory(Table)
+
+        def __attrs_post_init__(self):
+            self._by_kind = {"order": self.old}
+
+        @migration(2)
+        def move(self) -> None: ...
+
+        @command
+        def put(self) -> None:
+            self._by_kind["order"][1] = 1
+
+    with SimCluster(Shop) as cluster, pytest.raises(CommandFailed):
+        cluster.write(["put"])
+
+
+def test_a_migration_fails_even_if_it_catches_the_error_for_calling_a_command(hotel):
+    @define
+    class Skipping(Renamed):
+        @migration(2)
+        def split_names(self) -> None:
+            for guest in self.guests.values():
+                with suppress(ValueError):
+                    self.add(guest.name, guest.age)
+
+    roll_out(hotel, Skipping)
+    assert "cannot call a command" in hotel.nodes[hotel.leader].status()["migration_error"]
+    assert hotel.read(["state"]) == [0, 1, []]
+
+
+def test_a_new_field_cannot_have_the_name_of_a_migrated_one_in_the_log(hotel):
+    @define
+    class Retiring(Renamed, retired=["guests", "calls"]):
+        calls: int = 0
+
+        @command
+        def ring(self) -> None: ...
+
+    @define
+    class Deleted(Renamed):
+        @command
+        def ring(self) -> None: ...
+
+    @define
+    class Reusing(Renamed):
+        calls: int = 0
+
+        @command
+        def ring(self) -> None:
+            self.calls += 1
+
+    for code in (Renamed, Retiring, Deleted):
+        roll_out(hotel, code)
+    with pytest.raises(BadConfiguration, match="give a new field another name"):
+        hotel.install("n1", Reusing)
+
+
+def test_new_code_starts_after_a_crash_right_behind_a_migration():
+    @define
+    class Crashing(Renamed):
+        @command
+        def pay(self) -> None:
+            raise PermissionError
+
+    @define
+    class Fixed(Renamed):
+        paid: int = 0
+
+        @command
+        def pay(self) -> None:
+            self.paid += 1
+
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        add(hotel, "Ada Lovelace")
+        roll_out(hotel, Crashing)
+        # These use up the checkpoints that a node may write without a pause.
+        for _ in range(40):
+            add(hotel, "Ada Lovelace")
+        hotel.run(hotel.caller.finalize_upgrade())
+        hotel.caller.write(["pay"]).addErrback(lambda _: None)
+        hotel.until(lambda: len(hotel.failures()) >= 2)
+        for id in sorted(hotel.nodes):
+            hotel.install(id, Fixed)
+        hotel.advance(3)
+        assert (hotel.read(["state"])[0], hotel.failures()) == (1, {})
+
+
+def test_no_write_comes_between_a_restore_and_its_migration(hotel, tmp_path):
+    hotel.run(hotel.caller.backup(tmp_path / "backup"))
+    roll_out(hotel, Renamed)
+    hotel.run(hotel.caller.restore(tmp_path / "backup", replace=True))
+    add(hotel, "Grace Hopper")
+    replica = hotel.nodes[hotel.leader].replica
+    assert replica.migrated_index == replica.revived_index + 1
 
 
 def test_nodes_agree_while_they_go_back_to_code_that_has_not_retired_a_field(hotel):

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from threading import Lock
 from typing import Final
 
-from attrs import define
+from attrs import Factory, define
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -121,6 +122,8 @@ class CheckpointWriter:
     written_index: int = 0
     _paid_until: float = float("-inf")
     """Each write advances this time by one period, which limits the rate of writes."""
+    _lock: Lock = Factory(Lock)
+    _stored_index: int = 0
 
     def write(self, now: float) -> None:
         """Start writing the current state's digest and log index to the checkpoint file.
@@ -132,7 +135,14 @@ class CheckpointWriter:
             return
         self._paid_until = max(self._paid_until, now - BURST * PERIOD_SECONDS) + PERIOD_SECONDS
         self.due, self.written_index = float("inf"), checkpoint.last_index
-        self.in_thread(self.directory.write_checkpoint, checkpoint, False).addBoth(self._written)
+        self.in_thread(self._store, checkpoint, False).addBoth(self._written)
+
+    def _store(self, checkpoint: Checkpoint, is_synced: bool) -> None:
+        with self._lock:
+            # `write_durably` may have overtaken the thread.
+            if checkpoint.last_index >= self._stored_index:
+                self.directory.write_checkpoint(checkpoint, is_synced)
+                self._stored_index = checkpoint.last_index
 
     def _current(self) -> Checkpoint | None:
         # With `hold` the log is not replayed, so the stored checkpoint is the later one.
@@ -151,11 +161,11 @@ class CheckpointWriter:
         if context.turns.is_open and is_behind and now >= self.due:
             self.write(now)
 
-    def finish(self) -> None:
-        """Write the final checkpoint durably. It blocks, and no other write may be running."""
+    def write_durably(self) -> None:
+        """Write and fsync the checkpoint, after a migration or as the node stops. It blocks."""
         if (checkpoint := self._current()) is not None:
             try:
-                self.directory.write_checkpoint(checkpoint, True)
+                self._store(checkpoint, True)
             except OSError as error:
                 _log.warn(
                     "The checkpoint of the state digest was not written: {error}. The next start "

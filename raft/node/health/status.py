@@ -313,8 +313,6 @@ def _plain(parts: Parts, usage: Mapping[str, object]) -> dict[str, Any]:
         "target": [member.id for member in server.configuration.target],
         "removed": is_removed,
         "members": _members(parts),
-        "machine_held": context.settings.hold,
-        "skipped": sorted(replica.skips.done),
         **_of_machine(parts),
         "machine_version": replica.versions.active,
         "machine_versions": list(parts.versions.span_of(context.id) or ()),
@@ -458,6 +456,8 @@ def _of_machine(parts: Parts) -> dict[str, object]:
         "ticks": parts.ticks is not None and parts.ticks.is_paused,
     }
     return {
+        "machine_held": parts.context.settings.hold,
+        "skipped": sorted(replica.skips.done),
         "paused": [name for name, is_paused in found.items() if is_paused],
         "migration_error": error if upgrades.has_switch else "",
         "timer_count": timer_count,

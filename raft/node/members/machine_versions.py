@@ -338,13 +338,16 @@ class MachineVersions:
         """Append the switch to this node's schema, once the earlier terms are applied.
 
         One with a migration also waits until the members' states are compared at `due_index`,
-        because the nodes may not know yet that they are in dispute.
+        because the nodes may not know yet that they are in dispute. A restore makes them equal.
         """
         context, machine, now = self.context, self.context.replica.schemas, self.context.clock()
         is_current = context.replica.last_applied_term == context.server.current_term
         if machine is None or not is_current or now < self._not_before:
             return
-        if self.upgrades.has_migration and not self.divergence.is_settled(due_index):
+        is_settled = due_index == context.replica.revived_index
+        if self.upgrades.has_migration and not (
+            is_settled or self.divergence.is_settled(due_index)
+        ):
             self._due_index = due_index
             self._await_digests(due_index)
             return
@@ -354,6 +357,9 @@ class MachineVersions:
 
         def answer(_: object) -> None:
             self._switch_answered(term)
+            if not self.upgrades.has_new_schema:
+                # The switch after a restore must not wait.
+                self._not_before = 0.0
             context.turns.review()
 
         self.pending.write(Batch([switch_payload(machine)], self._not_before, answer, Kind.SCHEMA))

@@ -42,6 +42,7 @@ class Applying:
     Attributes:
         leader_commit: the highest commit index that a leader has announced.
         marked: called when the last applied entry requests a checksum of the state.
+        migrated: called when the last applied entry has run a migration.
         is_watched: returns whether a query is waiting for the state to change.
         is_incomparable: returns whether the digests of an entry may never give a majority.
     """
@@ -53,6 +54,7 @@ class Applying:
     staleness: Staleness
     leader_commit: int = 0
     marked: Callable[[], object] = bool
+    migrated: Callable[[], object] = bool
     is_watched: Callable[[], object] = bool
     is_incomparable: Callable[[int], bool] = bool
     _begun: tuple[int, int, bytes, int] = NOTHING_BEGUN
@@ -226,6 +228,8 @@ class Applying:
                 writes.applied(applied.first_result, applied.results, context.clock())
             if replica.marked_index == replica.last_applied >= following:
                 self.marked()
+            if replica.migrated_index == replica.last_applied >= following:
+                self.migrated()
             if replica.last_applied + 1 < reached:
                 # Keep the records, since rereading them from disk could use up every turn.
                 self._begun = (replica.last_applied + 1, reached, records, applied.offset)
