@@ -87,9 +87,9 @@ async def announce(c: Coordination, service: str, address: str) -> None:
     while True:  # an outage may end the lease
         with suppress(LeaseLost, Timeout):
             async with c.lease(seconds=10) as lease:
-                await c.set(f"services/{service}/{address}", address, lease=lease)
+                await c.set(f"services/{service}/{lease.id}", address, lease=lease)
                 await lease.lost
 
 
 async def discover(c: Coordination, service: str) -> list[str]:
-    return [address for _, address, _ in await c.scan(f"services/{service}/")]
+    return sorted({address for _, address, _ in await c.scan(f"services/{service}/")})

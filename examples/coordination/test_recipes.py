@@ -67,6 +67,11 @@ def test_a_server_is_listed_while_it_can_be_reached(raft_cluster: InProcessClust
         return raft_cluster.run(recipes.discover(c, "api"))
 
     assert listed_later() == ["a:80"]
+    second = ensureDeferred(recipes.announce(c, "api", "a:80"))
+    second.addErrback(lambda failure: failure.trap(CancelledError))
+    assert listed_later() == ["a:80"]
+    second.cancel()
+    assert listed_later() == ["a:80"]
     raft_cluster.cut_off(server)
     assert listed_later() == []
     raft_cluster.heal()

@@ -59,6 +59,11 @@ class SkipPlan:
         keys = "last_applied", "checkpoint_index"
         return [row.id for row in self.rows if any(_number(row, at) >= self.index for at in keys)]
 
+    def is_skipped(self) -> bool:
+        """Return whether a node has already skipped the entry."""
+        lists = [row.status.get("skipped") for row in self.rows if row.status is not None]
+        return any(isinstance(each, list) and self.index in each for each in lists)
+
     def silent(self) -> list[str]:
         """Return the nodes that did not answer the request for their status."""
         return [row.id or row.address for row in self.rows if row.status is None]
@@ -175,8 +180,13 @@ def check(plan: SkipPlan, force: bool) -> None:
     """Refuse a skip that would stop healthy nodes, unless it is forced.
 
     Raises:
-        Refused: a node has already applied the entry.
+        Refused: a node has already applied or skipped the entry.
     """
+    if plan.is_skipped() and not force:
+        raise Refused(
+            f"entry {plan.index} is skipped already; a node with --hold learns that as it catches "
+            "up, and can then be restarted without it"
+        )
     if (past := plan.past()) and not force:
         raise Refused(
             f"entry {plan.index} was already applied by {', '.join(past)}: run the same "

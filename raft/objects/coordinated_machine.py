@@ -294,9 +294,12 @@ class CoordinatedMachine(ObjectMachine):
             # Name the application's line, also for the KeyError of a table.
             package = os.path.dirname(os.path.dirname(__file__)) + os.sep
             place = where(error, outside=(package, "<frozen "))
+            problem = f"failed with {reason}{safe_detail(error)} in {place}"
+            if reason == "unknown-command":
+                problem = "has a retired command; cancel it, or bring that command back"
             if self.is_new_message(f"timer {place}"):
-                text = "The timer {name!r} failed with {reason} in {where}; it is tried each minute"
-                _log.warn(text, name=name, reason=reason + safe_detail(error), where=place)
+                text = "The timer {name!r} {problem}; it is tried each minute"
+                _log.warn(text, name=name, problem=problem)
         return reason
 
     def skipped(self, command: Value, context: Context) -> bool:

@@ -45,7 +45,7 @@ class Asked:
             "last_applied": self.applied[address],
             "checkpoint_index": self.checkpoints[address],
         }
-        return {"id": id, **indexes, "members": []}
+        return {"id": id, **indexes, "skipped": self.skipped, "members": []}
 
     def skip(self, index: int, timeout: float) -> Deferred[int]:
         self.skipped.append(index)
@@ -126,6 +126,11 @@ def test_a_checkpoint_shows_that_a_held_node_has_applied_it(asked, capsys):
     asked.checkpoints[C] = 57
     assert typed("57", "--yes") == 1
     assert "already applied by c:" in capsys.readouterr().err
+
+
+def test_a_second_skip_says_that_it_is_done(asked, capsys):
+    assert (typed("57", "--yes"), typed("57", "--yes")) == (0, 1)
+    assert "is skipped already" in capsys.readouterr().err
 
 
 def test_who_does_not_answer_is_named(asked: Asked, capsys: pytest.CaptureFixture[str]) -> None:

@@ -367,3 +367,14 @@ def test_there_is_no_timer_to_cancel_before_the_switch():
         assert cluster.write(["pay"]) is False
         cluster.advance(3)
         assert (cluster.failures(), cluster.problems()) == ({}, [])
+
+
+def test_the_log_says_what_to_do_about_a_timer_of_a_retired_command(logged_texts):
+    @define
+    class Retiring(Relay, retired=["fail"]): ...
+
+    with Deployment(Relay) as cluster:
+        cluster.write(["start"])
+        roll_out(cluster, Retiring)
+        cluster.advance(90)
+    assert any("'failing' has a retired command; cancel it" in each for each in logged_texts)

@@ -1038,7 +1038,10 @@ def test_a_new_field_cannot_have_the_name_of_a_migrated_one_in_the_log(hotel):
         hotel.install("n1", Reusing)
 
 
-def test_new_code_starts_after_a_crash_right_behind_a_migration():
+def test_new_code_starts_after_a_crash_right_behind_a_migration(monkeypatch):
+    monkeypatch.setattr("raft.node.health.checkpoints.PERIOD_SECONDS", 1e6)
+    monkeypatch.setattr("raft.node.health.checkpoints.BURST", 0)
+
     @define
     class Crashing(Renamed):
         @command
@@ -1056,9 +1059,6 @@ def test_new_code_starts_after_a_crash_right_behind_a_migration():
     with Deployment(Hotel, upgrades="manual") as hotel:
         add(hotel, "Ada Lovelace")
         roll_out(hotel, Crashing)
-        # These use up the checkpoints that a node may write without a pause.
-        for _ in range(40):
-            add(hotel, "Ada Lovelace")
         hotel.run(hotel.caller.finalize_upgrade())
         hotel.caller.write(["pay"]).addErrback(lambda _: None)
         hotel.until(lambda: len(hotel.failures()) >= 2)

@@ -90,6 +90,7 @@ def test_django_sells_each_seat_once_and_its_worker_sends_the_mails(shop):
         (status, paid), *others = sorted(pool.map(ask, ["POST"] * 4, ["/seats/A1"] * 4))
     assert ask("POST", f"/orders/{paid}/payment")[0] == status == 200
     assert (others, ask("POST", "/seats/A2", "")[0]) == ([(409, None)] * 3, 400)
+    assert ask("POST", "/seats/A2", "email=" + "a" * 300_000)[0] == 400
     _, unpaid = ask("POST", "/seats/A2")
     assert is_mailed(paid, "paid"), log.read_text()
     assert is_mailed(unpaid, "expired"), log.read_text()

@@ -19,8 +19,10 @@ def answer(call: Callable[[], object]) -> JsonResponse:
 
 @require_POST
 def reserve(request: HttpRequest, seat: str) -> JsonResponse:
-    if not (email := request.POST.get("email")):
-        return JsonResponse({"error": "email is missing"}, status=400)
+    email = request.POST.get("email", "")
+    # A job has a size limit. Beyond it, the reservation could neither be paid nor expire.
+    if not 0 < len(email) <= 254:
+        return JsonResponse({"error": "email must have 1 to 254 characters"}, status=400)
     return answer(lambda: tickets.reserve(seat, email, settings.RESERVATION_SECONDS))
 
 
