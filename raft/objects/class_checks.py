@@ -123,22 +123,36 @@ def check_retired(plan: Plan, kind: type, stored: Schema) -> None:
             )
 
 
-def check_version_guards(plan: Plan, kind: type, schema: Schema) -> None:
-    """Raise `BadConfiguration` if a command would fail under `schema`, at a retired field.
+def check_version_guards(plan: Plan, kind: type) -> None:
+    """Raise `BadConfiguration` if a command would fail at a retired field.
 
     A command that names `active_version` is assumed to avoid that use.
     """
+    schema = plan.schema
     retired = {each.name for each in plan.fields if each.stored_name in unusable_fields(schema)}
     for each in plan.operations.values() if retired else ():
         used = set(_names_used(kind, each.function, set(), with_guarded=True))
         is_served = each.is_command and each.stored_name in schema.commands
         if is_served and used & retired and "active_version" not in used:
-            remedy = "retire it" if schema is plan.schema else "give a new field another name"
             raise BadConfiguration(
                 f"{plan.name}.{min(used & retired)} is retired in version {schema.version}, but "
                 f"the command {each.name} uses it, and would fail. Let that command itself check "
-                f"self.active_version, or {remedy}"
+                "self.active_version, or retire it"
             )
+
+
+def check_reused_names(plan: Plan, stored: Schema) -> None:
+    """Raise `BadConfiguration` if a field has the name of one that is unusable under `stored`.
+
+    A write to a new field is discarded under an older schema, but one to that name would fail.
+    """
+    for name in sorted(unusable_fields(stored) & plan.schema.state.keys()):
+        raise BadConfiguration(
+            f"{plan.name}.{name} was retired in version {stored.version} of the stored data, and a "
+            "class with a migration cannot use such a name again; keep it retired, and give a new "
+            "field another name. If the switch to that version has stopped the nodes, skip it "
+            "first (docs/howto/skip.md)"
+        )
 
 
 def _erased(plan: Plan, stored: Schema) -> list[str]:

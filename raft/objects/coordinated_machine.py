@@ -287,6 +287,8 @@ class CoordinatedMachine(ObjectMachine):
         """
         self._operations = []
         reason = str(error.reason) if type(error) is CommandError else class_name(error)
+        # The application's text may have a lone surrogate, which cannot be stored.
+        reason = reason.encode(errors="replace").decode()
         if self.is_refusal(error):
             self._atomically(context, self.timers.cancel, name)
         else:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import decimal
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
+from threading import get_ident
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -27,6 +28,7 @@ from raft.objects.calls import BAD_ARGUMENT
 from raft.objects.changes import ChangeLog
 from raft.objects.methods import Refusal
 from raft.objects.plan import Operation, plan_of
+from raft.objects.retired import unusable_fields
 from raft.objects.schema import FORMAT as SCHEMA_FORMAT
 from raft.objects.schema import Schema, Signature
 from raft.objects.shapes import PLAIN_ERRORS, Shape, from_plain, strict_type, to_plain
@@ -155,7 +157,7 @@ class ObjectMachine:
         """Take over `instance`; raise `BadConfiguration` if its class cannot be replicated."""
         self.plan = plan = plan_of(type(instance))
         class_checks.check_instance(plan, instance)
-        class_checks.check_version_guards(plan, type(instance), plan.schema)
+        class_checks.check_version_guards(plan, type(instance))
         self.schema, self.active_schema = plan.schema.encode(), b""
         self.abilities = plan.abilities.encode() + b"%d" % migrations.oldest(plan.migrations)
         self.validators = describe_validators({it.stored_name: it.types[-1] for it in plan.fields})
@@ -205,7 +207,7 @@ class ObjectMachine:
     def _check_replays(self, stored: Schema) -> None:
         self.plan.abilities.check_replays(stored, self.plan.name)
         migrations.check_bodies(self.plan.name, self.plan.migrations, stored)
-        class_checks.check_version_guards(self.plan, type(self._instance), stored)
+        class_checks.check_reused_names(self.plan, stored)
 
     def check_start(self, schema: bytes) -> None:
         """See `IClassMachine`."""
@@ -433,7 +435,7 @@ class ObjectMachine:
 
     def _run(self, method: _Callable, given: Any) -> Value:
         state = self._state
-        state.last_row, state.failure = NO_ROW, None
+        state.last_row, state.failure, state.thread = NO_ROW, None, get_ident()
         try:
             try:
                 result = method.operation.function(self._instance, **method.typed(given))
@@ -591,7 +593,9 @@ class ObjectMachine:
         """See `IClassMachine`."""
         found = Schema.decode(schema)
         is_current = bool(self.active_schema) and not migrations.due(found, self.active)
-        return is_current and self.active.covers(found)
+        # A member may have a new field with the name of one that was deleted since.
+        keeps_names = unusable_fields(found) <= {*self.active.retired}
+        return is_current and keeps_names and self.active.covers(found)
 
 
 class _Head(NamedTuple):

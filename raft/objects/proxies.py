@@ -113,9 +113,10 @@ class _Proxy(Remote):
     _is_conditional = False
 
     def _connect(self, via: Any, timeout: float | None) -> None:
-        kinds = [each for each in type(self).__mro__ if not issubclass(each, Remote)]
+        bases = [each for each in type(self).__mro__ if not issubclass(each, Remote)]
+        kinds = [each for each in bases if issubclass(each, Replicated)]
         name = type(self).__name__
-        if not issubclass(kinds[0], Replicated):
+        if not kinds:
             raise BadConfiguration(f"write `class {name}(..., YourReplicatedClass): ...`")
         if getattr(via, "has_sessions", True) is False:
             raise BadConfiguration(f"{name} needs a client with sessions, as it has by default")
@@ -162,6 +163,7 @@ class _Proxy(Remote):
         Raises:
             BadConfiguration: the class is not `Coordinated`, or the value is no hold or item.
                 That includes None, which `try_acquire` returns if another client has the lock.
+                Or an attribute of this object replaces a method.
         """
         for name, given, needed in (
             ("holding", holding, "lease"),
@@ -173,6 +175,12 @@ class _Proxy(Remote):
                 wanted = "the hold of an acquired lock" if name == "holding" else "a queue's item"
                 found = "None" if given is None else f"a {type(given).__name__}"
                 raise BadConfiguration(f"{name}= needs {wanted}, not {found}")
+        is_conditional = holding is not _UNCHANGED or finishing is not _UNCHANGED
+        for name in vars(self).keys() & self._plan.operations if is_conditional else ():
+            raise BadConfiguration(
+                f"{name} is an attribute of this proxy object, and would be called without the "
+                "condition; override it as a method of the proxy's class"
+            )
         other: Any = Replicated.__new__(type(self))  # type: ignore[type-var]
         other.__dict__.update(self.__dict__)
         other._connect(self._via, self._timeout if timeout is None else timeout)

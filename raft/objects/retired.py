@@ -5,19 +5,30 @@ change. But a migration may have moved the field's data. A command that still us
 then succeed, and its change would be lost. Whether a use fails depends only on the schema in force,
 because nodes with different code must agree.
 
-Such a field holds a `Retired`. A `_Guard` in the class fails each read of it, and the commit of a
-command fails if the field was assigned.
+Such a field holds a `Retired`, on which operators raise. That misses `is`, and the error can be
+caught, so a `_Guard` in the class also fails a call whose code reads the field by name. Loggers and
+debuggers inspect the object on some nodes only, and must not change the outcome of a call.
 """
 
 from __future__ import annotations
 
 import inspect
+import re
 import sys
 from collections.abc import Callable
-from typing import Any, NoReturn
+from types import FrameType
+from typing import Any, Final, NoReturn
 
 from raft.objects.schema import Schema
 from raft.objects.table import MISSING
+from raft.objects.values import BadValue
+
+_OPERATIONS: Final = (
+    "bool len iter reversed contains getitem setitem delitem lt le gt ge str format "
+    "int float index add radd sub rsub mul rmul"
+).split()
+_INSPECTING: Final = re.compile(r"__(\w*repr|str|format|eq|hash|getstate)__")
+"""The methods through which a library inspects an object, and the functions within them."""
 
 
 def unusable_fields(active: Schema) -> set[str]:
@@ -29,24 +40,39 @@ class Retired:
     """The value of an unusable field. It also replaces the storage of an unusable table."""
 
     def __init__(self, path: str, fail: Callable[[str], NoReturn]) -> None:
-        self._path, self._fail = path, fail
+        self._fail = fail
+        self._message = (
+            f"{path} is retired, and the class has a migration, so no method can use it. To "
+            "correct a command, raise version, and keep the failing use while self.active_version "
+            "is lower"
+        )
 
     def __repr__(self) -> str:
         return "<retired>"
+
+    def __eq__(self, other: object) -> bool:
+        return type(other) is Retired or refuse(self)
+
+    def __hash__(self) -> int:
+        refuse(self)
+
+    def __deepcopy__(self, memo: object) -> Retired:
+        return self
 
     def __getattr__(self, name: str) -> Any:
         # Libraries probe for special attributes.
         if name.startswith("_"):
             raise AttributeError(name)
-        self.refuse()
+        refuse(self)
 
-    def refuse(self) -> NoReturn:
-        """Fail the running call."""
-        self._fail(
-            f"{self._path} is retired, and the class has a migration, so no method can use it. To "
-            "correct a command, raise version, and keep the failing use while self.active_version "
-            "is lower"
-        )
+
+def refuse(retired: Retired, *_: object) -> NoReturn:
+    """Raise the error for a use of a retired field."""
+    raise BadValue(retired._message)
+
+
+for _each in _OPERATIONS:
+    setattr(Retired, f"__{_each}__", refuse)
 
 
 def guard(kind: type, name: str) -> str:
@@ -74,10 +100,16 @@ class _Guard:
                 raise AttributeError(self._name)
             return self._member
         value = self._storage.__get__(instance, owner)
-        # Only some nodes may print the object, so its generated `__repr__` must not fail the call.
-        if type(value) is Retired and sys._getframe(1).f_code.co_name != "__repr__":
-            value.refuse()
+        if type(value) is Retired and self._is_use(sys._getframe(1), type(instance)):
+            value._fail(value._message)
         return value
+
+    def _is_use(self, reader: FrameType, kind: type) -> bool:
+        """Return whether `reader` is code of the application that names the field to use it."""
+        code, module = reader.f_code, str(reader.f_globals.get("__name__"))
+        packages = {each.__module__.partition(".")[0] for each in kind.__mro__} - {"raft"}
+        is_own = module.partition(".")[0] in packages
+        return is_own and self._name in code.co_names and not _INSPECTING.search(code.co_qualname)
 
     def __set__(self, instance: object, value: object) -> None:
         self._storage.__set__(instance, value)

@@ -18,6 +18,7 @@ import decimal
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from operator import attrgetter, is_not
+from threading import get_ident
 from typing import Any, Final, NoReturn, TypeVar
 
 import msgspec
@@ -30,7 +31,7 @@ from raft.objects.changes import Key
 from raft.objects.format_1 import InstanceConverter
 from raft.objects.keys import comparable
 from raft.objects.plan import Plan, StateField
-from raft.objects.retired import Retired, guard, unusable_fields
+from raft.objects.retired import Retired, guard, refuse, unusable_fields
 from raft.objects.schema import Schema
 from raft.objects.shapes import to_plain
 from raft.objects.table import MISSING, SortedRows, Storage, Table
@@ -93,6 +94,7 @@ class TableStorage(Storage):
         """Encode keys and rows according to the schema `active` from now on."""
         self.is_active = self.field.stored_name in active.state
         self._checks_keys = active.format > 1
+        self.is_format_1 = active.format == 1
         self._keys, self.values = converters_of(self.field, active, self._owner)
         self._uses_default_decimals = self.values.runs_code and active.format > 1
         self._has_text_keys = self.field.types[0] is str and self._keys.is_in_force
@@ -191,6 +193,7 @@ class State:
         last_row: caches the conversion of the last stored row, in case the command returns it.
         progress: counts the rows that migrations have read or written.
         failure: the error with which the running call has to end, even if it has caught it.
+        thread: the id of the thread that runs that call.
     """
 
     def __init__(self, plan: Plan, instance: Any) -> None:
@@ -199,6 +202,7 @@ class State:
         self.last_row = NO_ROW
         self.progress = 0
         self.failure: BadValue | None = None
+        self.thread = 0
         self._plan, self._instance = plan, instance
         self._scalars = [each for each in plan.fields if not each.is_table]
         self._tables = {
@@ -284,8 +288,10 @@ class State:
 
         A loop that skips bad rows would otherwise skip every row, and succeed.
         """
-        self.failure = BadValue(message)
-        raise self.failure
+        error = BadValue(message)
+        if get_ident() == self.thread:
+            self.failure = error
+        raise error
 
     def checked_default(self, field: StateField, check: Callable[..., T], *default: Any) -> T:
         """Call `check` for a default, which may need the decimal context in which it was made."""
@@ -355,10 +361,10 @@ class State:
             if before.format < during.format:
                 self.drop_unknown_fields()
             self.use_schema(during)
-            self.undo = written = _WrittenTables(self)
+            self.undo = written = _WrittenTables(self, during.retired)
             for storage in self._tables.values():
                 storage.decode = storage.counting_decode  # type: ignore[method-assign]
-            self.failure = None
+            self.failure, self.thread = None, get_ident()
             result = run()
             if self.failure is not None:
                 raise self.failure
@@ -433,7 +439,7 @@ class State:
         None.
         """
         if type(before := self._values[at]) is Retired:
-            before.refuse()
+            refuse(before)
         if at >= len(self._scalars):
             kind = TypeError if self._active.format == 1 else BadValue
             raise kind(f"{self._names[at]} cannot be replaced; use its clear() and update()")
@@ -645,12 +651,18 @@ def _raised(name: str, check: Callable[[bytes], object], values: Iterable[bytes]
 class _WrittenTables(list[Any]):
     """Replaces the undo log during a migration, and remembers only which tables were written."""
 
-    def __init__(self, state: State) -> None:
+    def __init__(self, state: State, retired: tuple[str, ...]) -> None:
         self.tables: set[TableStorage] = set()
-        self._state = state
+        self._state, self._retired = state, retired
 
     def append(self, change: Any) -> None:
-        self.tables.add(change[0])
+        table, _, _, row = change
+        # Such a table keeps its former type, so a row would lose the fields that it has gained.
+        if row is not MISSING and table.field.stored_name in self._retired:
+            self._state.fail(
+                f"it stores a row in {table.field.name}, which it retires; store it in a new table"
+            )
+        self.tables.add(table)
         self._state.progress += 1
 
 

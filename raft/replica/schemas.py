@@ -132,9 +132,10 @@ def check_unfinished_switch(
         raise BadConfiguration(
             f"entry {unfinished} of the log is a switch with a migration that this node has not "
             "completed, and this code has another schema than that switch, so the migration could "
-            "lose data. Run the release that asked for the switch until the node has applied it. "
-            f"If entry {unfinished} itself stops every node, start this one with --hold, run raft "
-            f"skip {unfinished} unless that is done (docs/howto/skip.md), and then start this code"
+            f"lose data. If entry {unfinished} has stopped the nodes, start every node with "
+            f"--hold, run raft skip {unfinished} (docs/howto/skip.md), and only then start this "
+            "code on any; if that is done, this node needs --hold until it has caught up. "
+            "Otherwise run the release that asked for the switch until the node has applied it"
         )
 
 

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import copy
+
 import attrs
 import pytest
 from attrs import Factory, define
 
-from raft.errors import BadBackup, BadConfiguration, CommandFailed, Overloaded
+from raft.errors import BadBackup, BadConfiguration, CommandError, CommandFailed, Overloaded
 from raft.interfaces import IStateMachine
 from raft.node.recovery.restorations import Restorations
 from raft.node.requests.pending import PendingRequests
 from raft.objects import BlockingProxy, Coordinated, Replicated, Table, command, query
 from raft.replica import Replica
 from raft.replica.snapshot_format import Header, wrap
+from raft.testing import SimCluster
 from tests.node.deployment import Deployment, roll_out
 
 LIKE_A_NAN = (203, -1, -8, 0, 0, 0, 0, 0, 0)
@@ -378,3 +381,59 @@ def test_the_log_says_what_to_do_about_a_timer_of_a_retired_command(logged_texts
         roll_out(cluster, Retiring)
         cluster.advance(90)
     assert any("'failing' has a retired command; cancel it" in each for each in logged_texts)
+
+
+@pytest.mark.parametrize("copied", [copy.copy, copy.deepcopy])
+def test_a_copy_of_a_table_is_no_part_of_the_state(copied):
+    @define
+    class Copying(Relay):
+        @command
+        def move(self) -> tuple[list[str], list[str]]:
+            self.received["a"] = ()
+            old = copied(self.received)
+            self.received.clear()
+            old["b"] = ()
+            return list(old), list(self.received)
+
+    with SimCluster(Copying) as cluster:
+        assert cluster.write(["move"]) == [["a", "b"], []]
+
+
+def test_setdefault_returns_no_list_whose_changes_would_be_lost():
+    @define
+    class Appending(Relay):
+        @command
+        def add(self) -> None:
+            self.received.setdefault("a", []).append(1)
+
+    with SimCluster(Appending) as cluster, pytest.raises(CommandFailed, match="AttributeError"):
+        cluster.write(["add"])
+
+
+def test_a_timer_may_fail_with_a_reason_that_cannot_be_encoded():
+    @define
+    class Garbled(Relay):
+        @command
+        def fail(self) -> None:
+            raise CommandError("\ud83d", "")
+
+    with Deployment(Garbled) as cluster:
+        cluster.write(["start"])
+        cluster.advance(3)
+        status = cluster.nodes[cluster.leader].status()
+        assert (status["timer_count"], status["failing_timer_count"]) == (1, 1)
+
+
+def test_a_proxy_refuses_a_condition_that_an_attribute_would_bypass():
+    class Logging: ...
+
+    class Wrapped(Logging, BlockingProxy, Relay): ...
+
+    class Hold:
+        proof = lease = None
+
+    with SimCluster(Relay) as cluster:
+        proxy = Wrapped(cluster)
+        vars(proxy)["start"] = proxy.start
+        with pytest.raises(BadConfiguration, match="start is an attribute of this proxy"):
+            proxy.using(holding=Hold())

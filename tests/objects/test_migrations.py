@@ -5,12 +5,14 @@ from __future__ import annotations
 import gc
 import itertools
 import math
+import threading
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
 import pytest
-from attrs import Factory, define, frozen
+from attrs import Factory, asdict, define, frozen
+from rich.pretty import pretty_repr
 
 from raft import Member
 from raft.errors import (
@@ -478,7 +480,7 @@ def test_no_migration_runs_beside_a_retired_field_that_the_cluster_never_had(hot
     assert (hotel.nodes["n1"].replica.machine._instance.runs, hotel.failures()) == (1, {})
 
 
-def test_a_field_that_was_retired_before_a_migration_may_stay_and_come_back(hotel):
+def test_a_field_that_was_retired_before_a_migration_may_stay_but_not_come_back(hotel):
     @define
     class Retiring(Hotel, retired=["calls"]):
         calls: int = 0
@@ -488,16 +490,13 @@ def test_a_field_that_was_retired_before_a_migration_may_stay_and_come_back(hote
         calls: int = 0
 
     @define
-    class Counting(Migrating, version=3, retired=["guests"]):
-        def person(self, name: str) -> Person:
-            if self.active_version >= 3:
-                self.calls += 1
-            return Person(*name.split())
+    class Counting(Migrating, version=3, retired=["guests"]): ...
 
-    for code in (Retiring, Migrating, Counting):
+    for code in (Retiring, Migrating):
         roll_out(hotel, code)
-    add(hotel, "Grace Hopper")
-    assert (hotel.nodes["n1"].replica.machine._instance.calls, hotel.failures()) == (1, {})
+    assert (hotel.read(["state"]), hotel.failures()) == ([1, 0, ["Lovelace"]], {})
+    with pytest.raises(BadConfiguration, match="calls was retired in version 2 of the stored"):
+        hotel.install("n1", Counting)
 
 
 def test_a_migration_cannot_move_rows_into_a_retired_table(hotel):
@@ -931,7 +930,7 @@ def test_a_command_that_uses_a_migrated_field_in_every_version_is_refused():
         lambda self: self.count == 0,
         lambda self: self.count is None,
         lambda self: self.people.get(self.count),
-        lambda self: getattr(self, "guests", None),
+        lambda self: len(getattr(self, "guests", ())),
         lambda self: ignoring_errors(lambda: self.guests.clear()),
         lambda self: ignoring_errors(lambda: self.count) or 1 // 0,
     ],
@@ -1077,55 +1076,91 @@ def test_no_write_comes_between_a_restore_and_its_migration(hotel, tmp_path):
     assert replica.migrated_index == replica.revived_index + 1
 
 
-def test_nodes_agree_while_they_go_back_to_code_that_has_not_retired_a_field(hotel):
+def in_a_thread(work):
+    thread = threading.Thread(target=ignoring_errors, args=[work])
+    thread.start()
+    thread.join()
+
+
+@pytest.mark.parametrize(
+    "inspect",
+    [
+        str,
+        lambda self: self == type(self)(),
+        asdict,
+        pretty_repr,
+        lambda self: in_a_thread(lambda: len(self.name)),
+    ],
+)
+def test_inspecting_an_object_with_a_migrated_field_fails_no_call(inspect):
     @define
-    class Retiring(Renamed, retired=["guests", "count"]): ...
+    class Shop(Replicated, version=2, retired=["name"]):
+        name: Table[int, int] = Factory(Table)
 
-    for code in (Renamed, Retiring):
-        roll_out(hotel, code)
-    for id in sorted(hotel.nodes):
-        with pytest.raises(CommandFailed):
-            add(hotel, "Grace Hopper")
-        hotel.install(id, Renamed)
-        hotel.advance(3)
-    add(hotel, "Alan Turing")
-    assert (hotel.read(["state"]), hotel.failures()) == ([1, 0, ["Turing"]], {})
+        @migration(2)
+        def move(self) -> None: ...
+
+        @command
+        def work(self) -> int:
+            ignoring_errors(lambda: inspect(self))
+            return 1
+
+        def __str__(self):
+            return f"{[self.name for _ in range(1)]}"
+
+    with SimCluster(Shop) as cluster:
+        assert cluster.write(["work"]) == 1
 
 
-def test_a_field_comes_back_only_with_a_check_of_the_version(hotel):
+def test_a_migration_cannot_store_a_row_in_the_table_that_it_retires(hotel):
+    @define
+    class InPlace(Renamed):
+        @migration(2)
+        def split_names(self) -> None:
+            self.guests[1] = self.guests.pop(1)
+
+    roll_out(hotel, InPlace)
+    assert "it stores a row in guests" in hotel.nodes[hotel.leader].status()["migration_error"]
+    assert hotel.read(["state"]) == [0, 1, []]
+
+
+def test_a_backup_with_a_name_that_a_member_has_reused_is_refused(hotel, tmp_path):
     @define
     class Retiring(Renamed, retired=["guests", "calls"]):
         calls: int = 0
 
-        @command
-        def ring(self) -> None: ...
-
     @define
-    class Counting(Retiring, retired=["guests"]):
-        @command
-        def ring(self) -> None:
-            self.calls += 1
+    class Reusing(Renamed):
+        calls: int = 0
 
     for code in (Renamed, Retiring):
         roll_out(hotel, code)
-    with pytest.raises(BadConfiguration, match="calls is retired in version 2, but the command"):
-        hotel.install("n1", Counting)
+    hotel.run(hotel.caller.backup(tmp_path / "backup"))
+    roll_out(hotel, Renamed)
+    for node in hotel.nodes.values():
+        hotel.run(node.take_snapshot())
+    hotel.install(min(hotel.nodes.keys() - {hotel.leader}), Reusing)
+    hotel.advance(3)
+    with pytest.raises(BadBackup, match="may be unable to read"):
+        hotel.run(hotel.caller.restore(tmp_path / "backup", replace=True))
+    assert hotel.failures() == {}
 
 
 def test_a_migration_does_not_run_under_the_schema_of_a_faulty_release(hotel):
     @define
-    class Keeping(Corrected, retired=[]): ...
+    class Larger(Corrected):
+        added: int = 0
 
     roll_out(hotel, Exhausted)
     hotel.until(lambda: len(hotel.failures()) >= 2)
     failed = min(hotel.failures())
     with pytest.raises(BadConfiguration, match=r"has not completed.*raft skip \d+"):
-        hotel.install(failed, Keeping)
+        hotel.install(failed, Larger)
     hotel.install(failed, Exhausted)
-    hotel.code = Keeping
+    hotel.code = Larger
     skip_the_failure(hotel)
     hotel.run(hotel.caller.finalize_upgrade())
-    assert (hotel.read(["state"]), len(hotel.read(["everyone"]))) == ([1, 0, ["Lovelace"]], 1)
+    assert hotel.read(["state"]) == [1, 0, ["Lovelace"]]
 
 
 def test_a_held_node_reports_what_it_had_applied(hotel):
