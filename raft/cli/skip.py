@@ -191,9 +191,9 @@ def check(plan: SkipPlan, force: bool) -> None:
         raise Refused(
             f"entry {plan.index} was already applied by {', '.join(past)}: run the same "
             "release on the other nodes, or let them join again with empty data directories; if a "
-            "minority has applied it with the wrong code, stop those nodes for the skip, and let "
-            "them join again instead; --force skips it anyway; a node that has applied it may "
-            "then stop, and writes that were acknowledged after it may be lost"
+            "minority has applied it with the wrong code, use --force instead; a node that has "
+            "applied it may then stop and must join again, and writes that were acknowledged "
+            "after it may be lost"
         )
 
 

@@ -119,7 +119,7 @@ class Assembly:
         node.turn.log.encoding.date = self.date
         node.checkpoints = CheckpointWriter(node.context, directory, node.snapshots.threads.call)
         # Without it, `check_unfinished_switch` would refuse new code after an early crash.
-        node.turn.applying.migrated = node.checkpoints.write_durably
+        node.turn.applying.migrated = node.checkpoints.write_now
         _build_membership(node, noted, self.diverged)
         _remember_copied_state(node, directory)
         _build_frontend(node, self.api, self.date)

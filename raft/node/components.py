@@ -297,7 +297,7 @@ class Components:
                     id=self.settings.id,
                 )
         if self.serving.failure is None:
-            self.checkpoints.write_durably()
+            self.checkpoints.write_now(is_synced=True)
         self.machine_calls.run("close", self.replica.close)
         # If a thread may still be writing, keep the directory locked until the process exits.
         if self.directory is not None and all(closed for closed, _ in results[: len(files)]):

@@ -205,7 +205,9 @@ def _names_in(code: CodeType, own: str) -> Iterator[str]:
     steps = (each for each in dis.get_instructions(code) if each.opname not in ignored)
     for first, second in pairwise(steps):
         loaded = first.argval[-1:] if isinstance(first.argval, tuple) else (first.argval,)
-        if loaded == (own,) and second.opname.endswith(("_ATTR", "_METHOD")):
+        # From CPython 3.12 on, `super().name` loads `self` too. All versions must find the same.
+        is_attribute = second.opname.endswith(("_ATTR", "_METHOD")) and "SUPER" not in second.opname
+        if loaded == (own,) and is_attribute:
             yield second.argval
     for each in code.co_consts:
         if isinstance(each, CodeType):

@@ -11,7 +11,6 @@ Coordination is enabled while the active schema has the timers' tables, and alwa
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from itertools import chain
@@ -39,7 +38,7 @@ from raft.objects.timer_batches import TimerBatches
 from raft.objects.timers import Timers
 from raft.objects.values import BadValue, plain_of, safe_detail
 from raft.replica.error_facts import class_name
-from raft.replica.outcomes import LOCAL_ERRORS, where
+from raft.replica.outcomes import LOCAL_ERRORS, OWN_FILES, where
 
 _log = Logger()
 
@@ -293,9 +292,7 @@ class CoordinatedMachine(ObjectMachine):
             self._atomically(context, self.timers.cancel, name)
         else:
             self._atomically(context, self.timers.failed, name, reason, context.time)
-            # Name the application's line, also for the KeyError of a table.
-            package = os.path.dirname(os.path.dirname(__file__)) + os.sep
-            place = where(error, outside=(package, "<frozen "))
+            place = where(error, OWN_FILES)
             problem = f"failed with {reason}{safe_detail(error)} in {place}"
             if reason == "unknown-command":
                 problem = "has a retired command; cancel it, or bring that command back"

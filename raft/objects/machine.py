@@ -394,6 +394,10 @@ class ObjectMachine:
             self.record_effects(context.index, effects, self.active.format > 1)
         return result
 
+    def check_usable(self, name: str) -> None:
+        """See `State.check_usable`."""
+        self._state.check_usable(name)
+
     def begin_nested(self) -> Callable[[], None]:
         """Begin a command within another one; return a function that undoes it if it raises."""
         if self.is_migrating:

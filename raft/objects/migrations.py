@@ -25,6 +25,8 @@ Function = TypeVar("Function", bound=Callable[[Any], None])
 _VERSION: Final = "_raft_migration"
 _NEVER: Final = 1 << 30
 """A threshold that the garbage collector does not reach."""
+_marked: dict[tuple[str, str], int] = {}
+"""The versions by module and qualified name. A decorator may compile a function anew."""
 
 
 def migration(version: int) -> Callable[[Function], Function]:
@@ -46,6 +48,7 @@ def migration(version: int) -> Callable[[Function], Function]:
                 f"{function.__name__}() is marked for two versions; write a method for each"
             )
         setattr(function, _VERSION, version)
+        _marked[function.__module__, getattr(function, "__qualname__", "")] = version
         return function
 
     return mark
@@ -78,11 +81,15 @@ def _check_hidden(kind: Any, found: Mapping[int, Any]) -> None:
     """Raise `BadConfiguration` for a migration that neither runs nor is replaced by a subclass."""
     members = [(base, name, member) for base in kind.__mro__ for name, member in vars(base).items()]
     for base, name, member in members:
-        for version in sorted(_versions_within(member)):
+        versions = set(_versions_within(member))
+        if not versions and type(member) is FunctionType:
+            versions = {_marked.get((member.__module__, member.__qualname__), 0)} - {0}
+        for version in sorted(versions):
             if version not in found:
                 raise BadConfiguration(
                     f"{kind.__name__}.{name}(): an override or a decorator hides this migration; "
-                    f"write @migration({version}) as the first line above the method"
+                    f"write @migration({version}) as the first line above the method, and exempt "
+                    "it from a decorator of the class that replaces methods"
                 )
             owners = [owner for owner, _, each in members if each is found[version]]
             if not any(issubclass(owner, base) for owner in owners):

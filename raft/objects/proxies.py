@@ -163,7 +163,7 @@ class _Proxy(Remote):
         Raises:
             BadConfiguration: the class is not `Coordinated`, or the value is no hold or item.
                 That includes None, which `try_acquire` returns if another client has the lock.
-                Or an attribute of this object replaces a method.
+                Or an attribute of this object replaces a command.
         """
         for name, given, needed in (
             ("holding", holding, "lease"),
@@ -176,7 +176,8 @@ class _Proxy(Remote):
                 found = "None" if given is None else f"a {type(given).__name__}"
                 raise BadConfiguration(f"{name}= needs {wanted}, not {found}")
         is_conditional = holding is not _UNCHANGED or finishing is not _UNCHANGED
-        for name in vars(self).keys() & self._plan.operations if is_conditional else ():
+        commands = (name for name, each in self._plan.operations.items() if each.is_command)
+        for name in filter(vars(self).__contains__, commands) if is_conditional else ():
             raise BadConfiguration(
                 f"{name} is an attribute of this proxy object, and would be called without the "
                 "condition; override it as a method of the proxy's class"

@@ -6,15 +6,15 @@ form, which `msgspec.to_builtins` gives: a record is a dict, and a date or a Dec
 
 from __future__ import annotations
 
+import dataclasses
 import enum
-import inspect
 import math
 from collections import UserDict, UserList, UserString
 from collections.abc import Iterator, Mapping
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import lru_cache, partial
-from types import BuiltinFunctionType
+from types import BuiltinFunctionType, WrapperDescriptorType
 from typing import Annotated, Any, Final, Literal, NamedTuple, Union, get_type_hints
 from uuid import UUID
 
@@ -50,6 +50,7 @@ _SUPPORTED: Final = (
 
 BYTES: Final = (bytes,)
 to_plain: Final = partial(msgspec.to_builtins, builtin_types=BYTES)
+_CLOCKS: Final = frozenset({"now", "utcnow", "today", "localdate"})
 from_plain: Final = partial(msgspec.convert, builtin_types=BYTES)
 
 _json: Final = msgspec.json.Encoder(order="sorted").encode
@@ -254,14 +255,22 @@ def _record(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> S
     if getattr(info, "array_like", False) or getattr(info, "tag", None) is not None:
         raise BadConfiguration(f"{path}: define {kind.__name__} without array_like and tag")
     # A refusal may have exception bases that add no data, unless their `__str__`, which would
-    # crash without `args`, is the one in use.
-    is_refusal = issubclass(kind, Refusal) and inspect.isfunction(kind.__str__)
+    # crash without `args`, comes before that of `Refusal`.
+    later = kind.__mro__[kind.__mro__.index(Refusal) :] if issubclass(kind, Refusal) else ()
+    earlier = (vars(each).get("__str__") for each in kind.__mro__ if each not in later)
+    is_safe = later and not any(isinstance(each, WrapperDescriptorType) for each in earlier)
     for base in filter(_holds_data, kind.__mro__):
-        if is_refusal and base.__basicsize__ == Exception.__basicsize__:
+        if is_safe and base.__basicsize__ == Exception.__basicsize__:
             continue
         raise BadConfiguration(
             f"{path}: {kind.__name__} inherits from {base.__name__}, whose data would be lost; "
             "remove that base class, and keep the data in a field"
+        )
+    is_mixed = attrs.has(kind) and dataclasses.is_dataclass(kind)
+    if is_mixed and attrs.fields_dict(kind).keys() - {each.name for each in info.fields}:
+        raise BadConfiguration(
+            f"{path}: {kind.__name__} mixes attrs and dataclasses, so the fields from attrs would "
+            "be lost; use one of the two for the class and all its bases"
         )
     if is_stored and not _is_frozen(kind):
         raise BadConfiguration(
@@ -299,8 +308,10 @@ def _is_frozen(kind: Any) -> bool:
 def constant(factory: Any, path: str) -> Any:
     """Return the value of a default's factory; raise `BadConfiguration` if it varies."""
     first = factory()
-    is_clock = getattr(factory, "__name__", "") in ("now", "utcnow", "today", "time")
-    if is_clock or first != factory():
+    name = getattr(factory, "__name__", "")
+    used = getattr(getattr(factory, "__code__", None), "co_names", ())
+    is_clock = name == "time" or not _CLOCKS.isdisjoint([name, *used])
+    if (is_clock and not isinstance(first, enum.Enum)) or first != factory():
         raise BadConfiguration(
             f"{path}: its default differs from node to node; pass the value in, or take it from "
             "self.context"

@@ -16,10 +16,11 @@ from __future__ import annotations
 
 import decimal
 from collections.abc import Callable, Iterable, Iterator
+from copy import copy
 from functools import partial
 from operator import attrgetter, is_not
 from threading import get_ident
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn, Self, TypeVar
 
 import msgspec
 from attrs import Factory, define
@@ -31,7 +32,7 @@ from raft.objects.changes import Key
 from raft.objects.format_1 import InstanceConverter
 from raft.objects.keys import comparable
 from raft.objects.plan import Plan, StateField
-from raft.objects.retired import Retired, guard, refuse, unusable_fields
+from raft.objects.retired import guard, unusable_fields
 from raft.objects.schema import Schema
 from raft.objects.shapes import to_plain
 from raft.objects.table import MISSING, SortedRows, Storage, Table
@@ -94,7 +95,7 @@ class TableStorage(Storage):
         """Encode keys and rows according to the schema `active` from now on."""
         self.is_active = self.field.stored_name in active.state
         self._checks_keys = active.format > 1
-        self.is_format_1 = active.format == 1
+        self.shares_copies = active.format == 1
         self._keys, self.values = converters_of(self.field, active, self._owner)
         self._uses_default_decimals = self.values.runs_code and active.format > 1
         self._has_text_keys = self.field.types[0] is str and self._keys.is_in_force
@@ -119,6 +120,8 @@ class TableStorage(Storage):
         undo = self._state.undo
         if undo is None:
             raise TypeError(f"{self.field.name} can be changed only by a command")
+        if not self.is_active:
+            self._state.check_usable(self.field.name)
         if value is MISSING:
             key = self.bound(key)
         elif self._uses_default_decimals:
@@ -127,6 +130,16 @@ class TableStorage(Storage):
             key, value = self.encoded(key, value)
         key, before = self.rows.exchange(key, value)
         undo.append((self, key, before, value))
+
+    def copy(self) -> Self:
+        """See `Storage`; the copy converts values in the same way, but is no part of the state."""
+        other = super().copy()
+        other.is_active, other._state = True, copy(self._state)
+        other._state.undo = _NoUndo()
+        return other
+
+    def __deepcopy__(self, memo: object) -> Self:
+        return self.copy()
 
     def checksum(self) -> int:
         """Return a checksum of all keys and rows, which does not depend on their history."""
@@ -213,10 +226,9 @@ class State:
         self._names = [
             each.name for each in (*self._scalars, *(t.field for t in self._tables.values()))
         ]
-        self._paths = list(self._names)
-        """The names under which the fields can be read even if they are retired."""
+        self._unusable: set[str] = set()
         # With two more names the result is a tuple for any number of fields.
-        self._read = attrgetter(*self._paths, "__class__", "__class__")
+        self._read = attrgetter(*self._names, "__class__", "__class__")
         self._converters: dict[str, Converter] = {}
         self._contents: dict[int, tuple[Any, bytes]] = {}
         """By a field's position, a recent value with its bytes."""
@@ -233,11 +245,8 @@ class State:
                     f"{plan.name}.{each.name} differs from its default; make the object without "
                     "arguments, and change it by commands"
                 )
-        self._table_objects = {
-            name: getattr(instance, each.field.name) for name, each in self._tables.items()
-        }
-        for name, table in self._table_objects.items():
-            table._storage = self._tables[name]
+        for storage in self._tables.values():
+            getattr(instance, storage.field.name)._storage = storage
         self._values = self._read(instance)
         try:
             self.use_schema(plan.schema, resets=True)
@@ -251,6 +260,7 @@ class State:
         """
         kept = set() if resets else self._active.state.keys() & active.state.keys()
         self._active, self._converters, self._contents = active, {}, {}
+        self._unusable = set()
         for each in self._scalars:
             (converter,) = converters_of(each, active, self._plan.name)
             if each.stored_name in active.state:
@@ -267,21 +277,20 @@ class State:
                 erased = storage.rows
                 storage.reset()
                 _free(erased)
-                self._table_objects[name]._storage = storage
-                _assign(self._instance, storage.field.name, self._table_objects[name])
-        for each in self._plan.fields:
-            if each.stored_name in unusable_fields(active):
-                self._make_unusable(each)
+        unusable = unusable_fields(active)
+        self._unusable = {each.name for each in self._plan.fields if each.stored_name in unusable}
+        for name in self._unusable:
+            guard(type(self._instance), name)
         self._values = self._read(self._instance)
 
-    def _make_unusable(self, field: StateField) -> None:
-        self._paths[self._names.index(field.name)] = guard(type(self._instance), field.name)
-        self._read = attrgetter(*self._paths, "__class__", "__class__")
-        retired = Retired(f"{self._plan.name}.{field.name}", self.fail)
-        _assign(self._instance, field.name, retired)
-        if field.is_table:
-            # The object may refer to the table under a private name too.
-            self._table_objects[field.stored_name]._storage = retired
+    def check_usable(self, name: str) -> None:
+        """Fail the running call if the field `name` is retired; see `raft.objects.retired`."""
+        if name in self._unusable:
+            self.fail(
+                f"{self._plan.name}.{name} is retired, and the class has a migration, so no method "
+                "can use it. To correct a command, raise version, and keep the failing use while "
+                "self.active_version is lower"
+            )
 
     def fail(self, message: str) -> NoReturn:
         """Raise `BadValue` for a mistake in the code, and fail the call even if it catches that.
@@ -310,13 +319,13 @@ class State:
         """
         changed = [
             (name, before)
-            for name, path, before in zip(
-                self._names, self._paths, values or self._values, strict=False
-            )
-            if getattr(self._instance, path, MISSING) is not before
+            for name, before in zip(self._names, values or self._values, strict=False)
+            if getattr(self._instance, name, MISSING) is not before
         ]
+        unusable, self._unusable = self._unusable, set()
         for name, before in changed:
             _assign(self._instance, name, before)
+        self._unusable = unusable
         return [name for name, _ in changed]
 
     def has_assignments(self) -> bool:
@@ -438,8 +447,7 @@ class State:
         Returns the value to store, and its encoding if it differs from the previous one, or else
         None.
         """
-        if type(before := self._values[at]) is Retired:
-            refuse(before)
+        before = self._values[at]
         if at >= len(self._scalars):
             kind = TypeError if self._active.format == 1 else BadValue
             raise kind(f"{self._names[at]} cannot be replaced; use its clear() and update()")
@@ -646,6 +654,13 @@ def _raised(name: str, check: Callable[[bytes], object], values: Iterable[bytes]
     except Exception as error:
         return f"a value that is stored in {name} raises {type(error).__name__}"
     return ""
+
+
+class _NoUndo(list[Any]):
+    """The undo log of a table's copy, which keeps nothing."""
+
+    def append(self, change: Any) -> None:
+        pass
 
 
 class _WrittenTables(list[Any]):

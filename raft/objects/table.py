@@ -10,7 +10,8 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import ItemsView, Iterable, Iterator, Mapping, MutableMapping, ValuesView
-from typing import Any, Final, SupportsIndex, TypeVar, overload
+from copy import copy
+from typing import Any, Final, Self, TypeVar, overload
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -184,11 +185,17 @@ class SortedRows:
 class Storage:
     """The storage of a table that no node serves yet, which keeps its values unencoded."""
 
-    is_format_1 = False
-    """Whether commands must behave as under txraft 0.1, whose log may be replayed."""
+    shares_copies = False
+    """Whether `copy.copy` of the table shares the rows, as in the commands of txraft 0.1."""
 
     def __init__(self) -> None:
         self.rows = SortedRows()
+
+    def copy(self) -> Self:
+        """Return a storage with the same rows, whose changes do not affect this one."""
+        other = copy(self)
+        other.rows = SortedRows.of(*self.rows.frozen())
+        return other
 
     def find(self, key: Any) -> Any:
         """Return the stored row of a key, or `MISSING`."""
@@ -224,11 +231,13 @@ class Table(MutableMapping[K, V]):
     def __repr__(self) -> str:
         return f"<Table of {len(self)} rows>"
 
-    def __reduce_ex__(self, protocol: SupportsIndex) -> str | tuple[Any, ...]:
-        """Let `copy` and `pickle` make a table of the same rows that is no part of the state."""
-        if self._storage.is_format_1:
-            return super().__reduce_ex__(protocol)
-        return Table, (list(self.items()),)
+    def __copy__(self) -> Self:
+        """Return a table of the same rows, which is no part of the state."""
+        other = object.__new__(type(self))
+        vars(other).update(vars(self))
+        if not self._storage.shares_copies:
+            other._storage = self._storage.copy()
+        return other
 
     def __len__(self) -> int:
         return self._storage.rows.count
@@ -267,12 +276,6 @@ class Table(MutableMapping[K, V]):
         """Return the value of `key`, or `default`."""
         storage = self._storage
         return default if (row := storage.find(key)) is MISSING else storage.decode(row)
-
-    def setdefault(self, key: K, default: Any = None) -> V:
-        """Store `default` if `key` has no row, and return the value of `key`."""
-        given = super().setdefault(key, default)
-        # A list for a tuple is not the stored value, so a change of it would be lost.
-        return self[key] if type(given) is list and not self._storage.is_format_1 else given
 
     def items(self) -> ItemsView[K, V]:
         """Return a view of the keys with their values, in order."""

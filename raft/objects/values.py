@@ -342,7 +342,7 @@ def stands_for(default: object, given: object, content: bytes) -> bool:
 
     A default arrives as it is written, so the default 0 of a `Decimal` cannot replace `Decimal(0)`.
     """
-    return type(given) is type(default) or content_of(default) == content
+    return type(given) is type(default) or (given == default and content_of(default) == content)
 
 
 def final_type(annotation: Any) -> type | None:

@@ -15,6 +15,7 @@ A result that cannot be encoded becomes `ResultDropped`, because the command was
 
 from __future__ import annotations
 
+import os
 import traceback
 from collections.abc import Callable
 from math import isnan
@@ -185,7 +186,7 @@ class Outcomes:
         The exception's text and the command are left out, because both may hold secrets. Each
         source line gets only one warning, because a faulty command may be sent a million times.
         """
-        place = where(error)
+        place = where(error, OWN_FILES)
         self._log_once(place)(
             "The state machine raised {exception} at entry {index}, in {where}; the command failed",
             exception=class_name(error),
@@ -242,6 +243,10 @@ def _stop_for_host_error(error: BaseException) -> None:
             f"{class_name(error)} was raised while a command's result was being encoded; fix the "
             "problem on this host and restart the node"
         ) from error
+
+
+OWN_FILES: Final = (os.path.dirname(os.path.dirname(__file__)) + os.sep, "<frozen ")
+"""For `where` to name the application's line, also for the KeyError of a table."""
 
 
 def where(error: BaseException, outside: tuple[str, ...] = ()) -> str:

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import copy
+from dataclasses import dataclass
+from datetime import UTC, date, datetime
+from decimal import Decimal
 
 import attrs
 import pytest
@@ -388,26 +391,45 @@ def test_a_copy_of_a_table_is_no_part_of_the_state(copied):
     @define
     class Copying(Relay):
         @command
+        def start(self) -> None:
+            super().start()
+
+        @command
         def move(self) -> tuple[list[str], list[str]]:
             self.received["a"] = ()
             old = copied(self.received)
             self.received.clear()
-            old["b"] = ()
+            old["b"] = [1]
+            assert old["b"] == (1,)
             return list(old), list(self.received)
 
     with SimCluster(Copying) as cluster:
         assert cluster.write(["move"]) == [["a", "b"], []]
 
 
-def test_setdefault_returns_no_list_whose_changes_would_be_lost():
-    @define
-    class Appending(Relay):
-        @command
-        def add(self) -> None:
-            self.received.setdefault("a", []).append(1)
+@dataclass(frozen=True)
+class Entity: ...
 
-    with SimCluster(Appending) as cluster, pytest.raises(CommandFailed, match="AttributeError"):
-        cluster.write(["add"])
+
+@attrs.frozen
+class Mixed(Entity):
+    name: str
+
+
+@attrs.frozen
+class Dated:
+    day: date = Factory(lambda: datetime.now(UTC).date())
+
+
+@pytest.mark.parametrize(
+    ("row", "cause"), [(Mixed, "mixes attrs and dataclasses"), (Dated, "its default differs")]
+)
+def test_a_record_that_would_not_come_back_is_refused(row, cause):
+    rows = attrs.field(factory=Table)
+    kind = attrs.make_class("Rows", {"rows": rows}, bases=(Coordinated,))
+    kind.__annotations__ = {"rows": Table[int, row]}
+    with pytest.raises(BadConfiguration, match=cause):
+        IStateMachine(kind())
 
 
 def test_a_timer_may_fail_with_a_reason_that_cannot_be_encoded():
@@ -437,3 +459,21 @@ def test_a_proxy_refuses_a_condition_that_an_attribute_would_bypass():
         vars(proxy)["start"] = proxy.start
         with pytest.raises(BadConfiguration, match="start is an attribute of this proxy"):
             proxy.using(holding=Hold())
+
+
+@attrs.frozen
+class Line:
+    price: Decimal = attrs.field(default="1", converter=Decimal)
+
+
+def test_a_default_that_needs_its_converter_does_not_replace_an_argument():
+    @define
+    class Till(Relay):
+        @command
+        def triple(self, line: Line) -> Decimal:
+            return line.price * 3
+
+    class RemoteTill(BlockingProxy, Till): ...
+
+    with SimCluster(Till) as cluster:
+        assert RemoteTill(cluster).triple(Line(Decimal(1))) == 3

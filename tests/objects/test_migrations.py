@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import gc
 import itertools
+import json
 import math
 import threading
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from types import FunctionType
 
 import pytest
 from attrs import Factory, asdict, define, frozen
@@ -930,7 +932,9 @@ def test_a_command_that_uses_a_migrated_field_in_every_version_is_refused():
         lambda self: self.count == 0,
         lambda self: self.count is None,
         lambda self: self.people.get(self.count),
-        lambda self: len(getattr(self, "guests", ())),
+        lambda self: ignoring_errors(lambda: getattr(self, "guests", {}).setdefault(1)),
+        lambda self: delattr(self, "count"),
+        lambda self: self.guests.get,
         lambda self: ignoring_errors(lambda: self.guests.clear()),
         lambda self: ignoring_errors(lambda: self.count) or 1 // 0,
     ],
@@ -949,6 +953,7 @@ def test_a_use_of_a_migrated_field_fails_instead_of_being_lost(hotel, use, logge
     with pytest.raises(CommandFailed):
         add(hotel, "Grace Hopper")
     assert any("is retired, and the class has a migration" in each for each in logged_texts)
+    assert any(f"in {__file__}:" in each for each in logged_texts)
     restart_all(hotel)
     assert (hotel.read(["state"]), hotel.failures()) == ([1, 0, ["Lovelace"]], {})
 
@@ -973,7 +978,7 @@ def test_a_migrated_field_fails_only_in_its_own_object_and_not_in_its_repr(slots
     with SimCluster(Shop) as cluster:
         with pytest.raises(CommandFailed):
             cluster.read(["peek"])
-        assert cluster.read(["show"]).endswith("Shop(old=<retired>)")
+        assert cluster.read(["show"]).endswith("Shop(old=7)")
     assert (Shop().old, Shop(old=3).old) == (7, 3)
 
 
@@ -1087,7 +1092,7 @@ def in_a_thread(work):
     [
         str,
         lambda self: self == type(self)(),
-        asdict,
+        lambda self: json.dumps(asdict(self), default=str),
         pretty_repr,
         lambda self: in_a_thread(lambda: len(self.name)),
     ],
@@ -1102,7 +1107,7 @@ def test_inspecting_an_object_with_a_migrated_field_fails_no_call(inspect):
 
         @command
         def work(self) -> int:
-            ignoring_errors(lambda: inspect(self))
+            inspect(self)
             return 1
 
         def __str__(self):
@@ -1189,6 +1194,20 @@ def test_a_migration_waits_for_a_comparison_of_the_latest_commands():
         hotel.run(hotel.caller.write(["stamp"]))
         with pytest.raises(Refused, match="the states of the nodes differ"):
             hotel.run(hotel.caller.finalize_upgrade())
+
+
+def test_a_migration_that_a_decorator_compiles_anew_is_not_left_out():
+    def recompiled(function):
+        return FunctionType(function.__code__, function.__globals__)
+
+    @define
+    class Checked(Hotel, version=2):
+        @recompiled
+        @migration(2)
+        def move(self) -> None: ...
+
+    with pytest.raises(BadConfiguration, match="a decorator hides this migration"):
+        IStateMachine(Checked())
 
 
 def test_a_method_cannot_be_the_migration_of_two_versions():

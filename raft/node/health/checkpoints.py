@@ -139,7 +139,7 @@ class CheckpointWriter:
 
     def _store(self, checkpoint: Checkpoint, is_synced: bool) -> None:
         with self._lock:
-            # `write_durably` may have overtaken the thread.
+            # `write_now` may have overtaken the thread.
             if checkpoint.last_index >= self._stored_index:
                 self.directory.write_checkpoint(checkpoint, is_synced)
                 self._stored_index = checkpoint.last_index
@@ -161,11 +161,11 @@ class CheckpointWriter:
         if context.turns.is_open and is_behind and now >= self.due:
             self.write(now)
 
-    def write_durably(self) -> None:
-        """Write and fsync the checkpoint, after a migration or as the node stops. It blocks."""
+    def write_now(self, is_synced: bool = False) -> None:
+        """Write the checkpoint, after a migration or as the node stops. It blocks."""
         if (checkpoint := self._current()) is not None:
             try:
-                self._store(checkpoint, True)
+                self._store(checkpoint, is_synced)
             except OSError as error:
                 _log.warn(
                     "The checkpoint of the state digest was not written: {error}. The next start "

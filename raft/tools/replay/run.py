@@ -177,12 +177,16 @@ class _Run:
             if Schema.decode(machine.schema).in_format(active.format) != active:
                 report.note("This code has a new schema. Use --migrate to try the switch to it.")
         else:
-            began = time.monotonic()
+            began, migrates = time.monotonic(), machine.migrates_to(machine.schema)
+            before, after = map(Schema.decode, (machine.active_schema, machine.schema))
             with _as_a_node():
                 replica.switch_to_own_schema()
             report.note(
                 f"The switch to this code succeeds; it took {time.monotonic() - began:.1f} s."
             )
+            if erased := before.state.keys() - after.state.keys():
+                when = "after the migration" if migrates else "and runs no migration"
+                report.note(f"It erases {', '.join(sorted(erased))} {when}.")
 
     @contextmanager
     def _replica(self, snapshot_index: int) -> Iterator[ReplayingReplica]:
