@@ -83,7 +83,7 @@ def _check_hidden(kind: Any, found: Mapping[int, Any]) -> None:
     for base, name, member in members:
         versions = set(_versions_within(member))
         if not versions and type(member) is FunctionType:
-            versions = {_marked.get((member.__module__, member.__qualname__), 0)} - {0}
+            versions = {_marked.get((base.__module__, f"{base.__qualname__}.{name}"), 0)} - {0}
         for version in sorted(versions):
             if version not in found:
                 raise BadConfiguration(

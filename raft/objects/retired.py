@@ -14,16 +14,18 @@ from __future__ import annotations
 
 import dis
 import inspect
-import re
 import sys
+from traceback import walk_stack
 from types import FrameType
 from typing import Any, Final
 
 from raft.objects.schema import Schema
 
 _READS: Final = frozenset({"LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR", "MATCH_CLASS"})
-_INSPECTING: Final = re.compile(r"__(\w*repr|str|format|eq|hash|getstate)__")
-"""The methods through which a library inspects an object, and the functions within them."""
+_INSPECTING: Final = frozenset(
+    f"__{each}__" for each in ("repr", "rich_repr", "str", "format", "eq", "hash", "getstate")
+)
+"""The methods through which a library inspects an object."""
 
 
 def unusable_fields(active: Schema) -> set[str]:
@@ -76,7 +78,7 @@ class _Guard:
 
 
 def _is_use(reader: FrameType) -> bool:
-    """Return whether a frame is evaluating an attribute reference, and is no inspecting method."""
-    code = reader.f_code
-    is_reference = dis.opname[code.co_code[reader.f_lasti]] in _READS
-    return is_reference and not _INSPECTING.search(code.co_qualname)
+    """Return whether a frame evaluates an attribute reference, outside any inspecting method."""
+    if dis.opname[reader.f_code.co_code[reader.f_lasti]] not in _READS:
+        return False
+    return not any(each.f_code.co_name in _INSPECTING for each, _ in walk_stack(reader))

@@ -310,11 +310,12 @@ def constant(factory: Any, path: str) -> Any:
     first = factory()
     name = getattr(factory, "__name__", "")
     used = getattr(getattr(factory, "__code__", None), "co_names", ())
-    is_clock = name == "time" or not _CLOCKS.isdisjoint([name, *used])
-    if (is_clock and not isinstance(first, enum.Enum)) or first != factory():
+    may_be_time = type(first) in (date, datetime, time, int, float, str)
+    is_clock = name in (*_CLOCKS, "time") or (may_be_time and not _CLOCKS.isdisjoint(used))
+    if is_clock or first != factory():
         raise BadConfiguration(
             f"{path}: its default differs from node to node; pass the value in, or take it from "
-            "self.context"
+            "self.context. If a cluster has stored this default, write that value as a constant"
         )
     return first
 

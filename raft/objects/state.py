@@ -16,11 +16,10 @@ from __future__ import annotations
 
 import decimal
 from collections.abc import Callable, Iterable, Iterator
-from copy import copy
 from functools import partial
 from operator import attrgetter, is_not
 from threading import get_ident
-from typing import Any, Final, NoReturn, Self, TypeVar
+from typing import Any, Final, NoReturn, TypeVar
 
 import msgspec
 from attrs import Factory, define
@@ -95,7 +94,7 @@ class TableStorage(Storage):
         """Encode keys and rows according to the schema `active` from now on."""
         self.is_active = self.field.stored_name in active.state
         self._checks_keys = active.format > 1
-        self.shares_copies = active.format == 1
+        self.is_format_1 = active.format == 1
         self._keys, self.values = converters_of(self.field, active, self._owner)
         self._uses_default_decimals = self.values.runs_code and active.format > 1
         self._has_text_keys = self.field.types[0] is str and self._keys.is_in_force
@@ -130,16 +129,6 @@ class TableStorage(Storage):
             key, value = self.encoded(key, value)
         key, before = self.rows.exchange(key, value)
         undo.append((self, key, before, value))
-
-    def copy(self) -> Self:
-        """See `Storage`; the copy converts values in the same way, but is no part of the state."""
-        other = super().copy()
-        other.is_active, other._state = True, copy(self._state)
-        other._state.undo = _NoUndo()
-        return other
-
-    def __deepcopy__(self, memo: object) -> Self:
-        return self.copy()
 
     def checksum(self) -> int:
         """Return a checksum of all keys and rows, which does not depend on their history."""
@@ -654,13 +643,6 @@ def _raised(name: str, check: Callable[[bytes], object], values: Iterable[bytes]
     except Exception as error:
         return f"a value that is stored in {name} raises {type(error).__name__}"
     return ""
-
-
-class _NoUndo(list[Any]):
-    """The undo log of a table's copy, which keeps nothing."""
-
-    def append(self, change: Any) -> None:
-        pass
 
 
 class _WrittenTables(list[Any]):

@@ -10,8 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import ItemsView, Iterable, Iterator, Mapping, MutableMapping, ValuesView
-from copy import copy
-from typing import Any, Final, Self, TypeVar, overload
+from typing import Any, Final, TypeVar, overload
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -185,17 +184,11 @@ class SortedRows:
 class Storage:
     """The storage of a table that no node serves yet, which keeps its values unencoded."""
 
-    shares_copies = False
-    """Whether `copy.copy` of the table shares the rows, as in the commands of txraft 0.1."""
+    is_format_1 = False
+    """Whether commands must behave as under txraft 0.1, whose log may be replayed."""
 
     def __init__(self) -> None:
         self.rows = SortedRows()
-
-    def copy(self) -> Self:
-        """Return a storage with the same rows, whose changes do not affect this one."""
-        other = copy(self)
-        other.rows = SortedRows.of(*self.rows.frozen())
-        return other
 
     def find(self, key: Any) -> Any:
         """Return the stored row of a key, or `MISSING`."""
@@ -231,13 +224,11 @@ class Table(MutableMapping[K, V]):
     def __repr__(self) -> str:
         return f"<Table of {len(self)} rows>"
 
-    def __copy__(self) -> Self:
-        """Return a table of the same rows, which is no part of the state."""
-        other = object.__new__(type(self))
-        vars(other).update(vars(self))
-        if not self._storage.shares_copies:
-            other._storage = self._storage.copy()
-        return other
+    def __getstate__(self) -> dict[str, Any]:
+        """Let `copy` and `pickle` make a table of the same values that is no part of the state."""
+        if self._storage.is_format_1:
+            return vars(self)
+        return vars(self) | {"_storage": Table(self.items())._storage}
 
     def __len__(self) -> int:
         return self._storage.rows.count

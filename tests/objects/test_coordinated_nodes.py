@@ -114,7 +114,7 @@ async def test_a_migration_can_be_tried_first_and_a_long_one_costs_no_election(c
     (tmp_path / "app.py").write_text(
         FIRST.replace("(Coordinated", "(Coordinated, retired=['rows']")
     )
-    assert "It erases rows and runs no migration." in raft(*replay)
+    assert "It erases the data stored as rows and runs no migration." in raft(*replay)
 
     (tmp_path / "app.py").write_text(second.format(divisor="(row + 1)"))
     for node in cluster.nodes.values():

@@ -391,16 +391,11 @@ def test_a_copy_of_a_table_is_no_part_of_the_state(copied):
     @define
     class Copying(Relay):
         @command
-        def start(self) -> None:
-            super().start()
-
-        @command
         def move(self) -> tuple[list[str], list[str]]:
             self.received["a"] = ()
             old = copied(self.received)
             self.received.clear()
-            old["b"] = [1]
-            assert old["b"] == (1,)
+            old["b"] = ()
             return list(old), list(self.received)
 
     with SimCluster(Copying) as cluster:

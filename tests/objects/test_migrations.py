@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import gc
 import itertools
 import json
@@ -1111,7 +1112,10 @@ def test_inspecting_an_object_with_a_migrated_field_fails_no_call(inspect):
             return 1
 
         def __str__(self):
-            return f"{[self.name for _ in range(1)]}"
+            return str(self.size())
+
+        def size(self):
+            return len(self.name)
 
     with SimCluster(Shop) as cluster:
         assert cluster.write(["work"]) == 1
@@ -1127,6 +1131,33 @@ def test_a_migration_cannot_store_a_row_in_the_table_that_it_retires(hotel):
     roll_out(hotel, InPlace)
     assert "it stores a row in guests" in hotel.nodes[hotel.leader].status()["migration_error"]
     assert hotel.read(["state"]) == [0, 1, []]
+
+
+@frozen
+class Titled:
+    name: str
+    age: int
+    title: str = ""
+
+
+def test_a_migration_keeps_new_fields_in_a_copy_of_the_table_that_it_retires(hotel):
+    @define
+    class Copying(Hotel, version=2, retired=["guests", "add"]):
+        guests: Table[int, Titled] = Factory(Table)
+        titled: Table[int, Titled] = Factory(Table)
+
+        @migration(2)
+        def move(self) -> None:
+            rows = copy.copy(self.guests)
+            rows[1] = Titled("Ada", 36, "Countess")
+            self.titled.update(rows)
+
+        @query
+        def title(self) -> str:
+            return self.titled[1].title
+
+    roll_out(hotel, Copying)
+    assert hotel.read(["title"]) == "Countess"
 
 
 def test_a_backup_with_a_name_that_a_member_has_reused_is_refused(hotel, tmp_path):

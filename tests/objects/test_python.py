@@ -826,3 +826,27 @@ def test_a_command_of_a_class_without_fields_may_assign_a_private_attribute():
     )
     node.write(["call"])
     assert node.instance._calls == 1
+
+
+@pytest.mark.parametrize("slots", [False, True])
+def test_a_table_is_copied_deeply_under_format_1_beside_super(slots):
+    source = f"""
+import copy
+
+@define(slots={slots})
+class Base(Replicated):
+    rows: Table[int, tuple[int, ...]] = Factory(Table)
+
+    @command
+    def put(self) -> tuple[int, bool]:
+        other = copy.deepcopy(self.rows)
+        other[1] = [1]
+        return len(self.rows), other[1] == (1,)
+
+@define(slots={slots})
+class App(Base):
+    @command
+    def again(self) -> None:
+        super().put()
+"""
+    assert node_of(source, format=1).write(["put"]) == [0, True]

@@ -186,7 +186,7 @@ class _Run:
             )
             if erased := before.state.keys() - after.state.keys():
                 when = "after the migration" if migrates else "and runs no migration"
-                report.note(f"It erases {', '.join(sorted(erased))} {when}.")
+                report.note(f"It erases the data stored as {', '.join(sorted(erased))} {when}.")
 
     @contextmanager
     def _replica(self, snapshot_index: int) -> Iterator[ReplayingReplica]:
