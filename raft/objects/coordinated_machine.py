@@ -12,6 +12,7 @@ Coordination is enabled while the active schema has the timers' tables, and alwa
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
+from datetime import timedelta
 from functools import partial
 from itertools import chain
 from operator import attrgetter
@@ -59,6 +60,13 @@ _canonical: Final = canonical_encoder(None)
 def _name(word: object) -> str:
     """Return the checked name of a timer or queue, which may be a member of a StrEnum."""
     return checks.name(str.__str__(word) if isinstance(word, str) else word)
+
+
+def _seconds(name: str, given: object) -> float:
+    """Return the checked delay of a timer or job."""
+    if isinstance(given, timedelta):
+        raise CommandError("bad-value", f"{name} is a timedelta; give its total_seconds()")
+    return checks.seconds(name, given)
 
 
 class _Coordination(CoordinationMachine):
@@ -177,7 +185,7 @@ class CoordinatedMachine(ObjectMachine):
                 "arguments; a partial, a lambda or a method of super() cannot be stored"
             )
         arguments = self._timer_arguments[operation.stored_name].plain(args, named)
-        due = self.context.time + checks.seconds("seconds", seconds)
+        due = self.context.time + _seconds("seconds", seconds)
         self.timers.start(_name(name), due, [operation.stored_name, arguments])
 
     def cancel_timer(self, name: object) -> bool:
@@ -204,7 +212,7 @@ class CoordinatedMachine(ObjectMachine):
         self._check_in_force()
         if self.is_migrating:
             self._state.fail("a migration cannot enqueue a job; let it start a timer that does")
-        options = {"delay": checks.seconds("delay", delay), "attempts": attempts}
+        options = {"delay": _seconds("delay", delay), "attempts": attempts}
         # As for a client's `put`, the command around the value takes one level.
         job = plain_of(value, "a job", DEPTH_LIMIT - 1)
         self._operations.append(["put", _name(queue), job, options])

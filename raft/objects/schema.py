@@ -103,7 +103,13 @@ class Schema(Struct, frozen=True, omit_defaults=True):
 
     def check_replays(self, stored: Schema, class_name: str) -> None:
         """Raise `BadConfiguration` unless this schema can replay data written under `stored`."""
-        if found := list(self._differences_from(stored)):
+        found = list(self._differences_from(stored))
+        if found and stored.version > self.version:
+            raise BadConfiguration(
+                f"{class_name} cannot replay the stored data: {'; '.join(found)}. Run the release "
+                f"that has version {stored.version}, or a later one"
+            )
+        if found:
             raise BadConfiguration(
                 f"{class_name} cannot replay the stored data: {'; '.join(found)}. Run the former "
                 "code, or undo that change. A class may gain commands, enum members, and fields "

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 from dataclasses import dataclass
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 
 import attrs
@@ -18,7 +18,7 @@ from raft.node.requests.pending import PendingRequests
 from raft.objects import BlockingProxy, Coordinated, Replicated, Table, command, query
 from raft.replica import Replica
 from raft.replica.snapshot_format import Header, wrap
-from raft.testing import SimCluster
+from raft.testing import InProcessCluster, SimCluster
 from tests.node.deployment import Deployment, roll_out
 
 LIKE_A_NAN = (203, -1, -8, 0, 0, 0, 0, 0, 0)
@@ -472,3 +472,19 @@ def test_a_default_that_needs_its_converter_does_not_replace_an_argument():
 
     with SimCluster(Till) as cluster:
         assert RemoteTill(cluster).triple(Line(Decimal(1))) == 3
+
+
+def test_a_timedelta_as_a_delay_is_named():
+    @define
+    class Waiting(Relay):
+        @command
+        def wait(self) -> None:
+            self.start_timer("a", timedelta(seconds=1), self.start)
+
+    with SimCluster(Waiting) as cluster, pytest.raises(CommandError, match="total_seconds"):
+        cluster.write(["wait"])
+
+
+def test_a_cluster_in_the_process_asks_for_the_class():
+    with pytest.raises(TypeError, match="give the class"):
+        InProcessCluster(Relay())

@@ -1146,6 +1146,11 @@ def test_a_migration_keeps_new_fields_in_a_copy_of_the_table_that_it_retires(hot
         guests: Table[int, Titled] = Factory(Table)
         titled: Table[int, Titled] = Factory(Table)
 
+        @command
+        def add(self, name: str, age: int) -> None:
+            self.count += 1
+            self.guests[self.count] = Titled(name, age)
+
         @migration(2)
         def move(self) -> None:
             rows = copy.copy(self.guests)

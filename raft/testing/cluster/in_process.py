@@ -74,6 +74,8 @@ class InProcessCluster:
         if not 1 <= nodes <= 9:
             raise BadConfiguration(f"nodes is {nodes}, but must be from 1 to 9")
         self.nodes: dict[str, RaftService] = {}
+        if not callable(machine):
+            raise TypeError("machine must make a state machine for each node: give the class")
         self._machine, self._codec, self._settings = machine, codec_of(machine, codec), settings
         self._network, self._test_thread = SimulatedNetwork(), threading.get_ident()
         self._epoch = datetime.now(UTC).timestamp()
