@@ -394,9 +394,9 @@ class ObjectMachine:
             self.record_effects(context.index, effects, self.active.format > 1)
         return result
 
-    def check_usable(self, name: str) -> None:
-        """See `State.check_usable`."""
-        self._state.check_usable(name)
+    def __deepcopy__(self, memo: object) -> ObjectMachine | None:
+        # A deep copy of an object without slots gets here. What a node holds cannot be copied.
+        return self
 
     def begin_nested(self) -> Callable[[], None]:
         """Begin a command within another one; return a function that undoes it if it raises."""

@@ -109,10 +109,6 @@ class Plan:
     repaired_cells: tuple[tuple[CellType, type], ...]
     migrations: Mapping[int, Any]
 
-    def __deepcopy__(self, memo: object) -> Plan:
-        # Under schema format 1, a table's deep copy reaches the plan, whose cells cannot be copied.
-        return self
-
     def refusal_type(self, kind: type[Refusal]) -> RefusalType:
         """Return the `RefusalType` for the class `kind`, even if the schema does not list it."""
         known = (each for each in self.refusals.values() if each.kind is kind)

@@ -50,8 +50,7 @@ class _Guard:
     def __get__(self, instance: Any, owner: type | None = None) -> object:
         if instance is None:
             return self._slot or self
-        if _is_use(sys._getframe(1)):
-            self._report(instance)
+        self._report(instance, is_read=True)
         if self._slot is not None:
             return self._slot.__get__(instance, owner)
         if self._name not in vars(instance):
@@ -72,9 +71,11 @@ class _Guard:
         else:
             del vars(instance)[self._name]
 
-    def _report(self, instance: Any) -> None:
-        if (machine := getattr(instance, "_machine", None)) is not None:
-            machine.check_usable(self._name)
+    def _report(self, instance: Any, is_read: bool = False) -> None:
+        machine = getattr(instance, "_machine", None)
+        is_unusable = machine is not None and self._name in machine._state.unusable
+        if is_unusable and (not is_read or _is_use(sys._getframe(2))):
+            instance._machine._state.check_usable(self._name)
 
 
 def _is_use(reader: FrameType) -> bool:

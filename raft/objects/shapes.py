@@ -272,6 +272,13 @@ def _record(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> S
             f"{path}: {kind.__name__} mixes attrs and dataclasses, so the fields from attrs would "
             "be lost; use one of the two for the class and all its bases"
         )
+    hook = getattr(kind, "__attrs_pre_init__", None)
+    code, defaults = getattr(hook, "__code__", None), getattr(hook, "__defaults__", None) or ()
+    if is_stored and code is not None and code.co_argcount - len(defaults) > 1:
+        raise BadConfiguration(
+            f"{path}: {kind.__name__}.__attrs_pre_init__ gets no arguments when a value is read; "
+            "use __attrs_post_init__"
+        )
     if is_stored and not _is_frozen(kind):
         raise BadConfiguration(
             f"{path}: {kind.__name__} can change in place, which cannot be undone; make it frozen"
@@ -284,7 +291,7 @@ def _record(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> S
         shape = _shape(each.type, at, is_stored, (*outer, info.cls))
         default = each.default
         if each.default_factory is not msgspec.NODEFAULT:
-            default = constant(each.default_factory, at)
+            default = constant(each.default_factory, at, is_stored)
         fields[each.encode_name] = field_of(shape, default, at)
     return Shape("record", fields=fields)
 
@@ -305,12 +312,12 @@ def _is_frozen(kind: Any) -> bool:
     return bool(options.frozen) if options else "frozen" in kind.__setattr__.__name__
 
 
-def constant(factory: Any, path: str) -> Any:
+def constant(factory: Any, path: str, is_stored: bool = True) -> Any:
     """Return the value of a default's factory; raise `BadConfiguration` if it varies."""
     first = factory()
     name = getattr(factory, "__name__", "")
     used = getattr(getattr(factory, "__code__", None), "co_names", ())
-    may_be_time = type(first) in (date, datetime, time, int, float, str)
+    may_be_time = is_stored and type(first) in (date, datetime, time, int, float, str)
     is_clock = name in (*_CLOCKS, "time") or (may_be_time and not _CLOCKS.isdisjoint(used))
     if is_clock or first != factory():
         raise BadConfiguration(

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import decimal
 from collections.abc import Callable, Iterable, Iterator
+from copy import copy
 from functools import partial
 from operator import attrgetter, is_not
 from threading import get_ident
@@ -130,6 +131,15 @@ class TableStorage(Storage):
         key, before = self.rows.exchange(key, value)
         undo.append((self, key, before, value))
 
+    def __deepcopy__(self, memo: object) -> TableStorage:
+        """Return a storage with the same rows, which converts values as the copies of 0.1 did."""
+        other = copy(self)
+        other.rows, other._state = SortedRows(), copy(self._state)
+        other._state.undo = None if self._state.undo is None else []
+        for key, row in self.rows.forwards(MISSING):
+            other.rows.exchange(key, row)
+        return other
+
     def checksum(self) -> int:
         """Return a checksum of all keys and rows, which does not depend on their history."""
         found = 0
@@ -195,6 +205,7 @@ class State:
         last_row: caches the conversion of the last stored row, in case the command returns it.
         progress: counts the rows that migrations have read or written.
         failure: the error with which the running call has to end, even if it has caught it.
+        unusable: the names of the fields whose use fails; see `raft.objects.retired`.
         thread: the id of the thread that runs that call.
     """
 
@@ -215,7 +226,7 @@ class State:
         self._names = [
             each.name for each in (*self._scalars, *(t.field for t in self._tables.values()))
         ]
-        self._unusable: set[str] = set()
+        self.unusable: set[str] = set()
         # With two more names the result is a tuple for any number of fields.
         self._read = attrgetter(*self._names, "__class__", "__class__")
         self._converters: dict[str, Converter] = {}
@@ -249,7 +260,7 @@ class State:
         """
         kept = set() if resets else self._active.state.keys() & active.state.keys()
         self._active, self._converters, self._contents = active, {}, {}
-        self._unusable = set()
+        self.unusable = set()
         for each in self._scalars:
             (converter,) = converters_of(each, active, self._plan.name)
             if each.stored_name in active.state:
@@ -267,14 +278,14 @@ class State:
                 storage.reset()
                 _free(erased)
         unusable = unusable_fields(active)
-        self._unusable = {each.name for each in self._plan.fields if each.stored_name in unusable}
-        for name in self._unusable:
+        self.unusable = {each.name for each in self._plan.fields if each.stored_name in unusable}
+        for name in self.unusable:
             guard(type(self._instance), name)
         self._values = self._read(self._instance)
 
     def check_usable(self, name: str) -> None:
         """Fail the running call if the field `name` is retired; see `raft.objects.retired`."""
-        if name in self._unusable:
+        if name in self.unusable:
             self.fail(
                 f"{self._plan.name}.{name} is retired, and the class has a migration, so no method "
                 "can use it. To correct a command, raise version, and keep the failing use while "
@@ -311,10 +322,10 @@ class State:
             for name, before in zip(self._names, values or self._values, strict=False)
             if getattr(self._instance, name, MISSING) is not before
         ]
-        unusable, self._unusable = self._unusable, set()
+        unusable, self.unusable = self.unusable, set()
         for name, before in changed:
             _assign(self._instance, name, before)
-        self._unusable = unusable
+        self.unusable = unusable
         return [name for name, _ in changed]
 
     def has_assignments(self) -> bool:

@@ -228,7 +228,7 @@ class Table(MutableMapping[K, V]):
         """Let `copy` and `pickle` make a table of the same values that is no part of the state."""
         if self._storage.is_format_1:
             return vars(self)
-        return vars(self) | {"_storage": Table(self.items())._storage}
+        return vars(self) | {"_storage": Table(Table.range(self))._storage}
 
     def __len__(self) -> int:
         return self._storage.rows.count

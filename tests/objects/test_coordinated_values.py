@@ -416,8 +416,16 @@ class Dated:
     day: date = Factory(lambda: datetime.now(UTC).date())
 
 
+@attrs.frozen
+class Prepared:
+    name: str
+
+    def __attrs_pre_init__(self, name): ...
+
+
 @pytest.mark.parametrize(
-    ("row", "cause"), [(Mixed, "mixes attrs and dataclasses"), (Dated, "its default differs")]
+    ("row", "cause"),
+    [(Mixed, "mixes attrs and"), (Dated, "its default differs"), (Prepared, "gets no arguments")],
 )
 def test_a_record_that_would_not_come_back_is_refused(row, cause):
     rows = attrs.field(factory=Table)

@@ -831,15 +831,20 @@ def test_a_command_of_a_class_without_fields_may_assign_a_private_attribute():
 @pytest.mark.parametrize("slots", [False, True])
 def test_a_table_is_copied_deeply_under_format_1_beside_super(slots):
     source = f"""
-import copy
+import copy, functools, typing, msgspec
 
 @define(slots={slots})
 class Base(Replicated):
     rows: Table[int, tuple[int, ...]] = Factory(Table)
+    limit: typing.Annotated[int, msgspec.Meta(ge=0)] = 10
+
+    @functools.cached_property
+    def size(self) -> int:
+        return len(self.rows)
 
     @command
     def put(self) -> tuple[int, bool]:
-        other = copy.deepcopy(self.rows)
+        other = copy.deepcopy(self).rows
         other[1] = [1]
         return len(self.rows), other[1] == (1,)
 
