@@ -196,7 +196,7 @@ class CoordinatedMachine(ObjectMachine):
         """See `Coordinated.cancel_timer`."""
         if not isinstance(name, str):
             raise BadValue(f"cancel_timer(): the name is a {type(name).__name__}; give a string")
-        return self.timers.cancel(name)
+        return self.timers.cancel(str.__str__(name))
 
     def _operation_of(self, call: Any) -> Operation | None:
         """Return the operation if `call` is exactly what `self.name` gives, or else None."""

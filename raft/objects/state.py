@@ -246,7 +246,13 @@ class State:
                     "arguments, and change it by commands"
                 )
         for storage in self._tables.values():
-            getattr(instance, storage.field.name)._storage = storage
+            table = getattr(instance, storage.field.name)
+            if table._storage in self._tables.values():
+                raise BadConfiguration(
+                    f"{plan.name}.{storage.field.name} is the same Table as another field; let its "
+                    "factory make a new one"
+                )
+            table._storage = storage
         self._values = self._read(instance)
         try:
             self.use_schema(plan.schema, resets=True)

@@ -496,3 +496,30 @@ def test_a_timedelta_as_a_delay_is_named():
 def test_a_cluster_in_the_process_asks_for_the_class():
     with pytest.raises(TypeError, match="give the class"):
         InProcessCluster(Relay())
+
+
+def test_two_fields_cannot_share_a_table():
+    seed = Table()
+
+    @define
+    class Shared(Coordinated):
+        one: Table[int, int] = Factory(lambda: seed)
+        other: Table[int, int] = Factory(lambda: seed)
+
+    with pytest.raises(BadConfiguration, match="is the same Table as another field"):
+        IStateMachine(Shared())
+
+
+def test_a_timer_is_cancelled_by_the_text_of_its_name():
+    class Unordered(str):
+        __lt__ = __gt__ = None
+
+    @define
+    class Cancelling(Relay):
+        @command
+        def cancel(self) -> bool:
+            self.start_timer("a", 1, self.start)
+            return self.cancel_timer(Unordered("a"))
+
+    with SimCluster(Cancelling) as cluster:
+        assert cluster.write(["cancel"]) is True
