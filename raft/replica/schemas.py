@@ -111,8 +111,8 @@ def check_unfinished_switch(
     """Raise `BadConfiguration` if this code would run a migration for another release's switch.
 
     The migration would run under that switch's schema, which discards what a corrected release has
-    added, and erases what it no longer retires. That is safe only in the replay of a switch that
-    has succeeded. `records` are the entries that this node is not known to have applied.
+    added. That is safe only in the replay of a switch that has succeeded. `records` are the entries
+    that this node is not known to have applied.
     """
     last, unfinished = machine.active_schema, 0
     for record in records:
