@@ -81,6 +81,11 @@ class IClassMachine(ISchemaStateMachine):
 class ITimerMachine(IClassMachine):
     """The state machine of a class with timers, each of which runs in an entry of its own."""
 
+    record_exception: Callable[[int, BaseException], None] = Attribute(
+        "Set by a replay. It gets the index of each entry in which a timer's command raises "
+        "something other than a `CommandError`, and that exception."
+    )
+
     def use_clock(clock: Callable[[], float]) -> None:
         """Measure the commands of timers with this monotonic clock, to size their batches."""
 

@@ -107,6 +107,7 @@ class CoordinatedMachine(ObjectMachine):
         self.coordination = _Coordination()
         self._operations: list[Any] = []
         self._last_time = 0.0
+        self.record_exception: Callable[[int, BaseException], None] = lambda *_: None
         self._role_of_call: Callable[[Any], str] = lambda _: "writer"
         super().__init__(instance)
         self.timers = Timers(instance)
@@ -304,6 +305,8 @@ class CoordinatedMachine(ObjectMachine):
             self._atomically(context, self.timers.cancel, name)
         else:
             self._atomically(context, self.timers.failed, name, reason, context.time)
+            if not isinstance(error, CommandError):
+                self.record_exception(context.index, error)
             place = where(error, OWN_FILES)
             problem = f"failed with {reason}{safe_detail(error)} in {place}"
             if reason == "unknown-command":

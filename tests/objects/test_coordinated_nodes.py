@@ -73,7 +73,7 @@ def raft(*words, code=0):
 
 @pytest_twisted.ensureDeferred
 async def test_an_operator_handles_timers_locks_and_queues(cluster):
-    await cluster.start()
+    leader = await cluster.start()
     for name, seconds in (("failing", 0), ("waiting", 600)):
         raft("write", ["later", {"name": name, "seconds": seconds}])
     failing, waiting = json.loads(raft("timers", "list", "--json"))
@@ -91,6 +91,13 @@ async def test_an_operator_handles_timers_locks_and_queues(cluster):
     assert raft("timers", "list").count("n" * 200) == 1
     assert raft("timers", "list", "--json").count("n" * 200) == 2
     assert raft("lock", "import", "--", "echo", "locked") == "locked\n"
+
+    await cluster.stop()
+    report = raft("replay", "--config", cluster.node(leader).config_path, "--traceback")
+    assert "1 refused" in report
+    assert "1 command raised an exception" in report
+    assert "ZeroDivisionError in" in report
+    assert "60 // len(self.rows)" in report
 
 
 @pytest_twisted.ensureDeferred

@@ -9,7 +9,7 @@ from typing import Final
 from raft.codec import ENCODE_ERRORS, Codec
 from raft.errors import BadConfiguration, StateMachineFailed
 from raft.interfaces import HIGHEST_INDEX, ILongQueryStateMachine
-from raft.internal_interfaces import MigrationFailed
+from raft.internal_interfaces import ITimerMachine, MigrationFailed
 from raft.replica import Replica, Result
 from raft.replica.outcomes import Outcomes, where
 from raft.replica.replica import LONG
@@ -54,6 +54,8 @@ class ReplayingReplica(Replica):
         self.restorations = RestorationState(outcomes)
         self.results: list[Result] = []
         self.raised = outcomes.raised
+        if (timed := ITimerMachine(self.machine, None)) is not None:
+            timed.record_exception = self.raised.__setitem__
 
     def _encode_canonically(self, result: object) -> bytes:
         # Whether a result can be encoded at all is replicated state, so the node's encoder decides.

@@ -276,7 +276,7 @@ class _Run:
             checksum, length, index, term, _, kind = HEADER.unpack_from(records, offset)
             if kind in (Kind.COMMAND, Kind.SESSION_COMMAND):
                 report.commands += 1
-                report.refused += bool(outcome[0])
+                report.refused += bool(outcome[0]) or index in replica.raised
             if kind == Kind.SESSION_COMMAND and self._is_repeated(records, offset, length):
                 outcome = None
             offset += HEADER_BYTES + length
