@@ -239,8 +239,11 @@ def _build_membership(
     node.clones = ClonedDirectories(node.clock, network)
     node.turn.heard = node.clones.heard
     node.divergence = DivergenceWatch(context, network, diverged)
-    node.upgrades = Upgrades(context, network, node.waiters, lambda: bool(node.divergence.dispute))
-    node.turn.applying.is_incomparable = node.divergence.is_incomparable
+    applying, divergence = node.turn.applying, node.divergence
+    applying.is_incomparable, applying.is_agreed = divergence.is_incomparable, divergence.is_agreed
+    node.upgrades = Upgrades(
+        context, network, node.waiters, lambda: bool(divergence.dispute), applying.awaits_majority
+    )
     node.versions = MachineVersions(context, node.pending, network, node.upgrades, node.divergence)
     node.pending.first_schema = node.versions.first_schema
     said = {each.id: each.peer_address for each in node.settings.first_members}

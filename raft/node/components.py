@@ -156,9 +156,10 @@ class Components:
         if self.listener.unflushed or self.listener.reading.end is not None:
             self.listener.flush()
         if self.turns.is_open:
-            # A restored backup may need a switch, which should come before further writes.
-            is_revived = self.replica.revived_index == self.replica.last_applied
-            if is_revived or not self.turn.took_fast_path:
+            # Further writes should not wait for what follows a restore or a migration.
+            replica = self.replica
+            is_due = replica.last_applied in (replica.revived_index, replica.migrated_index)
+            if is_due or not self.turn.took_fast_path:
                 self.members.update()
                 self.versions.update()
                 self.self_check.memory.update()

@@ -16,6 +16,7 @@ from types import FunctionType
 import pytest
 from attrs import Factory, asdict, define, frozen
 from rich.pretty import pretty_repr
+from twisted.python.failure import Failure
 
 from raft import Member
 from raft.errors import (
@@ -1361,6 +1362,29 @@ def test_writes_behind_a_migration_that_fails_everywhere_are_answered(has_digest
             own, at = hotel.nodes[hotel.leader].replica.rolling, Digest.at
             monkeypatch.setattr(Digest, "at", lambda self, i: at(self, i) if self is own else None)
         hotel.advance(3)
+        assert outcome == [None]
+
+
+def test_nothing_is_acknowledged_behind_a_migration_that_succeeds_on_the_leader_alone():
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        leader = hotel.leader
+        outcome = migrate_under_writes(hotel, Corrected, Renamed)
+        hotel.nodes[leader].finalize_upgrade(5).addBoth(outcome.append)
+        hotel.advance(10)
+        assert list(hotel.failures()) == [leader]
+        assert [isinstance(each, Failure) for each in outcome] == [True, True]
+
+
+@pytest.mark.parametrize("has_digests", [True, False])
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_writes_behind_a_migration_that_succeeds_are_answered(nodes, has_digests, monkeypatch):
+    with Deployment(Hotel, nodes=nodes, upgrades="manual") as hotel:
+        outcome = migrate_under_writes(hotel, Corrected, Corrected)
+        leader = hotel.nodes[hotel.leader]
+        if not has_digests:
+            own, at = leader.replica.rolling, Digest.at
+            monkeypatch.setattr(Digest, "at", lambda self, i: at(self, i) if self is own else None)
+        hotel.advance(0.3 if has_digests else 1.5)
         assert outcome == [None]
 
 

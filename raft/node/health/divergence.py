@@ -209,6 +209,10 @@ class DivergenceWatch:
         """
         self._send_digest(index, asks=True)
 
+    def is_agreed(self, index: int) -> bool:
+        """Return whether a majority has had this node's digest at or after entry `index`."""
+        return self.agreed_index >= index
+
     def is_incomparable(self, index: int) -> bool:
         """Return whether digests are in dispute, or a peer that applied entry `index` had none."""
         return self.dispute is not None or self._incomparable_index >= index

@@ -285,11 +285,13 @@ class MachineVersions:
         """
         server = self.context.server
         due_index, self._due_index = self._due_index, 0
+        replica, versions = self.context.replica, self.context.replica.versions
+        if not replica.skips.unconfirmed and self.upgrades.awaits_majority():
+            self._await_digests(replica.migrated_index)
         if not isinstance(server.state, Leader) or self.context.settings.hold:
             return
         if server.configuration.target:
             self._check_newcomers(server.configuration.newcomers)
-        replica, versions = self.context.replica, self.context.replica.versions
         if replica.skips.unconfirmed:
             self._confirm_failed_switch()
             return

@@ -38,6 +38,8 @@ class Upgrades:
     waiters: Waiters
     is_disputed: Callable[[], bool]
     """Returns whether the states of the nodes differ, and none has a majority."""
+    awaits_majority: Callable[[], bool]
+    """Returns whether this node waits until the outcome of a migration is final."""
     _finalizing: list[int] = Factory(list)
     """For each waiting call of `finalize`, the number of skipped entries when it began."""
 
@@ -157,7 +159,7 @@ class Upgrades:
             raise MachineHeld()
         if self.state == "rolling":
             raise Refused(f"the upgrade cannot be finalized: {self._obstacle()}")
-        if not self.has_switch:
+        if not (self.has_switch or self.awaits_majority()):
             return False
 
         skips = context.replica.skips
@@ -168,7 +170,7 @@ class Upgrades:
                 return Refused(f"the switch did not happen: {self.switch_obstacle}")
             if len(skips.done) > failed_count and not skips.unconfirmed:
                 return Refused(f"the switch did not happen: {skips.migration_error}")
-            if not self.has_switch:
+            if not (self.has_switch or self.awaits_majority()):
                 return True
             if server.role is Role.LEADER:
                 return None

@@ -45,6 +45,7 @@ class Applying:
         migrated: called when the last applied entry has run a migration.
         is_watched: returns whether a query is waiting for the state to change.
         is_incomparable: returns whether the digests of an entry may never give a majority.
+        is_agreed: returns whether a majority is known to have this node's digest of an entry.
     """
 
     context: NodeContext
@@ -57,6 +58,7 @@ class Applying:
     migrated: Callable[[], object] = bool
     is_watched: Callable[[], object] = bool
     is_incomparable: Callable[[int], bool] = bool
+    is_agreed: Callable[[int], bool] = bool
     _begun: tuple[int, int, bytes, int] = NOTHING_BEGUN
     """(next index, end index, records, byte offset) of partly applied committed records."""
 
@@ -129,7 +131,7 @@ class Applying:
         self.snapshots.consider(last_applied)
         released = pending.order.early_bytes and pending.order.release()
         may_go_on = last_applied + 1 < end and not replica.restorations.is_waiting
-        if (may_go_on and not self._awaits_skip()) or reads.queued or released or is_working:
+        if (may_go_on and not self.awaits_majority()) or reads.queued or released or is_working:
             context.turns.schedule()
 
     def _safe_end(self) -> int:
@@ -160,21 +162,24 @@ class Applying:
         is_next = replica.delayed_index == replica.last_applied + 1 != replica.skips.next
         return min(end, replica.delayed_index) if replica.delays_switch and is_next else end
 
-    def _awaits_skip(self) -> bool:
-        """Return whether applying waits until a failed switch has a committed skip entry.
+    def awaits_majority(self) -> bool:
+        """Return whether applying waits until the outcome of a migration is final.
 
-        Before that, the switch may yet succeed on a majority, or with corrected code, which would
-        change the results of the writes behind it. Only a node that would answer them waits.
+        A success is final once a majority has the same digest, and a failure once its skip entry is
+        committed. Another outcome would change the results of the writes behind the switch, so a
+        node that would answer them waits.
         """
-        context, unconfirmed = self.context, self.context.replica.skips.unconfirmed
-        if not unconfirmed:
+        context, server, replica = self.context, self.context.server, self.context.replica
+        index = replica.migrated_index
+        if replica.skips.unconfirmed:
+            index = min(replica.skips.unconfirmed)
+        elif not 0 < index == replica.last_applied or self.is_agreed(index):
             return False
-        server, index = context.server, min(unconfirmed)
         if 0 < self.log.encoding.skips.at(index) < server.apply_end:
             return False
         appended = self.pending.writes.appended
         answers = type(server.state) is Leader or not all(each.answered for each in appended)
-        # In these cases a skip entry may never come, or only after this node applies more entries.
+        # In these cases the outcome may never be final, or only after this node applies more.
         is_stuck = context.storage.full or self.pending.is_behind or self.is_incomparable(index)
         return answers and not is_stuck
 
@@ -211,7 +216,7 @@ class Applying:
         context, writes = self.context, self.pending.writes
         replica, restorations = context.replica, context.replica.restorations
         while context.turns.is_open and replica.last_applied + 1 < end:
-            if replica.skips.unconfirmed and self._awaits_skip():
+            if replica.class_machine is not None and self.awaits_majority():
                 break
             # The cleanup of a snapshot could undo a restore, and a backup may need that snapshot.
             restorations.is_held, restorations.is_waiting = self.snapshots.is_taking, False
