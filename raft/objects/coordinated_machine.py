@@ -131,9 +131,9 @@ class CoordinatedMachine(ObjectMachine):
                     "one before the class becomes Coordinated"
                 )
 
-    def __deepcopy__(self, memo: object) -> ObjectMachine | None:
+    def __deepcopy__(self, memo: dict[int, Any]) -> ObjectMachine | None:
         # A copy of the object must not start the original's timers.
-        return None if self.is_coordinated else self
+        return None if self.is_coordinated else super().__deepcopy__(memo)
 
     def _use_role_hook(self, role_of: Callable[[Any], str]) -> None:
         self._role_of_call = role_of

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import decimal
 from collections.abc import Callable, Collection, Iterator
+from copy import copy, deepcopy
 from functools import partial
 from threading import get_ident
 from typing import Any, Final, NamedTuple
@@ -394,9 +395,12 @@ class ObjectMachine:
             self.record_effects(context.index, effects, self.active.format > 1)
         return result
 
-    def __deepcopy__(self, memo: object) -> ObjectMachine | None:
-        # A deep copy of an object without slots gets here. What a node holds cannot be copied.
-        return self
+    def __deepcopy__(self, memo: dict[int, Any]) -> ObjectMachine | None:
+        # A deep copy of an object without slots gets here. What a node holds cannot be copied, but
+        # the copy must not draw the original's random numbers.
+        other = copy(self)
+        other.context = deepcopy(self.context, memo)
+        return other
 
     def begin_nested(self) -> Callable[[], None]:
         """Begin a command within another one; return a function that undoes it if it raises."""

@@ -153,6 +153,8 @@ def _plan(kind: Any) -> Plan:
         RefusalType.of(each, renamed.get(each.__name__, each.__name__))
         for each in refusals_of(kind)
     ]
+    for known in refusals:
+        _check_defaults(known.fields.struct, known.kind.__name__)
     stored = {each.kind.__name__: each.stored_name for each in refusals}
     stored |= {each.name: each.stored_name for each in fields}
     stored |= {each.name: each.stored_name for each in operations.values()}
@@ -290,6 +292,14 @@ def _table_shape(annotations: tuple[Any, ...], path: str) -> Shape:
     return Shape("table", (key, value))
 
 
+def _check_defaults(annotation: Any, path: str) -> None:
+    """Raise `BadConfiguration` if a record in a part of the schema has a default that varies."""
+    for info in parts_of(annotation):
+        for each in getattr(info, "fields", ()):
+            if each.default_factory is not NODEFAULT:
+                constant(each.default_factory, f"{path}: {info.cls.__name__}.{each.name}")
+
+
 def _operation(kind: Any, name: str, method: Method[..., Any]) -> Operation:
     path, function = f"{kind.__name__}.{name}()", method.function
     if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
@@ -315,6 +325,8 @@ def _operation(kind: Any, name: str, method: Method[..., Any]) -> Operation:
     arguments = record_of(name, named, path, is_strict=True)
     stored_name, signature = kind._renamed.get(name, name), inspect.Signature(parameters)
     result = shape_of(hints["return"], f"the result of {path}")
+    for hint in (arguments.struct, hints["return"]) if method.is_command else ():
+        _check_defaults(hint, path)
     return Operation(
         name=name,
         stored_name=stored_name,

@@ -107,7 +107,8 @@ class Schema(Struct, frozen=True, omit_defaults=True):
         if found and stored.version > self.version:
             raise BadConfiguration(
                 f"{class_name} cannot replay the stored data: {'; '.join(found)}. Run the release "
-                f"that has version {stored.version}, or a later one"
+                f"that has version {stored.version}, or a later one. If the switch to it stops all "
+                "nodes, skip that entry first (docs/howto/skip.md)"
             )
         if found:
             raise BadConfiguration(

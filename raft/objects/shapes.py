@@ -50,7 +50,7 @@ _SUPPORTED: Final = (
 
 BYTES: Final = (bytes,)
 to_plain: Final = partial(msgspec.to_builtins, builtin_types=BYTES)
-_CLOCKS: Final = frozenset({"now", "utcnow", "today", "localdate"})
+_CLOCKS: Final = frozenset({"now", "utcnow", "today"})
 from_plain: Final = partial(msgspec.convert, builtin_types=BYTES)
 
 _json: Final = msgspec.json.Encoder(order="sorted").encode
@@ -272,13 +272,6 @@ def _record(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> S
             f"{path}: {kind.__name__} mixes attrs and dataclasses, so the fields from attrs would "
             "be lost; use one of the two for the class and all its bases"
         )
-    hook = getattr(kind, "__attrs_pre_init__", None)
-    code, defaults = getattr(hook, "__code__", None), getattr(hook, "__defaults__", None) or ()
-    if is_stored and code is not None and code.co_argcount - len(defaults) > 1:
-        raise BadConfiguration(
-            f"{path}: {kind.__name__}.__attrs_pre_init__ gets no arguments when a value is read; "
-            "use __attrs_post_init__"
-        )
     if is_stored and not _is_frozen(kind):
         raise BadConfiguration(
             f"{path}: {kind.__name__} can change in place, which cannot be undone; make it frozen"
@@ -312,14 +305,17 @@ def _is_frozen(kind: Any) -> bool:
     return bool(options.frozen) if options else "frozen" in kind.__setattr__.__name__
 
 
-def constant(factory: Any, path: str, is_stored: bool = True) -> Any:
-    """Return the value of a default's factory; raise `BadConfiguration` if it varies."""
+def constant(factory: Any, path: str, is_in_schema: bool = True) -> Any:
+    """Return the value of a default's factory; raise `BadConfiguration` if it varies.
+
+    A default in a schema must also be the same on the next day.
+    """
     first = factory()
     name = getattr(factory, "__name__", "")
-    used = getattr(getattr(factory, "__code__", None), "co_names", ())
-    may_be_time = is_stored and type(first) in (date, datetime, time, int, float, str)
-    is_clock = name in (*_CLOCKS, "time") or (may_be_time and not _CLOCKS.isdisjoint(used))
-    if is_clock or first != factory():
+    used = name, *getattr(getattr(factory, "__code__", None), "co_names", ())
+    may_be_time = type(first) in (date, datetime, time, int, float, str)
+    reads_date = is_in_schema and may_be_time and not {*_CLOCKS, "localdate"}.isdisjoint(used)
+    if name in (*_CLOCKS, "time") or reads_date or first != factory():
         raise BadConfiguration(
             f"{path}: its default differs from node to node; pass the value in, or take it from "
             "self.context. If a cluster has stored this default, write that value as a constant"

@@ -133,12 +133,17 @@ class TableStorage(Storage):
 
     def __deepcopy__(self, memo: object) -> TableStorage:
         """Return a storage with the same rows, which converts values as the copies of 0.1 did."""
-        other = copy(self)
+        other = object.__new__(TableStorage)
+        vars(other).update(vars(self))
         other.rows, other._state = SortedRows(), copy(self._state)
         other._state.undo = None if self._state.undo is None else []
         for key, row in self.rows.forwards(MISSING):
             other.rows.exchange(key, row)
         return other
+
+    def __reduce__(self) -> NoReturn:
+        # Only a table under schema format 1 gets here, and a log of 0.1 may have this result.
+        raise TypeError(f"{self.field.name} cannot be pickled; pickle dict({self.field.name})")
 
     def checksum(self) -> int:
         """Return a checksum of all keys and rows, which does not depend on their history."""
@@ -250,7 +255,8 @@ class State:
             if table._storage in self._tables.values():
                 raise BadConfiguration(
                     f"{plan.name}.{storage.field.name} is the same Table as another field; let its "
-                    "factory make a new one"
+                    "factory make a new one. Snapshots of txraft 0.1 have the rows of both fields "
+                    "only in the later one"
                 )
             table._storage = storage
         self._values = self._read(instance)

@@ -224,11 +224,14 @@ class Table(MutableMapping[K, V]):
     def __repr__(self) -> str:
         return f"<Table of {len(self)} rows>"
 
-    def __getstate__(self) -> dict[str, Any]:
+    def __getstate__(self) -> object:
         """Let `copy` and `pickle` make a table of the same values that is no part of the state."""
+        state = super().__getstate__()
         if self._storage.is_format_1:
-            return vars(self)
-        return vars(self) | {"_storage": Table(Table.range(self))._storage}
+            return state
+        attributes = vars(self) | {"_storage": Table(Table.range(self))._storage}
+        # A subclass with slots has a pair.
+        return (attributes, state[1]) if isinstance(state, tuple) else attributes
 
     def __len__(self) -> int:
         return self._storage.rows.count

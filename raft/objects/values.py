@@ -480,7 +480,8 @@ def runs_code(annotation: Any) -> bool:
     """Return whether decoding a value runs the application's validators or hooks."""
     kinds = record_classes(annotation)
     fields = (each for kind in kinds for each in getattr(kind, "__attrs_attrs__", ()))
-    return has_post_init(annotation) or any(each.validator for each in fields)
+    has_pre_init = any(hasattr(kind, "__attrs_pre_init__") for kind in kinds)
+    return has_pre_init or has_post_init(annotation) or any(each.validator for each in fields)
 
 
 def changed_by_post_init(path: str) -> BadValue:

@@ -321,7 +321,11 @@ def _dispute(status: Facts) -> Problem:
         "",
         f"{since} All nodes keep serving, so some return wrong results.",
         ("Start the nodes that are down: their data may produce a majority.", ""),
-        ("Otherwise compare the data, and remove the wrong node:", "raft member remove ID"),
+        (
+            "Otherwise compare the data, and save that of the right node:",
+            "raft snapshot ID",
+        ),
+        ("Then remove the wrong nodes:", "raft member remove ID"),
     )
 
 

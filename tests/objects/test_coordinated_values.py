@@ -420,12 +420,50 @@ class Dated:
 class Prepared:
     name: str
 
-    def __attrs_pre_init__(self, name): ...
+    def __attrs_pre_init__(self, *arguments, **named):
+        assert arguments or named
+
+
+def test_a_row_whose_first_hook_fails_when_it_is_read_is_not_stored():
+    @define
+    class Preparing(Coordinated):
+        rows: Table[int, Prepared] = Factory(Table)
+
+        @command
+        def put(self) -> None:
+            row = object.__new__(Prepared)
+            object.__setattr__(row, "name", "a")
+            self.rows[1] = row
+
+    with SimCluster(Preparing) as cluster, pytest.raises(CommandFailed):
+        cluster.write(["put"])
+
+
+def localdate():
+    return datetime.fromtimestamp(0, UTC).date()
+
+
+@attrs.frozen
+class Local:
+    day: date = Factory(localdate)
+
+
+@pytest.mark.parametrize("record", [Dated, Local])
+@pytest.mark.parametrize("place", ["given", "return"])
+def test_only_the_record_of_a_query_may_default_to_the_date(record, place):
+    def made(mark):
+        def call(self, given): ...
+
+        call.__annotations__ = {"given": int, "return": None, place: tuple[record, ...]}
+        return define(type("App", (Coordinated,), {"call": mark(call)}))()
+
+    assert IStateMachine(made(query)).plan.operations.keys() == {"call"}
+    with pytest.raises(BadConfiguration, match="day: its default differs"):
+        IStateMachine(made(command))
 
 
 @pytest.mark.parametrize(
-    ("row", "cause"),
-    [(Mixed, "mixes attrs and"), (Dated, "its default differs"), (Prepared, "gets no arguments")],
+    ("row", "cause"), [(Mixed, "mixes attrs and"), (Dated, "its default differs")]
 )
 def test_a_record_that_would_not_come_back_is_refused(row, cause):
     rows = attrs.field(factory=Table)

@@ -855,3 +855,42 @@ class App(Base):
         super().put()
 """
     assert node_of(source, format=1).write(["put"]) == [0, True]
+
+
+@pytest.mark.parametrize("format", [1, 2])
+def test_a_deep_copy_has_the_slots_of_a_table_and_its_own_random_numbers(format):
+    source = """
+import copy
+
+class Bounded(Table):
+    __slots__ = ("most",)
+    def __init__(self):
+        self.most = 10
+        super().__init__()
+
+@define(slots=False)
+class App(Replicated):
+    rows: Table[int, int] = Factory(Bounded)
+
+    @command
+    def attempt(self) -> tuple[int, bool]:
+        other = copy.deepcopy(self)
+        return other.rows.most, other.context.random.random() == self.context.random.random()
+"""
+    assert node_of(source, format=format).write(["attempt"]) == [10, True]
+
+
+def test_pickling_a_table_under_format_1_raises_what_it_did_in_0_1():
+    source = """
+import pickle
+
+@define
+class App(Replicated):
+    rows: Table[str, int] = Factory(Table)
+
+    @command
+    def export(self) -> bytes:
+        return pickle.dumps(self.rows)
+"""
+    with pytest.raises(TypeError):
+        node_of(source, format=1).write(["export"])
