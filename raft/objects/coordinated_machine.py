@@ -64,8 +64,9 @@ def _name(word: object) -> str:
 
 def _seconds(name: str, given: object) -> float:
     """Return the checked delay of a timer or job."""
-    if isinstance(given, timedelta):
-        raise CommandError("bad-value", f"{name} is a timedelta; give its total_seconds()")
+    if type(given) not in (int, float):
+        remedy = "its total_seconds()" if isinstance(given, timedelta) else "an int or a float"
+        raise CommandError("bad-value", f"{name} is a {type(given).__name__}; give {remedy}")
     return checks.seconds(name, given)
 
 

@@ -119,7 +119,7 @@ def seen_from_outside(
         errors: for each member that did not answer, the reason.
         leaders: the nodes that followers report as their leader, if no leader answered.
     """
-    refused = {each["node"] for each in found if each["kind"] == "refused"}
+    refused = {each["node"] for each in found if each["kind"] in ("refused", "diverged")}
     corrected = []
     for each in found:
         kind, id = each["kind"], each["node"]

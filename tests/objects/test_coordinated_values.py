@@ -520,14 +520,17 @@ def test_a_default_that_needs_its_converter_does_not_replace_an_argument():
         assert RemoteTill(cluster).triple(Line(Decimal(1))) == 3
 
 
-def test_a_timedelta_as_a_delay_is_named():
+@pytest.mark.parametrize(
+    ("delay", "remedy"), [(timedelta(seconds=1), "total_seconds"), (Decimal(1), "Decimal; give")]
+)
+def test_a_delay_of_another_type_is_named(delay, remedy):
     @define
     class Waiting(Relay):
         @command
         def wait(self) -> None:
-            self.start_timer("a", timedelta(seconds=1), self.start)
+            self.start_timer("a", delay, self.start)
 
-    with SimCluster(Waiting) as cluster, pytest.raises(CommandError, match="total_seconds"):
+    with SimCluster(Waiting) as cluster, pytest.raises(CommandError, match=remedy):
         cluster.write(["wait"])
 
 

@@ -647,6 +647,23 @@ def test_a_failed_migration_is_forgotten_after_a_switch_and_at_a_restore(hotel, 
     assert restore("good") == ([1, 0, ["Lovelace"]], [])
 
 
+def test_a_migrated_backup_can_replace_data_whose_migration_fails(tmp_path):
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        add(hotel, "Ada Lovelace")
+        hotel.run(hotel.caller.backup(tmp_path / "first"))
+        add(hotel, "Plato")
+        hotel.run(hotel.caller.backup(tmp_path / "wrong"))
+        hotel.run(hotel.caller.restore(tmp_path / "first", replace=True))
+        roll_out(hotel, Renamed)
+        hotel.run(hotel.caller.finalize_upgrade())
+        hotel.run(hotel.caller.backup(tmp_path / "right"))
+        hotel.run(hotel.caller.restore(tmp_path / "wrong", replace=True))
+        with pytest.raises(Refused, match="switch did not happen"):
+            hotel.run(hotel.caller.finalize_upgrade())
+        hotel.run(hotel.caller.restore(tmp_path / "right", replace=True))
+        assert hotel.read(["state"]) == [1, 0, ["Lovelace"]]
+
+
 def test_a_migration_stays_declared_so_that_an_old_backup_is_not_taken_for_migrated(
     hotel, tmp_path
 ):

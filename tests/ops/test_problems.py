@@ -174,3 +174,11 @@ def test_a_histogram_counts_what_is_at_most_each_bound() -> None:
 def test_the_missing_voter_may_be_one_that_a_change_removes() -> None:
     (found,) = problems(status_with() | {"voters_up": 1, "leader": ""})
     assert "a voter that is being removed is missing" in found["effect"]
+
+
+def test_a_diverged_node_is_not_also_blamed_on_the_network():
+    found = [
+        {"kind": kind, "node": "node2", "level": "critical", "effect": ""}
+        for kind in ("diverged", "unreachable")
+    ]
+    assert seen_from_outside(found, ["node2"], {}) == found[:1]

@@ -274,7 +274,8 @@ class MachineVersions:
         )
 
     def _refuse_if_manual(self) -> None:
-        if self.upgrades.is_manual:
+        # If the migration fails on the present data, `finalize` is no remedy.
+        if self.upgrades.is_manual and not self.context.replica.skips.migration_error:
             raise BadBackup(f"its class has another schema, {_NOT_FINAL}")
 
     def update(self) -> None:
