@@ -242,9 +242,11 @@ def _build_membership(
     applying, divergence = node.turn.applying, node.divergence
     applying.is_incomparable, applying.is_agreed = divergence.is_incomparable, divergence.is_agreed
     node.upgrades = Upgrades(
-        context, network, node.waiters, lambda: bool(divergence.dispute), applying.awaits_majority
+        context, network, node.waiters, lambda: bool(divergence.dispute), applying.is_undecided
     )
-    node.versions = MachineVersions(context, node.pending, network, node.upgrades, node.divergence)
+    node.versions = MachineVersions(
+        context, node.pending, network, node.upgrades, divergence, applying.awaits_majority
+    )
     node.pending.first_schema = node.versions.first_schema
     said = {each.id: each.peer_address for each in node.settings.first_members}
     node.connections = Connections(context, network, said)

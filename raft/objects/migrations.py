@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import gc
 import inspect
+import sys
 import traceback
 from collections.abc import Callable, Iterator, Mapping
 from types import FunctionType
@@ -46,6 +47,14 @@ def migration(version: int) -> Callable[[Function], Function]:
         if getattr(function, _VERSION, version) != version:
             raise BadConfiguration(
                 f"{function.__name__}() is marked for two versions; write a method for each"
+            )
+        # Python would silently replace the earlier method of the class body.
+        names = sys._getframe(1).f_locals
+        earlier = names.get(function.__name__) if "__qualname__" in names else None
+        if _is_marked(earlier):
+            raise BadConfiguration(
+                f"{names['__qualname__']} has two methods named {function.__name__}, so the first "
+                "migration would never run; rename one"
             )
         setattr(function, _VERSION, version)
         _marked[function.__module__, getattr(function, "__qualname__", "")] = version

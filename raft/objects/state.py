@@ -133,17 +133,12 @@ class TableStorage(Storage):
 
     def __deepcopy__(self, memo: object) -> TableStorage:
         """Return a storage with the same rows, which converts values as the copies of 0.1 did."""
-        other = object.__new__(TableStorage)
-        vars(other).update(vars(self))
+        other = copy(self)
         other.rows, other._state = SortedRows(), copy(self._state)
         other._state.undo = None if self._state.undo is None else []
         for key, row in self.rows.forwards(MISSING):
             other.rows.exchange(key, row)
         return other
-
-    def __reduce__(self) -> NoReturn:
-        # Only a table under schema format 1 gets here, and a log of 0.1 may have this result.
-        raise TypeError(f"{self.field.name} cannot be pickled; pickle dict({self.field.name})")
 
     def checksum(self) -> int:
         """Return a checksum of all keys and rows, which does not depend on their history."""

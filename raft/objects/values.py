@@ -416,7 +416,10 @@ def plain_of(value: object, path: str, depth: int) -> Any:
     pairs = [
         (plain_of(key, path, 0), plain_of(each, path, depth - 1)) for key, each in value.items()
     ]
-    return dict(sorted(pairs, key=lambda pair: (type(pair[0]).__name__, pair[0])))
+    plain = dict(sorted(pairs, key=lambda pair: (type(pair[0]).__name__, pair[0])))
+    if len(plain) < len(pairs):
+        raise BadValue(f"{path}: two keys of a dict have the same plain form; use a list of pairs")
+    return plain
 
 
 def content_of(flat: object) -> bytes:

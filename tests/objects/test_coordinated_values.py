@@ -564,3 +564,14 @@ def test_a_timer_is_cancelled_by_the_text_of_its_name():
 
     with SimCluster(Cancelling) as cluster:
         assert cluster.write(["cancel"]) is True
+
+
+def test_a_job_whose_keys_have_the_same_plain_form_is_refused():
+    @define
+    class Colliding(Relay):
+        @command
+        def put(self) -> None:
+            self.enqueue("days", {date(2020, 1, 1): 1, "2020-01-01": 2})
+
+    with SimCluster(Colliding) as cluster, pytest.raises(CommandFailed):
+        cluster.write(["put"])

@@ -647,23 +647,6 @@ def test_a_failed_migration_is_forgotten_after_a_switch_and_at_a_restore(hotel, 
     assert restore("good") == ([1, 0, ["Lovelace"]], [])
 
 
-def test_a_migrated_backup_can_replace_data_whose_migration_fails(tmp_path):
-    with Deployment(Hotel, upgrades="manual") as hotel:
-        add(hotel, "Ada Lovelace")
-        hotel.run(hotel.caller.backup(tmp_path / "first"))
-        add(hotel, "Plato")
-        hotel.run(hotel.caller.backup(tmp_path / "wrong"))
-        hotel.run(hotel.caller.restore(tmp_path / "first", replace=True))
-        roll_out(hotel, Renamed)
-        hotel.run(hotel.caller.finalize_upgrade())
-        hotel.run(hotel.caller.backup(tmp_path / "right"))
-        hotel.run(hotel.caller.restore(tmp_path / "wrong", replace=True))
-        with pytest.raises(Refused, match="switch did not happen"):
-            hotel.run(hotel.caller.finalize_upgrade())
-        hotel.run(hotel.caller.restore(tmp_path / "right", replace=True))
-        assert hotel.read(["state"]) == [1, 0, ["Lovelace"]]
-
-
 def test_a_migration_stays_declared_so_that_an_old_backup_is_not_taken_for_migrated(
     hotel, tmp_path
 ):
@@ -1405,6 +1388,49 @@ def test_writes_behind_a_migration_that_succeeds_are_answered(nodes, has_digests
         assert outcome == [None]
 
 
+def test_a_dispute_does_not_end_the_wait_for_a_voter_that_has_yet_to_migrate():
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        leader = hotel.nodes[hotel.leader].id
+        outcome = migrate_under_writes(hotel, Corrected, Renamed)
+        hotel.install(late := hotel.follower, Renamed, hold=True)
+        hotel.advance(2)
+        assert (bool(hotel.nodes[leader].divergence.dispute), outcome) == (True, [])
+        hotel.crash(late)
+        hotel.until(lambda: outcome)
+        assert outcome == [None]
+
+
+@pytest.mark.parametrize("nodes", [2, 3])
+def test_the_wait_behind_a_migration_ends_when_the_other_voters_are_removed(nodes):
+    with Deployment(Hotel, nodes=nodes, upgrades="manual") as hotel:
+        migrate_under_writes(hotel, Corrected, Exhausted)
+        leader = hotel.nodes[hotel.leader]
+        hotel.until(lambda: len(hotel.failures()) == nodes - 1)
+        for id in sorted(hotel.nodes.keys() - {leader.id}):
+            hotel.install(id, Exhausted, hold=True)
+        hotel.advance(3)
+        hotel.run(hotel.caller.transfer_leadership(leader.id))
+        own = leader.replica.configuration.member(leader.id)
+        leader.set_configuration([own], replace=True).addErrback(lambda _: None)
+        hotel.advance(5)
+        assert hotel.run(leader.write(["add", {"name": "Thales", "age": 1}])) is None
+
+
+@pytest.mark.parametrize(
+    ("nodes", "codes", "cause"),
+    [
+        (3, (Corrected, Exhausted), "not done yet"),
+        (2, (Corrected, Renamed), "states of the nodes differ"),
+        (2, (Renamed, Corrected), "states of the nodes differ"),
+    ],
+)
+def test_finalize_does_not_call_a_migration_final_without_a_majority(nodes, codes, cause):
+    with Deployment(Hotel, nodes=nodes, upgrades="manual") as hotel:
+        migrate_under_writes(hotel, *codes)
+        with pytest.raises(RaftError, match=cause):
+            hotel.run(hotel.nodes[hotel.leader].finalize_upgrade(20))
+
+
 def test_a_leader_behind_its_followers_confirms_a_failed_migration():
     with Deployment(Hotel, upgrades="manual") as hotel:
         outcome = migrate_under_writes(hotel, Renamed, Renamed)
@@ -1580,6 +1606,17 @@ def test_finalize_tries_a_slow_migration_only_once(monkeypatch):
             hotel.run(finalized)
         hotel.advance(3)
         assert len(leader.status()["skipped"]) == 1
+
+
+def test_a_second_migration_of_the_same_name_is_refused():
+    with pytest.raises(BadConfiguration, match="has two methods named migrate"):
+
+        class Merged(Replicated, version=3):
+            @migration(2)
+            def migrate(self) -> None: ...
+
+            @migration(3)
+            def migrate(self) -> None: ...  # noqa: F811
 
 
 def test_a_class_attribute_that_answers_every_name_is_no_migration():

@@ -878,19 +878,3 @@ class App(Replicated):
         return other.rows.most, other.context.random.random() == self.context.random.random()
 """
     assert node_of(source, format=format).write(["attempt"]) == [10, True]
-
-
-def test_pickling_a_table_under_format_1_raises_what_it_did_in_0_1():
-    source = """
-import pickle
-
-@define
-class App(Replicated):
-    rows: Table[str, int] = Factory(Table)
-
-    @command
-    def export(self) -> bytes:
-        return pickle.dumps(self.rows)
-"""
-    with pytest.raises(TypeError):
-        node_of(source, format=1).write(["export"])

@@ -148,10 +148,13 @@ class DivergenceWatch:
     """An entry whose digests differ without a majority, and the deadline for more answers."""
     _copies: dict[str, tuple[str, int]] = Factory(dict)
     """The nodes with a copied state: (incarnation, last entry for which they flagged it)."""
+    _reached: set[str] = Factory(set)
+    """The peers that were connected when this node last sent its digest."""
     _confirmed_index: int = 0
     """The last entry at which other nodes confirmed this node's digest."""
     _incomparable_index: int = 0
-    """The last entry for which a peer had no digest, or one of another origin."""
+    """The last entry for which a peer had no digest or one of another origin, or at which all
+    connected voters were in a dispute."""
     _other_origin_index: int = 0
     """The last entry for which a peer had a digest of another origin."""
     _asked_index: int = 0
@@ -192,8 +195,9 @@ class DivergenceWatch:
             return
         if applied >= self._asked_index + PERIOD_ENTRIES or context.clock() >= self._ask_at:
             self._ask_at = context.clock() + PERIOD_SECONDS
-            # The skip of a failed switch needs a majority, which a change of members can bring.
-            is_awaited = bool(context.replica.skips.unconfirmed)
+            # The outcome of a migration needs a majority, which a change of members can bring.
+            replica = context.replica
+            is_awaited = replica.skips.unconfirmed or not self.is_agreed(replica.migrated_index)
             if applied > self._asked_index or is_awaited or not self._all_compared():
                 self._asked_index = applied
                 self.ask(applied)
@@ -214,8 +218,8 @@ class DivergenceWatch:
         return self.agreed_index >= index
 
     def is_incomparable(self, index: int) -> bool:
-        """Return whether digests are in dispute, or a peer that applied entry `index` had none."""
-        return self.dispute is not None or self._incomparable_index >= index
+        """Return whether a comparison at or after entry `index` could not give a majority."""
+        return self._incomparable_index >= index
 
     def is_settled(self, index: int) -> bool:
         """Return whether a comparison at or after entry `index` has ruled out a dispute.
@@ -231,8 +235,8 @@ class DivergenceWatch:
         if not index or value is None:
             return
         message = StateDigest(index, value, digest.origin, asks, copied=self.is_copied)
-        for peer in sorted(self.context.server.configuration.ids - {self.context.id}):
-            self.network.send_digest(peer, message)
+        peers = sorted(self.context.server.configuration.ids - {self.context.id})
+        self._reached = {peer for peer in peers if self.network.send_digest(peer, message)}
         self._record(self.context.id, index, digest.origin, value)
         self._compare(index)
 
@@ -375,12 +379,17 @@ class DivergenceWatch:
             _log.critical(
                 "The states of the nodes differ at entry {index}: {sides}. No side is a majority "
                 "of the voters{uncounted}, so it is unknown which is right, and all nodes keep "
-                "running. Compare their data, and remove those that are wrong",
+                "running. Compare their data, take a snapshot of the right node, and only then "
+                "remove those that are wrong (docs/howto/troubleshooting.md)",
                 index=dispute.index,
                 sides=" | ".join(", ".join(side) for side in dispute.sides),
                 uncounted=f" (not counted, their state is copied: {copies})" if copies else "",
             )
         self.dispute = dispute
+        # A voter that is still applying the entry, as in a long migration, may yet decide.
+        silent = self.context.server.configuration.voters.difference(self.diverged, *dispute.sides)
+        if silent.isdisjoint(self._reached):
+            self._incomparable_index = max(self._incomparable_index, dispute.index)
 
     def _review_dispute(self, dispute: Dispute) -> None:
         """Drop removed and diverged nodes from the dispute, which may resolve it."""

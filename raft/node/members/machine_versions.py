@@ -9,7 +9,7 @@ not.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Protocol
 
 from attrs import Factory, define
@@ -81,6 +81,8 @@ class MachineVersions:
     network: PeerNetwork
     upgrades: Upgrades
     divergence: Digests
+    awaits_majority: Callable[[], bool]
+    """Returns whether this node applies nothing until the outcome of a migration is final."""
     engines: dict[str, str] = Factory(dict)
     """The `engine` in the last handshake of each peer, also while it is not connected."""
     _asked: tuple[int, int] = (0, 0)
@@ -274,8 +276,7 @@ class MachineVersions:
         )
 
     def _refuse_if_manual(self) -> None:
-        # If the migration fails on the present data, `finalize` is no remedy.
-        if self.upgrades.is_manual and not self.context.replica.skips.migration_error:
+        if self.upgrades.is_manual:
             raise BadBackup(f"its class has another schema, {_NOT_FINAL}")
 
     def update(self) -> None:
@@ -287,8 +288,8 @@ class MachineVersions:
         server = self.context.server
         due_index, self._due_index = self._due_index, 0
         replica, versions = self.context.replica, self.context.replica.versions
-        if not replica.skips.unconfirmed and self.upgrades.awaits_majority():
-            self._await_digests(replica.migrated_index)
+        if not replica.skips.unconfirmed and self.awaits_majority():
+            self._await_digests(replica.last_applied)
         if not isinstance(server.state, Leader) or self.context.settings.hold:
             return
         if server.configuration.target:

@@ -38,8 +38,8 @@ class Upgrades:
     waiters: Waiters
     is_disputed: Callable[[], bool]
     """Returns whether the states of the nodes differ, and none has a majority."""
-    awaits_majority: Callable[[], bool]
-    """Returns whether this node waits until the outcome of a migration is final."""
+    is_undecided: Callable[[], bool]
+    """Returns whether the outcome of a migration is not final, and may yet become so."""
     _finalizing: list[int] = Factory(list)
     """For each waiting call of `finalize`, the number of skipped entries when it began."""
 
@@ -159,7 +159,7 @@ class Upgrades:
             raise MachineHeld()
         if self.state == "rolling":
             raise Refused(f"the upgrade cannot be finalized: {self._obstacle()}")
-        if not (self.has_switch or self.awaits_majority()):
+        if not (self.has_switch or self.is_undecided()):
             return False
 
         skips = context.replica.skips
@@ -170,8 +170,11 @@ class Upgrades:
                 return Refused(f"the switch did not happen: {self.switch_obstacle}")
             if len(skips.done) > failed_count and not skips.unconfirmed:
                 return Refused(f"the switch did not happen: {skips.migration_error}")
-            if not (self.has_switch or self.awaits_majority()):
-                return True
+            was_tried = skips.unconfirmed or not self.has_switch
+            if was_tried and self.is_disputed() and not self.is_undecided():
+                return OutcomeUnknown("the states of the nodes differ; see raft status")
+            if not self.has_switch:
+                return None if self.is_undecided() else True
             if server.role is Role.LEADER:
                 return None
             # A client would repeat the request after `NotLeader`, and with it a failing migration.

@@ -59,6 +59,8 @@ class Applying:
     is_watched: Callable[[], object] = bool
     is_incomparable: Callable[[int], bool] = bool
     is_agreed: Callable[[int], bool] = bool
+    _migrated_index: int = 0
+    """The last migration that has succeeded since this node began to serve."""
     _begun: tuple[int, int, bytes, int] = NOTHING_BEGUN
     """(next index, end index, records, byte offset) of partly applied committed records."""
 
@@ -162,26 +164,35 @@ class Applying:
         is_next = replica.delayed_index == replica.last_applied + 1 != replica.skips.next
         return min(end, replica.delayed_index) if replica.delays_switch and is_next else end
 
+    def _unconfirmed_index(self) -> int:
+        """Return the index of a migration whose outcome is not known to be final, or 0.
+
+        A success is final once a majority has the same digest, and a failure once it is skipped.
+        """
+        if unconfirmed := self.context.replica.skips.unconfirmed:
+            return min(unconfirmed)
+        return 0 if self.is_agreed(self._migrated_index) else self._migrated_index
+
+    def is_undecided(self) -> bool:
+        """Return whether the outcome of a migration is not final, and may yet become so."""
+        index = self._unconfirmed_index()
+        return bool(index) and not self.is_incomparable(index)
+
     def awaits_majority(self) -> bool:
         """Return whether applying waits until the outcome of a migration is final.
 
-        A success is final once a majority has the same digest, and a failure once its skip entry is
-        committed. Another outcome would change the results of the writes behind the switch, so a
-        node that would answer them waits.
+        Another outcome would change the results of the writes behind the switch, so a node that
+        would answer them waits.
         """
-        context, server, replica = self.context, self.context.server, self.context.replica
-        index = replica.migrated_index
-        if replica.skips.unconfirmed:
-            index = min(replica.skips.unconfirmed)
-        elif not 0 < index == replica.last_applied or self.is_agreed(index):
+        if not self.is_undecided():
             return False
-        if 0 < self.log.encoding.skips.at(index) < server.apply_end:
+        context, server = self.context, self.context.server
+        if 0 < self.log.encoding.skips.at(self._unconfirmed_index()) < server.apply_end:
             return False
         appended = self.pending.writes.appended
         answers = type(server.state) is Leader or not all(each.answered for each in appended)
-        # In these cases the outcome may never be final, or only after this node applies more.
-        is_stuck = context.storage.full or self.pending.is_behind or self.is_incomparable(index)
-        return answers and not is_stuck
+        # In these cases the outcome may be final only after this node applies more entries.
+        return answers and not (context.storage.full or self.pending.is_behind)
 
     def _awaits_entries(self, most_bytes: float) -> bool:
         """Return whether committed entries are missing, and fewer bytes than that are unapplied."""
@@ -234,6 +245,7 @@ class Applying:
             if replica.marked_index == replica.last_applied >= following:
                 self.marked()
             if replica.migrated_index == replica.last_applied >= following:
+                self._migrated_index = replica.migrated_index
                 self.migrated()
             if replica.last_applied + 1 < reached:
                 # Keep the records, since rereading them from disk could use up every turn.
