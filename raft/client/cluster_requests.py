@@ -95,7 +95,10 @@ class ClusterRequests:
                 await self.search.leading(link, seconds)
             except (OutcomeUnknown, Timeout) as error:
                 raise NotAppended(f"finding the leader failed: {cause_of(error)}") from error
-            return await timed(link, "FinalizeUpgrade", max(remaining(), 0.001))
+            # The node gives up first, so that its reason arrives.
+            left = max(remaining(), 0.001)
+            timeout_ms = max(1, int(1000 * max(left - 0.25, left * 0.9)))
+            return await link.request("FinalizeUpgrade", left, timeout_ms=timeout_ms)
 
         return bool((await self.search.order(step, remaining))["switched"])
 

@@ -1392,12 +1392,11 @@ def test_a_dispute_does_not_end_the_wait_for_a_voter_that_has_yet_to_migrate():
     with Deployment(Hotel, upgrades="manual") as hotel:
         leader = hotel.nodes[hotel.leader].id
         outcome = migrate_under_writes(hotel, Corrected, Renamed)
-        hotel.install(late := hotel.follower, Renamed, hold=True)
+        hotel.pause(late := hotel.follower)
         hotel.advance(2)
         assert (bool(hotel.nodes[leader].divergence.dispute), outcome) == (True, [])
         hotel.crash(late)
-        hotel.until(lambda: outcome)
-        assert outcome == [None]
+        add(hotel, "Thales")
 
 
 @pytest.mark.parametrize("nodes", [2, 3])
@@ -1419,7 +1418,7 @@ def test_the_wait_behind_a_migration_ends_when_the_other_voters_are_removed(node
 @pytest.mark.parametrize(
     ("nodes", "codes", "cause"),
     [
-        (3, (Corrected, Exhausted), "not done yet"),
+        (3, (Corrected, Exhausted), "needs a majority"),
         (2, (Corrected, Renamed), "states of the nodes differ"),
         (2, (Renamed, Corrected), "states of the nodes differ"),
     ],
@@ -1428,7 +1427,7 @@ def test_finalize_does_not_call_a_migration_final_without_a_majority(nodes, code
     with Deployment(Hotel, nodes=nodes, upgrades="manual") as hotel:
         migrate_under_writes(hotel, *codes)
         with pytest.raises(RaftError, match=cause):
-            hotel.run(hotel.nodes[hotel.leader].finalize_upgrade(20))
+            hotel.run(hotel.caller.finalize_upgrade(20))
 
 
 def test_a_leader_behind_its_followers_confirms_a_failed_migration():

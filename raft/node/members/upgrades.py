@@ -23,6 +23,7 @@ from raft.transport.peer.network import PeerNetwork
 MANUAL: Final = "upgrade"
 """The marker in a handshake's `withheld` that means `node.upgrades = "manual"`."""
 
+_NOT_DONE: Final = "the switch is not done yet; it needs a majority that applies entries"
 _DISPUTED: Final = (
     "the states of the nodes differ, and a migration needs a majority that agrees; end that "
     "dispute first (docs/howto/troubleshooting.md)"
@@ -183,7 +184,7 @@ class Upgrades:
         self._finalizing.append(failed_count)
         try:
             context.turns.review()
-            await self.waiters.wait(outcome, timeout_seconds, "the switch is not done yet", True)
+            await self.waiters.wait(outcome, timeout_seconds, _NOT_DONE, True)
         finally:
             self._finalizing.remove(failed_count)
         return True
