@@ -336,7 +336,15 @@ def _build_health_checks(node: Components) -> None:
     )
     has_expired = bool if tls is None else tls.has_expired
     reports = node.self_check.reports
-    outages = Outages(context, node.pending, reports, client_port, has_expired, node.turn.log)
+    outages = Outages(
+        context,
+        node.pending,
+        reports,
+        client_port,
+        has_expired,
+        node.turn.log,
+        node.turn.applying.awaits_majority,
+    )
     node.self_check.outages = outages
     node.unfit_leader = UnfitLeader(
         context, outages.own_fault, outages.can_lead, node.transfer_leadership

@@ -11,7 +11,7 @@ import inspect
 import sys
 import traceback
 from collections.abc import Callable, Iterator, Mapping
-from types import FunctionType
+from types import FrameType, FunctionType
 from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
@@ -24,10 +24,10 @@ from raft.objects.values import safe_detail
 Function = TypeVar("Function", bound=Callable[[Any], None])
 
 _VERSION: Final = "_raft_migration"
+_DECLARED: Final = "_raft_declared_migrations"
+"""A class attribute with the name and version of each migration that the class body has marked."""
 _NEVER: Final = 1 << 30
 """A threshold that the garbage collector does not reach."""
-_marked: dict[tuple[str, str], int] = {}
-"""The versions by module and qualified name. A decorator may compile a function anew."""
 
 
 def migration(version: int) -> Callable[[Function], Function]:
@@ -48,16 +48,11 @@ def migration(version: int) -> Callable[[Function], Function]:
             raise BadConfiguration(
                 f"{function.__name__}() is marked for two versions; write a method for each"
             )
-        # Python would silently replace the earlier method of the class body.
-        names = sys._getframe(1).f_locals
-        earlier = names.get(function.__name__) if "__qualname__" in names else None
-        if _is_marked(earlier):
-            raise BadConfiguration(
-                f"{names['__qualname__']} has two methods named {function.__name__}, so the first "
-                "migration would never run; rename one"
-            )
         setattr(function, _VERSION, version)
-        _marked[function.__module__, getattr(function, "__qualname__", "")] = version
+        # A later member of the same name, or a decorator, may replace the function in its class.
+        if "__qualname__" in (body := _namespace_of(sys._getframe(1))):
+            name = getattr(function, "__name__", "migration")
+            body[_DECLARED] = (*body.get(_DECLARED, ()), (name, version))
         return function
 
     return mark
@@ -89,16 +84,16 @@ def migrations_of(kind: Any) -> dict[int, Any]:
 def _check_hidden(kind: Any, found: Mapping[int, Any]) -> None:
     """Raise `BadConfiguration` for a migration that neither runs nor is replaced by a subclass."""
     members = [(base, name, member) for base in kind.__mro__ for name, member in vars(base).items()]
-    for base, name, member in members:
-        versions = set(_versions_within(member))
-        if not versions and type(member) is FunctionType:
-            versions = {_marked.get((base.__module__, f"{base.__qualname__}.{name}"), 0)} - {0}
-        for version in sorted(versions):
-            if version not in found:
+    for base in kind.__mro__:
+        declared = vars(base).get(_DECLARED, ())
+        held = [(name, at) for name, each in vars(base).items() for at in _versions_within(each)]
+        for name, version in (*declared, *held):
+            if version not in found or [at for _, at in declared].count(version) > 1:
                 raise BadConfiguration(
                     f"{kind.__name__}.{name}(): an override or a decorator hides this migration; "
-                    f"write @migration({version}) as the first line above the method, and exempt "
-                    "it from a decorator of the class that replaces methods"
+                    f"give it a name of its own, write @migration({version}) once, as the first "
+                    "line above it, and exempt it from a decorator of the class that replaces "
+                    "methods"
                 )
             owners = [owner for owner, _, each in members if each is found[version]]
             if not any(issubclass(owner, base) for owner in owners):
@@ -106,6 +101,13 @@ def _check_hidden(kind: Any, found: Mapping[int, Any]) -> None:
                     f"{kind.__name__}.{name}(): the migration of {owners[0].__name__} hides that "
                     f"of {base.__name__}; override it in {kind.__name__}, and call both there"
                 )
+
+
+def _namespace_of(frame: FrameType) -> dict[str, Any]:
+    """Return the names of the class body or module that runs `frame`, or that has called it."""
+    while frame.f_code.co_flags & inspect.CO_OPTIMIZED and frame.f_back is not None:
+        frame = frame.f_back
+    return frame.f_locals
 
 
 def _is_marked(member: object) -> bool:

@@ -36,6 +36,7 @@ from raft.node.health.divergence import MOST_COMPARED
 from raft.node.requests.waiters import Waiters
 from raft.objects import Coordinated, Replicated, Table, command, migration, query
 from raft.objects.machine import ObjectMachine
+from raft.objects.migrations import migrations_of
 from raft.objects.schema import Schema
 from raft.replica import Replica
 from raft.replica.digest import Digest
@@ -1388,15 +1389,50 @@ def test_writes_behind_a_migration_that_succeeds_are_answered(nodes, has_digests
         assert outcome == [None]
 
 
-def test_a_dispute_does_not_end_the_wait_for_a_voter_that_has_yet_to_migrate():
+def test_a_dispute_ends_the_wait_although_a_voter_is_frozen():
     with Deployment(Hotel, upgrades="manual") as hotel:
-        leader = hotel.nodes[hotel.leader].id
         outcome = migrate_under_writes(hotel, Corrected, Renamed)
-        hotel.pause(late := hotel.follower)
+        hotel.pause(hotel.follower)
         hotel.advance(2)
-        assert (bool(hotel.nodes[leader].divergence.dispute), outcome) == (True, [])
-        hotel.crash(late)
-        add(hotel, "Thales")
+        assert outcome == [None]
+
+
+def test_a_leader_in_a_dispute_is_not_set_aside_before_its_removal_is_done():
+    with Deployment(Hotel, nodes=2, upgrades="manual") as hotel:
+        migrate_under_writes(hotel, Corrected, Renamed)
+        hotel.advance(3)
+        leader = hotel.nodes[hotel.leader]
+        server, watch = leader.context.server, leader.divergence
+        index = watch.dispute.index
+        hotel.caller.remove(leader.id).addErrback(lambda _: None)
+        while leader.id in server.configuration.ids:
+            hotel.advance(0.0001)
+        watch.ask(index)
+        assert watch.narrowing is None
+
+
+def test_finalize_reports_a_switch_without_a_migration_in_a_dispute():
+    @define
+    class Next(Corrected, version=3): ...
+
+    with Deployment(Hotel, nodes=2, upgrades="manual") as hotel:
+        migrate_under_writes(hotel, Corrected, Corrected)
+        hotel.advance(3)
+        roll_out(hotel, Next)
+        hotel.nodes[hotel.leader].components.upgrades.is_disputed = lambda: True
+        assert hotel.run(hotel.caller.finalize_upgrade())
+
+
+def test_the_status_names_the_wait_behind_a_migration():
+    with Deployment(Hotel, nodes=2, upgrades="manual") as hotel:
+        migrate_under_writes(hotel, Corrected, Exhausted)
+        leader, follower = hotel.nodes[hotel.leader], hotel.follower
+        hotel.until(hotel.failures)
+        hotel.install(follower, Exhausted, hold=True)
+        hotel.advance(1)
+        hotel.run(hotel.caller.transfer_leadership(leader.id))
+        hotel.advance(8)
+        assert "result of a migration" in leader.status()["outage"]["cause"]
 
 
 @pytest.mark.parametrize("nodes", [2, 3])
@@ -1607,15 +1643,23 @@ def test_finalize_tries_a_slow_migration_only_once(monkeypatch):
         assert len(leader.status()["skipped"]) == 1
 
 
-def test_a_second_migration_of_the_same_name_is_refused():
-    with pytest.raises(BadConfiguration, match="has two methods named migrate"):
-
-        class Merged(Replicated, version=3):
-            @migration(2)
-            def migrate(self) -> None: ...
-
-            @migration(3)
-            def migrate(self) -> None: ...  # noqa: F811
+@pytest.mark.parametrize("name", ["move", "__move"])
+@pytest.mark.parametrize(
+    "later",
+    [
+        "@migration(2)\n    def {}(self) -> None: ...",
+        "@migration(3)\n    def {}(self) -> None: ...",
+        "@query\n    def {}(self) -> None: ...",
+        "@property\n    def {}(self) -> None: ...",
+        "{} = None",
+    ],
+)
+def test_a_later_member_of_the_class_cannot_replace_a_migration(name, later):
+    names = {"Replicated": Replicated, "migration": migration, "query": query}
+    first = f"@migration(2)\n    def {name}(self) -> None: ..."
+    exec(f"class Merged(Replicated, version=3):\n    {first}\n    {later.format(name)}", names)
+    with pytest.raises(BadConfiguration, match="a name of its own"):
+        migrations_of(names["Merged"])
 
 
 def test_a_class_attribute_that_answers_every_name_is_no_migration():

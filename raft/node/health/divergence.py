@@ -148,13 +148,10 @@ class DivergenceWatch:
     """An entry whose digests differ without a majority, and the deadline for more answers."""
     _copies: dict[str, tuple[str, int]] = Factory(dict)
     """The nodes with a copied state: (incarnation, last entry for which they flagged it)."""
-    _reached: set[str] = Factory(set)
-    """The peers that were connected when this node last sent its digest."""
     _confirmed_index: int = 0
     """The last entry at which other nodes confirmed this node's digest."""
     _incomparable_index: int = 0
-    """The last entry for which a peer had no digest or one of another origin, or at which all
-    connected voters were in a dispute."""
+    """The last entry with a dispute, or for which a peer had no comparable digest."""
     _other_origin_index: int = 0
     """The last entry for which a peer had a digest of another origin."""
     _asked_index: int = 0
@@ -196,8 +193,9 @@ class DivergenceWatch:
         if applied >= self._asked_index + PERIOD_ENTRIES or context.clock() >= self._ask_at:
             self._ask_at = context.clock() + PERIOD_SECONDS
             # The outcome of a migration needs a majority, which a change of members can bring.
-            replica = context.replica
-            is_awaited = replica.skips.unconfirmed or not self.is_agreed(replica.migrated_index)
+            index = context.replica.migrated_index
+            is_decided = self.is_agreed(index) or self.is_incomparable(index)
+            is_awaited = context.replica.skips.unconfirmed or not is_decided
             if applied > self._asked_index or is_awaited or not self._all_compared():
                 self._asked_index = applied
                 self.ask(applied)
@@ -235,8 +233,8 @@ class DivergenceWatch:
         if not index or value is None:
             return
         message = StateDigest(index, value, digest.origin, asks, copied=self.is_copied)
-        peers = sorted(self.context.server.configuration.ids - {self.context.id})
-        self._reached = {peer for peer in peers if self.network.send_digest(peer, message)}
+        for peer in sorted(self.context.server.configuration.ids - {self.context.id}):
+            self.network.send_digest(peer, message)
         self._record(self.context.id, index, digest.origin, value)
         self._compare(index)
 
@@ -299,7 +297,8 @@ class DivergenceWatch:
     def _compare(self, index: int, was_awaited: bool = False) -> None:
         configuration = self.context.server.configuration
         own = self._reports.get(index, {}).get(self.context.id)
-        if own is None or self.narrowing is not None:
+        # A leader that is removing itself must not stop before the others know of that change.
+        if own is None or self.narrowing is not None or self.context.id not in configuration.ids:
             return
         sides, mine = self._sides(index, own[1]), own[2]
         self._confirm_copies(index, sides[mine])
@@ -386,10 +385,7 @@ class DivergenceWatch:
                 uncounted=f" (not counted, their state is copied: {copies})" if copies else "",
             )
         self.dispute = dispute
-        # A voter that is still applying the entry, as in a long migration, may yet decide.
-        silent = self.context.server.configuration.voters.difference(self.diverged, *dispute.sides)
-        if silent.isdisjoint(self._reached):
-            self._incomparable_index = max(self._incomparable_index, dispute.index)
+        self._incomparable_index = max(self._incomparable_index, dispute.index)
 
     def _review_dispute(self, dispute: Dispute) -> None:
         """Drop removed and diverged nodes from the dispute, which may resolve it."""

@@ -29,6 +29,7 @@ class Outages:
 
     Attributes:
         has_expired: returns whether this node's certificate has expired.
+        awaits_majority: returns whether applying waits for the outcome of a migration.
     """
 
     context: NodeContext
@@ -37,6 +38,7 @@ class Outages:
     client_port: ClientPortCheck
     has_expired: Callable[[], bool]
     log: NodeLog
+    awaits_majority: Callable[[], bool]
     _write_seconds: float = 0.0
     """How long this leader's most recent writes took."""
 
@@ -143,6 +145,8 @@ class Outages:
             cause = "has not applied the committed entries"
             if context.replica.restorations.is_waiting:
                 cause = "is finishing a snapshot before it restores a backup"
+            elif self.awaits_majority():
+                cause = "waits until a majority has the same result of a migration"
             return Outage("slow", f"the leader, {id}, {cause}")
         if cause := self._refusal_of_writes():
             return Outage("members", cause, reads_work=not is_new)

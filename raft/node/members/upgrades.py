@@ -164,14 +164,14 @@ class Upgrades:
             return False
 
         skips = context.replica.skips
-        failed_count = len(skips.done)
+        failed_count, migrates = len(skips.done), self.has_migration or self.is_undecided()
 
         def outcome() -> object:
             if self.switch_obstacle:
                 return Refused(f"the switch did not happen: {self.switch_obstacle}")
             if len(skips.done) > failed_count and not skips.unconfirmed:
                 return Refused(f"the switch did not happen: {skips.migration_error}")
-            was_tried = skips.unconfirmed or not self.has_switch
+            was_tried = migrates and (skips.unconfirmed or not self.has_switch)
             if was_tried and self.is_disputed() and not self.is_undecided():
                 return OutcomeUnknown("the states of the nodes differ; see raft status")
             if not self.has_switch:
