@@ -11,7 +11,7 @@ import threading
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from types import FunctionType
+from types import FunctionType, SimpleNamespace
 
 import pytest
 from attrs import Factory, asdict, define, frozen
@@ -1421,6 +1421,38 @@ def test_finalize_reports_a_switch_without_a_migration_in_a_dispute():
         roll_out(hotel, Next)
         hotel.nodes[hotel.leader].components.upgrades.is_disputed = lambda: True
         assert hotel.run(hotel.caller.finalize_upgrade())
+
+
+def test_a_leader_that_got_a_restored_state_as_a_snapshot_waits_for_finalize(hotel, tmp_path):
+    hotel.run(hotel.caller.backup(tmp_path / "old"))
+    bounds = Bounds(trailing_entries=0, trailing_bytes=0)
+    with Deployment(Renamed, upgrades="manual", bounds=bounds) as new:
+        new.cut_off(late := new.follower)
+        # The first leader would queue the entries for that follower in its connection.
+        (other,) = new.nodes.keys() - {late, new.leader}
+        new.run(new.caller.transfer_leadership(other))
+        new.run(new.caller.restore(tmp_path / "old", replace=True))
+        new.advance(2)
+        for id in sorted(new.nodes.keys() - {late}):
+            new.run(new.nodes[id].take_snapshot())
+        new.advance(1)
+        new.heal()
+        new.advance(10)
+        new.run(new.caller.transfer_leadership(late))
+        new.advance(5)
+        assert new.nodes[late].replica.copied_index
+        assert new.read(["state"]) == [0, 1, []]
+
+
+def test_a_leader_that_is_removed_behind_a_migration_does_not_wait_for_digests():
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        outcome = migrate_under_writes(hotel, Corrected, Corrected)
+        leader = hotel.nodes[hotel.leader]
+        others = [leader.replica.configuration.member(id) for id in hotel.nodes if id != leader.id]
+        leader.divergence.network = SimpleNamespace(send_digest=lambda *_: False)
+        leader.set_configuration(others, replace=True).addErrback(lambda _: None)
+        hotel.advance(2)
+        assert outcome == [None]
 
 
 def test_the_status_names_the_wait_behind_a_migration():

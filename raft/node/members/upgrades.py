@@ -80,8 +80,8 @@ class Upgrades:
             context.identity.start_history.count,
             *(e.start_history.count for e in self.handshakes().values()),
         }
-        # A restored backup may be from a former release.
-        is_own_state = not context.replica.revived_index
+        # A restored backup may be from a former release, and so may another node's snapshot of it.
+        is_own_state = not (context.replica.revived_index or context.replica.copied_index)
         return is_own_state and counts == {1} and first_ids == context.server.configuration.ids
 
     @property
