@@ -8,7 +8,7 @@ import uuid
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
 from decimal import Decimal
-from itertools import count, islice
+from itertools import islice
 from typing import Any, Literal
 from uuid import UUID
 
@@ -149,14 +149,14 @@ class Direct:
         self.instance, self.machine = instance, IStateMachine(instance)
         self.machine.check_schema(schema or self.machine.schema)
         self.machine.switch_schema(schema or self.machine.schema)
-        self.index, self._indexes = 0, count(1)
+        self.index = self._writes = 0
         self.random = random.Random(0)
 
     def uuid(self) -> UUID:
         return uuid.UUID(int=self.index)
 
     def write(self, command: Any, timeout: float = 0) -> Any:
-        self.index = next(self._indexes)
+        self.index = self._writes = self._writes + 1
         return _travelled(self.machine.apply(_travelled(command), self))
 
     def read(self, query: Any, timeout: float = 0) -> Any:
