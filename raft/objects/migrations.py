@@ -6,6 +6,7 @@ tables are frozen before it, and put back if it raises. Its effects are a checks
 
 from __future__ import annotations
 
+import dis
 import gc
 import inspect
 import sys
@@ -18,6 +19,7 @@ from msgspec.structs import replace
 
 from raft.errors import BadConfiguration
 from raft.internal_interfaces import NewerState
+from raft.objects.methods import Method
 from raft.objects.schema import Schema
 from raft.objects.values import safe_detail
 
@@ -78,6 +80,11 @@ def migrations_of(kind: Any) -> dict[int, Any]:
             )
         found[version] = member
     _check_hidden(kind, found)
+    for name in _misplaced(kind) if kind._version not in found else ():
+        raise BadConfiguration(
+            f"{kind.__name__} has no migration to version {kind._version}, and the one in {name}() "
+            "would never run; define it directly in the body of the class"
+        )
     return dict(sorted(found.items()))
 
 
@@ -101,6 +108,24 @@ def _check_hidden(kind: Any, found: Mapping[int, Any]) -> None:
                     f"{kind.__name__}.{name}(): the migration of {owners[0].__name__} hides that "
                     f"of {base.__name__}; override it in {kind.__name__}, and call both there"
                 )
+
+
+def _misplaced(kind: Any) -> Iterator[str]:
+    """Yield the functions that are, or contain, a migration at the wrong level of indentation."""
+    members = list(vars(kind).values())
+    classes = (each for each in members if type(each) is type)
+    nested = [
+        vars(each) for each in classes if each.__qualname__.startswith(f"{kind.__qualname__}.")
+    ]
+    for names in getattr(sys.modules.get(kind.__module__), "__dict__", {}), *nested:
+        for each in list(names.values()):
+            if type(each) is FunctionType and getattr(each, _VERSION, None) == kind._version:
+                yield each.__qualname__
+    for member in members if kind._version > 1 else ():
+        function = member.function if type(member) is Method else member
+        for step in dis.get_instructions(function) if type(function) is FunctionType else ():
+            if step.opname == "LOAD_GLOBAL" and function.__globals__.get(step.argval) is migration:
+                yield function.__qualname__
 
 
 def _namespace_of(frame: FrameType) -> dict[str, Any]:

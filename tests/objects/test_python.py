@@ -878,3 +878,31 @@ class App(Replicated):
         return other.rows.most, other.context.random.random() == self.context.random.random()
 """
     assert node_of(source, format=format).write(["attempt"]) == [10, True]
+
+
+@pytest.mark.parametrize(
+    ("above", "indent", "name"),
+    [
+        ("", 0, "move"),
+        ("    class Migrations:", 8, "App.Migrations.move"),
+        ("    def helper(self):", 8, "App.helper"),
+        ("    @command\n    def put(self) -> None:", 8, "App.put"),
+    ],
+)
+def test_a_migration_that_is_indented_wrongly_is_refused(above, indent, name):
+    def source(indent):
+        return f"""
+from raft.objects import migration
+
+@define
+class App(Replicated, version=2, retired=["old"]):
+    old: Table[int, int] = Factory(Table)
+    new: Table[int, int] = Factory(Table)
+{above + " ..." if above and indent == 4 else above}
+{" " * indent}@migration(2)
+{" " * indent}def move(self) -> None: self.new.update(self.old)
+"""
+
+    with pytest.raises(BadConfiguration, match=rf"the one in {name}\(\) would never run"):
+        node_of(source(indent))
+    assert list(node_of(source(4)).machine.plan.migrations) == [2]
