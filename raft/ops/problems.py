@@ -37,6 +37,11 @@ RENEWAL: Final = (
 _OUTAGE_REMEDIES: Final = {
     "client-port": (CLIENT_PORT_REMEDY, ""),
     "slow": ("Check the disks and the load of those hosts, and the nodes' logs:", "iostat -x 1"),
+    "migration": (
+        "Wait while the other voters migrate. Start any that has stopped with the same code and "
+        "without --hold; its log says why it stopped.",
+        "",
+    ),
     "expired": RENEWAL,
     "held": ("When `raft skip` is done, start the nodes without --hold.", ""),
 }

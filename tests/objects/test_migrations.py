@@ -1465,6 +1465,7 @@ def test_the_status_names_the_wait_behind_a_migration():
         hotel.run(hotel.caller.transfer_leadership(leader.id))
         hotel.advance(8)
         assert "result of a migration" in leader.status()["outage"]["cause"]
+        assert "with the same code" in str(leader.status()["problems"][0])
 
 
 @pytest.mark.parametrize("nodes", [2, 3])

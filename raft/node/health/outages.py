@@ -142,12 +142,13 @@ class Outages:
         waited = now - (leader.elected_at if is_new else since)
         is_late = waited >= context.settings.timeout_seconds
         if is_late and server.commit_index > context.replica.last_applied:
-            cause = "has not applied the committed entries"
+            kind, cause = "slow", "has not applied the committed entries"
             if context.replica.restorations.is_waiting:
                 cause = "is finishing a snapshot before it restores a backup"
             elif self.awaits_majority():
+                kind = "migration"
                 cause = "waits until a majority has the same result of a migration"
-            return Outage("slow", f"the leader, {id}, {cause}")
+            return Outage(kind, f"the leader, {id}, {cause}")
         if cause := self._refusal_of_writes():
             return Outage("members", cause, reads_work=not is_new)
         if is_late:

@@ -46,7 +46,7 @@ KEYS: Final[Mapping[str, str]] = {
     "writes_work": "Whether writes succeed, as far as this node knows from the leader.",
     "reads_work": "Whether linearizable reads succeed.",
     "outage": "Why writes fail, or null: `cause`, and `kind` (no-leader, held, expired, "
-    "client-port, members or slow).",
+    "client-port, members, migration or slow).",
     "problems": (
         "The current problems, the worst first: `kind`, `node`, `level`, `title`, `effect`, and "
         "`remedy`, a list of steps with `say` and `run`."
