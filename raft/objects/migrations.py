@@ -6,12 +6,13 @@ tables are frozen before it, and put back if it raises. Its effects are a checks
 
 from __future__ import annotations
 
-import dis
+import ast
 import gc
 import inspect
 import sys
 import traceback
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from types import FrameType, FunctionType
 from typing import Any, Final, TypeVar
 
@@ -19,8 +20,9 @@ from msgspec.structs import replace
 
 from raft.errors import BadConfiguration
 from raft.internal_interfaces import NewerState
-from raft.objects.methods import Method
+from raft.objects.methods import Remote
 from raft.objects.schema import Schema
+from raft.objects.validators import module_source
 from raft.objects.values import safe_detail
 
 Function = TypeVar("Function", bound=Callable[[Any], None])
@@ -80,10 +82,11 @@ def migrations_of(kind: Any) -> dict[int, Any]:
             )
         found[version] = member
     _check_hidden(kind, found)
-    for name in _misplaced(kind) if kind._version not in found else ():
+    for node in _misplaced(kind) if kind._version not in (1, *found) else ():
         raise BadConfiguration(
-            f"{kind.__name__} has no migration to version {kind._version}, and the one in {name}() "
-            "would never run; define it directly in the body of the class"
+            f"{kind.__name__} has no migration to version {kind._version}, and {node.name}() in "
+            f"line {node.lineno} of {kind.__module__} would never run; define it directly in the "
+            "body of the class"
         )
     return dict(sorted(found.items()))
 
@@ -110,22 +113,39 @@ def _check_hidden(kind: Any, found: Mapping[int, Any]) -> None:
                 )
 
 
-def _misplaced(kind: Any) -> Iterator[str]:
-    """Yield the functions that are, or contain, a migration at the wrong level of indentation."""
-    members = list(vars(kind).values())
-    classes = (each for each in members if type(each) is type)
-    nested = [
-        vars(each) for each in classes if each.__qualname__.startswith(f"{kind.__qualname__}.")
-    ]
-    for names in getattr(sys.modules.get(kind.__module__), "__dict__", {}), *nested:
-        for each in list(names.values()):
-            if type(each) is FunctionType and getattr(each, _VERSION, None) == kind._version:
-                yield each.__qualname__
-    for member in members if kind._version > 1 else ():
-        function = member.function if type(member) is Method else member
-        for step in dis.get_instructions(function) if type(function) is FunctionType else ():
-            if step.opname == "LOAD_GLOBAL" and function.__globals__.get(step.argval) is migration:
-                yield function.__qualname__
+def _misplaced(kind: Any) -> Iterator[ast.FunctionDef]:
+    """Yield the migrations to the version of `kind` in its module that belong to no such class.
+
+    This reads the source, because a definition after a `return` leaves no trace in the bytecode.
+    """
+    names = getattr(sys.modules.get(kind.__module__), "__dict__", {})
+    classes = (each for each in list(names.values()) if issubclass(type(each), type))
+    served = (it for it in classes if hasattr(it, "_raft_hidden") and not issubclass(it, Remote))
+    owners = {base.__name__ for each in served for base in each.__mro__}
+
+    def value_of(node: ast.expr) -> object:
+        if isinstance(node, ast.Attribute):
+            return inspect.getattr_static(value_of(node.value), node.attr, None)
+        return names.get(node.id) if isinstance(node, ast.Name) else getattr(node, "value", None)
+
+    def marks(node: ast.expr) -> bool:
+        if not isinstance(node, ast.Call) or value_of(node.func) is not migration:
+            return False
+        return kind._version in map(value_of, [*node.args, *(it.value for it in node.keywords)])
+
+    def within(parent: ast.AST, is_owner: bool, is_local: bool) -> Iterator[ast.FunctionDef]:
+        for node in ast.iter_child_nodes(parent):
+            if isinstance(node, ast.FunctionDef):
+                yield from [node] if not is_owner and any(map(marks, node.decorator_list)) else []
+                yield from within(node, False, True)
+            elif isinstance(node, ast.ClassDef):
+                yield from within(node, is_local or node.name in owners, is_local)
+            elif not isinstance(node, ast.expr):
+                yield from within(node, is_owner, is_local)
+
+    with suppress(KeyError, SyntaxError, TypeError, ValueError):
+        if "migration" in (source := module_source(kind)):
+            yield from within(ast.parse(source), False, False)
 
 
 def _namespace_of(frame: FrameType) -> dict[str, Any]:

@@ -37,11 +37,15 @@ def _description(kind: type) -> Iterator[str]:
     yield from (hook for hook in HOOKS if hook in vars(kind))
     if kind.__module__.partition(".")[0] not in _LIBRARIES:
         with suppress(KeyError, SyntaxError, TypeError, ValueError):
-            # Unlike `inspect`, this does not call the module's `__getattr__`.
-            names = vars(sys.modules[kind.__module__])
-            linecache.checkcache(names["__file__"])
-            source = "".join(linecache.getlines(names["__file__"], names))
-            yield _classes_in(source).get(kind.__name__, "")
+            yield _classes_in(module_source(kind)).get(kind.__name__, "")
+
+
+def module_source(kind: type) -> str:
+    """Return the source of the module of a class; raise `KeyError` if that has no file."""
+    # Unlike `inspect`, this does not call the module's `__getattr__`.
+    names = vars(sys.modules[kind.__module__])
+    linecache.checkcache(names["__file__"])
+    return "".join(linecache.getlines(names["__file__"], names))
 
 
 @lru_cache(maxsize=32)

@@ -6,6 +6,7 @@ import decimal
 import gc
 import math
 import sys
+import types
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -881,28 +882,34 @@ class App(Replicated):
 
 
 @pytest.mark.parametrize(
-    ("above", "indent", "name"),
+    ("above", "indent"),
     [
-        ("", 0, "move"),
-        ("    class Migrations:", 8, "App.Migrations.move"),
-        ("    def helper(self):", 8, "App.helper"),
-        ("    @command\n    def put(self) -> None:", 8, "App.put"),
+        ("", 0),
+        ("    class Migrations:", 8),
+        ("    @property\n    def size(self):\n        return len(self.new)", 8),
+        ("class Remote(BlockingProxy, App):", 4),
+        ("def main():", 4),
+        ("class Other(Replicated, version=2):", None),
     ],
 )
-def test_a_migration_that_is_indented_wrongly_is_refused(above, indent, name):
-    def source(indent):
-        return f"""
-from raft.objects import migration
+def test_a_migration_that_is_indented_wrongly_is_refused(above, indent, tmp_path, monkeypatch):
+    (path := tmp_path / "misplaced.py").write_text(f"""
+from attrs import Factory, define
+from raft.objects import BlockingProxy, Replicated, Table, migration
 
 @define
 class App(Replicated, version=2, retired=["old"]):
     old: Table[int, int] = Factory(Table)
     new: Table[int, int] = Factory(Table)
-{above + " ..." if above and indent == 4 else above}
-{" " * indent}@migration(2)
-{" " * indent}def move(self) -> None: self.new.update(self.old)
-"""
-
-    with pytest.raises(BadConfiguration, match=rf"the one in {name}\(\) would never run"):
-        node_of(source(indent))
-    assert list(node_of(source(4)).machine.plan.migrations) == [2]
+{above}
+{" " * (4 if indent is None else indent)}@migration(2)
+{" " * (4 if indent is None else indent)}def move(self) -> None: self.new.update(self.old)
+""")
+    monkeypatch.setitem(sys.modules, "misplaced", module := types.ModuleType("misplaced"))
+    module.__file__ = str(path)
+    exec(path.read_text(), vars(module))
+    if indent is None:
+        assert IStateMachine(module.App()).plan.migrations == {}
+        return
+    with pytest.raises(BadConfiguration, match=r"move\(\) in line \d+ of misplaced would never"):
+        IStateMachine(module.App())
