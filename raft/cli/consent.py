@@ -36,6 +36,8 @@ def check_name(cluster: Cluster, yes: bool, name: str | None) -> str:
         return ""
     with cluster.connect() as client:
         status = client.status()
+        if status.get("role") == "diverged":
+            status = client.leader_status()
     names = [printable(status[key]) for key in ("cluster", "cluster_id") if status.get(key)]
     found = names[0] if names else "without a name"
     if name is not None and name not in names:

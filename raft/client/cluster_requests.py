@@ -13,6 +13,7 @@ from raft.client.route import client_address
 from raft.client.search import NodeSearch, as_mapping
 from raft.errors import (
     ConfigurationInProgress,
+    Diverged,
     NotAppended,
     NotApplied,
     OutcomeUnknown,
@@ -93,7 +94,7 @@ class ClusterRequests:
             # not redirect it.
             try:
                 await self.search.leading(link, seconds)
-            except (OutcomeUnknown, Timeout) as error:
+            except (Diverged, OutcomeUnknown, Timeout) as error:
                 raise NotAppended(f"finding the leader failed: {cause_of(error)}") from error
             # The node gives up first, so that its reason arrives.
             left = max(remaining(), 0.001)
@@ -142,9 +143,16 @@ class ClusterRequests:
                 seen = index
 
     async def _order(self, remaining: Remaining, name: str, **arguments: Any) -> dict[str, Any]:
-        return await self.search.order(
-            lambda link, seconds: timed(link, name, seconds, **arguments), remaining
-        )
+        async def step(link: Link, seconds: float) -> dict[str, Any]:
+            try:
+                return await timed(link, name, seconds, **arguments)
+            except Diverged as error:
+                if link.leads:
+                    raise
+                # Such a node still accepts connections, and is often the first address.
+                raise NotAppended(cause_of(error)) from error
+
+        return await self.search.order(step, remaining)
 
     async def _status(self, link: Link, seconds: float) -> dict[str, object]:
         return as_mapping((await self.search.small(link, "Status", seconds))["status"])

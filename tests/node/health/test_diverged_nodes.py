@@ -12,6 +12,7 @@ import pytest_twisted
 from attrs import evolve
 from twisted.logger import LogLevel, globalLogPublisher
 
+from raft.client import RaftClient
 from raft.errors import Diverged, NodeFailed, NotApplied, StorageDamaged, StorageFull
 from raft.interfaces import Context, Value
 from raft.machines.kv import KeyValueStore
@@ -213,6 +214,24 @@ async def test_who_has_diverged_tells_its_status_and_stays_set_aside_after_a_res
     await leader.write(["set", "after", 1])
     assert not leader.network.is_connected(follower.id)
     assert follower.context.server.voted_for in (None, leader.id)
+
+
+@pytest.mark.slow
+@pytest_twisted.ensureDeferred
+async def test_a_client_passes_over_a_diverged_first_endpoint(nodes: Nodes) -> None:
+    await founded(nodes)
+    leader = await some_writes(nodes)
+    follower, healthy = nodes.others(leader)
+    addresses = [nodes.member(node).client_address for node in (follower, leader, healthy)]
+    await diverging(nodes, follower)
+    await until(lambda: follower.is_set_aside)
+    for request in (lambda it: it.finalize_upgrade(), lambda it: it.remove(follower.id)):
+        client = RaftClient(addresses)
+        try:
+            await request(client)
+        finally:
+            await client.close()
+    assert leader.context.server.configuration.ids == {leader.id, healthy.id}
 
 
 async def asked(node: RaftService, ask: Callable[[Any], Any]) -> Any:
