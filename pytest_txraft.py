@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, cast
+from warnings import warn
 
 import pytest
 
@@ -41,5 +42,10 @@ def raft_cluster(request: pytest.FixtureRequest) -> Iterator[InProcessCluster]:
         globalLogPublisher.addObserver(observer := cast("Any", collect))
         yield cluster
         globalLogPublisher.removeObserver(observer)
+        nodes = cluster.nodes.values()
+        differ = any(node.is_set_aside or node.divergence.dispute for node in nodes)
     # No caller gets the exception of a timer, so a failed test has to show it.
     request.node.add_report_section("teardown", "txraft log", "\n".join(warnings))
+    if differ:
+        text = "the states of the nodes differ; find the cause with raft.testing.SimCluster"
+        warn(text, RuntimeWarning, stacklevel=1)

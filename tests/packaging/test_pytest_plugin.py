@@ -11,11 +11,12 @@ import pytest
 pytestmark = pytest.mark.integration
 
 
-def run_pytest(directory: Path, test: str, *options: str) -> None:
+def run_pytest(directory: Path, test: str, *options: str) -> str:
     (directory / "test_own.py").write_text(test)
     command = [sys.executable, "-m", "pytest", "-q", "--strict-markers", *options]
     done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=120)
     assert "1 passed" in done.stdout, done.stdout + done.stderr
+    return done.stdout
 
 
 def test_a_project_may_have_a_module_raft_of_its_own(tmp_path: Path) -> None:
@@ -32,3 +33,24 @@ def test_the_plugin_loads_by_its_name_in_the_package(tmp_path: Path, options: tu
         "    assert raft_cluster.run(raft_cluster.coordination().lock('a').try_acquire())\n"
     )
     run_pytest(tmp_path, test, "-p", "raft.testing.pytest_plugin", *options)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("source", ["uuid.uuid4", "self.context.uuid"])
+def test_the_fixture_warns_if_the_states_of_its_nodes_differ(tmp_path: Path, source: str) -> None:
+    test = f"""
+import uuid, pytest
+from raft.objects import Coordinated, command
+
+class Mailer(Coordinated):
+    @command
+    def send(self) -> None:
+        self.enqueue("mail", str({source}()))
+
+@pytest.mark.raft_cluster(machine=Mailer)
+def test_send(raft_cluster):
+    raft_cluster.run(raft_cluster.client().write(["send"]))
+    raft_cluster.advance(2)
+"""
+    warning = "RuntimeWarning: the states of the nodes differ"
+    assert (warning in run_pytest(tmp_path, test)) == (source == "uuid.uuid4")
