@@ -22,7 +22,8 @@ SHOWN: Final = 200
 """How many characters of a command are shown."""
 
 _COMMAND: Final = (
-    "This command is permanently lost on every node. A client that retries it gets an error."
+    "This command is permanently lost on every node. A client that retries it gets an error, but "
+    "stop any program that would send it anew, such as a worker that gets its job again."
 )
 _TIMER: Final = "This timer is paused until you run raft timers resume, or cancel it."
 _SWITCH: Final = (
@@ -190,7 +191,7 @@ def check(plan: SkipPlan, force: bool) -> None:
     if (past := plan.past()) and not force:
         raise Refused(
             f"entry {plan.index} was already applied by {', '.join(past)}: run the same "
-            "release on the other nodes, or let them join again with empty data directories "
+            "release on the other nodes, or take a snapshot of it and let them join again "
             "(docs/howto/skip.md); if a minority has applied it with the wrong code, use --force "
             "instead; a node that has applied it may then stop and must join again, and writes "
             "that were acknowledged after it may be lost"

@@ -239,8 +239,8 @@ def _divergence_texts(rows: Sequence[Row]) -> list[str]:
         "and their versions of SQLite may read the same file differently: remove no node, and "
         "finish the upgrade of SQLite"
         if len(engines) > 1
-        else "and no side is a majority: compare their data, take a snapshot of the right node "
-        "(raft snapshot ID), and only then remove those that are wrong"
+        else "and no side is a majority: compare their data, and restore a backup of the right "
+        "node into a new cluster"
     )
     return texts + [
         f"The states of the nodes differ ({sides}), {advice}." for sides in sorted(disputes)

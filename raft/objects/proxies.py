@@ -349,6 +349,8 @@ class BlockingProxy(_Proxy):
 
     def __init__(self, via: BlockingCluster | SimulatedCluster) -> None:
         """Call through a `BlockingClient`, or through a cluster of a test."""
+        if hasattr(via, "__aenter__") and not hasattr(via, "__enter__"):
+            raise BadConfiguration(f"{type(via).__name__} is for asyncio; use an AsyncProxy")
         self._connect(_client_of(via, is_async=False), None)
         self._sleep = getattr(self._via, "_sleep", time.sleep)
 

@@ -38,8 +38,10 @@ _OUTAGE_REMEDIES: Final = {
     "client-port": (CLIENT_PORT_REMEDY, ""),
     "slow": ("Check the disks and the load of those hosts, and the nodes' logs:", "iostat -x 1"),
     "migration": (
-        "Wait while the other voters migrate. Start any that has stopped with the same code and "
-        "without --hold; its log says why it stopped.",
+        (
+            "Wait while the other voters migrate. Start any that has stopped with the same code "
+            "and without --hold; its log says why it stopped."
+        ),
         "",
     ),
     "expired": RENEWAL,
@@ -327,10 +329,13 @@ def _dispute(status: Facts) -> Problem:
         f"{since} All nodes keep serving, so some return wrong results.",
         ("Start the nodes that are down: their data may produce a majority.", ""),
         (
-            "Otherwise compare the data, and save that of the right node:",
-            "raft snapshot ID",
+            (
+                "Restart, add and remove no node, whatever else is advised here. Without a "
+                "majority, stop the writers, compare the data, and save that of the right node:"
+            ),
+            "raft backup -e ADDRESS FILE",
         ),
-        ("Then remove the wrong nodes:", "raft member remove ID"),
+        ("Then restore it into a new cluster: docs/howto/troubleshooting.md.", ""),
     )
 
 

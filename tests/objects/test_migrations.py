@@ -14,7 +14,7 @@ from functools import partial
 from types import FunctionType, SimpleNamespace
 
 import pytest
-from attrs import Factory, asdict, define, frozen
+from attrs import Factory, asdict, define, field, frozen, validators
 from rich.pretty import pretty_repr
 from twisted.python.failure import Failure
 
@@ -34,7 +34,7 @@ from raft.internal_interfaces import MigrationFailed, NewerState
 from raft.node.bounds import Bounds
 from raft.node.health.divergence import MOST_COMPARED
 from raft.node.requests.waiters import Waiters
-from raft.objects import Coordinated, Replicated, Table, command, migration, query
+from raft.objects import BlockingProxy, Coordinated, Replicated, Table, command, migration, query
 from raft.objects.machine import ObjectMachine
 from raft.objects.migrations import migrations_of
 from raft.objects.schema import Schema
@@ -1762,3 +1762,84 @@ def test_a_migration_whose_body_does_not_run_fails(hotel):
     hotel.advance(5)
     assert "must return None" in hotel.nodes[hotel.leader].status()["migration_error"]
     assert len(hotel.read(["everyone"])) == 1
+
+
+def test_the_remedy_for_a_dispute_keeps_the_chosen_state(tmp_path):
+    def stamping(draw):
+        @define
+        class Stamps(Coordinated):
+            numbers: tuple[int, ...] = ()
+
+            @command
+            def stamp(self) -> None:
+                self.numbers += (draw(),)
+                self.start_timer("again", 5, self.stamp)
+
+            @query
+            def all(self) -> tuple[int, ...]:
+                return self.numbers
+
+        return Stamps
+
+    with Deployment(stamping(itertools.count(1).__next__)) as old:
+        old.write(["stamp"])
+        old.advance(1)
+        assert "disputed" in old.problems()
+        chosen = old.nodes[old.follower]
+        kept = old.run(chosen.read(["all"], consistency="local"))
+        assert kept != old.run(old.nodes[old.leader].read(["all"]))
+        old.run(chosen.backup(str(tmp_path / "backup")))
+    with Deployment(stamping(lambda: 0)) as new:
+        new.run(new.caller.restore(str(tmp_path / "backup")))
+        new.advance(20)
+        assert new.read(["all"])[:2] == [*kept, 0]
+        assert (new.problems(), new.failures()) == ([], {})
+
+
+@pytest.mark.parametrize("keeps_exception", [True, False])
+def test_a_looser_validator_is_another_body(keeps_exception):
+    @define
+    class Strict(Replicated):
+        users: Table[int, StrictUser] = Factory(Table)
+
+        @command
+        def join(self) -> None:
+            self.users[1] = StrictUser(None)
+
+    @define
+    class Loose(Replicated, version=2):
+        users: Table[int, LooseUser] = Factory(Table)
+
+        @command
+        def join(self) -> None:
+            if keeps_exception and self.active_version < 2:
+                raise TypeError
+            self.users[1] = LooseUser(None)
+
+    with Deployment(Strict, upgrades="manual") as club:
+        with pytest.raises(CommandFailed, match="TypeError"):
+            club.write(["join"])
+        club.run(club.nodes[club.follower].take_snapshot())
+        club.install(club.follower, Loose)
+        club.advance(2)
+        with pytest.raises(CommandFailed, match="TypeError"):
+            club.write(["join"])
+        club.advance(3)
+        assert bool(club.failures()) != keeps_exception
+
+
+@frozen
+class StrictUser:
+    email: str = field(validator=validators.instance_of(str))
+
+
+@frozen
+class LooseUser:
+    email: str | None = field(validator=validators.optional(validators.instance_of(str)))
+
+
+def test_a_blocking_proxy_refuses_a_client_for_asyncio():
+    class Remote(BlockingProxy, Hotel): ...
+
+    with Deployment(Hotel, nodes=1) as hotel, pytest.raises(BadConfiguration, match="AsyncProxy"):
+        Remote(hotel.async_client())

@@ -379,8 +379,8 @@ class DivergenceWatch:
             _log.critical(
                 "The states of the nodes differ at entry {index}: {sides}. No side is a majority "
                 "of the voters{uncounted}, so it is unknown which is right, and all nodes keep "
-                "running. Compare their data, take a snapshot of the right node, and only then "
-                "remove those that are wrong (docs/howto/troubleshooting.md)",
+                "running. Compare their data, and restore a backup of the right node into a new "
+                "cluster (docs/howto/troubleshooting.md)",
                 index=dispute.index,
                 sides=" | ".join(", ".join(side) for side in dispute.sides),
                 uncounted=f" (not counted, their state is copied: {copies})" if copies else "",

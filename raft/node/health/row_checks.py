@@ -41,7 +41,8 @@ RETRY_SECONDS: Final = 5.0
 """The initial interval between markers. It doubles while some node lacks the latest checksum."""
 
 _NO_MAJORITY: Final = (
-    "No side is a majority of the voters yet. Compare their data, and remove those that are wrong"
+    "No side is a majority of the voters yet. Compare their data, and restore a backup of the "
+    "right node into a new cluster"
 )
 _MIXED: Final = (
     "Their versions of SQLite differ, and may read the same file differently. Remove no node, and "

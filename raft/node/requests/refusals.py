@@ -61,6 +61,6 @@ def refusal(server: Server, reason: Refusal) -> RaftError:
             )
         case Refusal.NO_LIVE_MAJORITY:
             return BadConfiguration(
-                "too few of the voters that would remain are alive; start them first, or force "
-                "the change"
+                "too few of the voters that would remain are alive; start them first, or remove "
+                "those that are lost first"
             )
