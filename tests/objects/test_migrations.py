@@ -11,7 +11,7 @@ import threading
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from types import FunctionType, SimpleNamespace
+from types import FunctionType
 
 import pytest
 from attrs import Factory, asdict, define, field, frozen, validators
@@ -1444,15 +1444,14 @@ def test_a_leader_that_got_a_restored_state_as_a_snapshot_waits_for_finalize(hot
         assert new.read(["state"]) == [0, 1, []]
 
 
-def test_a_leader_that_is_removed_behind_a_migration_does_not_wait_for_digests():
+def test_a_leader_that_is_removed_behind_a_migration_acknowledges_nothing():
     with Deployment(Hotel, upgrades="manual") as hotel:
-        outcome = migrate_under_writes(hotel, Corrected, Corrected)
+        outcome = migrate_under_writes(hotel, Corrected, Renamed)
         leader = hotel.nodes[hotel.leader]
         others = [leader.replica.configuration.member(id) for id in hotel.nodes if id != leader.id]
-        leader.divergence.network = SimpleNamespace(send_digest=lambda *_: False)
         leader.set_configuration(others, replace=True).addErrback(lambda _: None)
-        hotel.advance(2)
-        assert outcome == [None]
+        hotel.advance(60)
+        assert [isinstance(each, Failure) for each in outcome] == [True]
 
 
 def test_the_status_names_the_wait_behind_a_migration():

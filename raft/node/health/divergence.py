@@ -216,9 +216,8 @@ class DivergenceWatch:
         return self.agreed_index >= index
 
     def is_incomparable(self, index: int) -> bool:
-        """Return whether a comparison at or after entry `index` cannot give a majority."""
-        is_removed = self.context.id not in self.context.server.configuration.ids
-        return is_removed or self._incomparable_index >= index
+        """Return whether a comparison at or after entry `index` could not give a majority."""
+        return self._incomparable_index >= index
 
     def is_settled(self, index: int) -> bool:
         """Return whether a comparison at or after entry `index` has ruled out a dispute.
