@@ -114,14 +114,11 @@ def _check_hidden(kind: Any, found: Mapping[int, Any]) -> None:
 
 
 def _misplaced(kind: Any) -> Iterator[ast.FunctionDef]:
-    """Yield the migrations to the version of `kind` in its module that belong to no such class.
+    """Yield the migrations to the version of `kind` in its module that no class would run.
 
     This reads the source, because a definition after a `return` leaves no trace in the bytecode.
     """
     names = getattr(sys.modules.get(kind.__module__), "__dict__", {})
-    classes = (each for each in list(names.values()) if issubclass(type(each), type))
-    served = (it for it in classes if hasattr(it, "_raft_hidden") and not issubclass(it, Remote))
-    owners = {base.__name__ for each in served for base in each.__mro__}
 
     def value_of(node: ast.expr) -> object:
         if isinstance(node, ast.Attribute):
@@ -133,19 +130,25 @@ def _misplaced(kind: Any) -> Iterator[ast.FunctionDef]:
             return False
         return kind._version in map(value_of, [*node.args, *(it.value for it in node.keywords)])
 
-    def within(parent: ast.AST, is_owner: bool, is_local: bool) -> Iterator[ast.FunctionDef]:
-        for node in ast.iter_child_nodes(parent):
-            if isinstance(node, ast.FunctionDef):
-                yield from [node] if not is_owner and any(map(marks, node.decorator_list)) else []
-                yield from within(node, False, True)
-            elif isinstance(node, ast.ClassDef):
-                yield from within(node, is_local or node.name in owners, is_local)
-            elif not isinstance(node, ast.expr):
-                yield from within(node, is_owner, is_local)
+    def is_owner(node: ast.AST, parent: ast.AST) -> bool:
+        """Return whether a migration directly in `node` may run in some class."""
+        if not isinstance(node, ast.ClassDef) or getattr(parent, "name", "") == kind.__name__:
+            return False
+        named = names.get(node.name)
+        return not (issubclass(type(named), type) and issubclass(named, Remote))  # type: ignore[arg-type]
 
-    with suppress(KeyError, SyntaxError, TypeError, ValueError):
+    def within(parent: ast.AST, may_run: bool) -> Iterator[ast.FunctionDef]:
+        for node in ast.iter_child_nodes(parent):
+            if isinstance(node, ast.FunctionDef) and not may_run:
+                yield from [node] if any(map(marks, node.decorator_list)) else []
+            if isinstance(node, ast.FunctionDef | ast.ClassDef):
+                yield from within(node, is_owner(node, parent))
+            elif not isinstance(node, ast.expr):
+                yield from within(node, may_run)
+
+    with suppress(KeyError, RecursionError, SyntaxError, TypeError, ValueError):
         if "migration" in (source := module_source(kind)):
-            yield from within(ast.parse(source), False, False)
+            yield from within(ast.parse(source), False)
 
 
 def _namespace_of(frame: FrameType) -> dict[str, Any]:

@@ -403,8 +403,8 @@ def _union_differences(stored: Shape, own: Shape, path: str, is_exact: bool) -> 
     if kinds & takes_over.keys() and len({bool(each.names) for each in numbers}) > 1:
         yield f"{path}: beside a float or a Decimal, an enum and a Literal accept other numbers"
     # msgspec applies the limits of one member to all members for the same type.
-    plain = [_plain_type(each) for each in own.items]
-    limited = (_plain_type(each) for each in own.items if each.limits and each not in before)
+    plain = [kind for each in own.items for kind in _plain_types(each)]
+    limited = (each.kind for each in own.items if each.limits and each not in before)
     is_narrowed = any(plain.count(kind) > 1 for kind in limited)
     if is_narrowed or any(gained & takes_over.get(kind, set()) for kind in kinds):
         yield f"{path} was {stored}, and is {own}, which would read stored values differently"
@@ -415,10 +415,11 @@ def _union_differences(stored: Shape, own: Shape, path: str, is_exact: bool) -> 
         yield from min(found, key=len, default=[f"{path} was {stored}, and is {own}"])
 
 
-def _plain_type(shape: Shape) -> str:
+def _plain_types(shape: Shape) -> set[str]:
     if shape.kind == "enum":
-        return "str" if _is_text(shape) else "int"
-    return shape.kind
+        values = (each for each in shape.values if each is not None)
+        return {"int" if isinstance(each, int) else "str" for each in values}
+    return {shape.kind}
 
 
 def _is_text(shape: Shape) -> bool:

@@ -6,6 +6,7 @@ class's fields, or an int in a float field cannot make the bytes of two nodes di
 
 from __future__ import annotations
 
+import builtins
 import decimal
 import enum
 import math
@@ -63,6 +64,8 @@ DECIMALS: Final = decimal.Context(
 """Python's default context. The application may change that of its thread, on one node only."""
 HOOKS: Final = ("__post_init__", "__attrs_post_init__")
 _RECORD_MARKS: Final = ("__attrs_attrs__", "__dataclass_fields__", "__struct_fields__")
+_FROZENDICT: Final[Any] = getattr(builtins, "frozendict", ())
+"""From CPython 3.15 on. msgspec would encode one without any check of its content."""
 _BUFFERS: Final = (bytearray, memoryview)
 """Their plain form is base64, which would pass for a string."""
 _OWN_REASONS: Final = ("bad-argument", "bad-key", "bad-value", "full", "unknown-command")
@@ -166,7 +169,9 @@ class _Builder:
         decides later.
         """
         is_set = isinstance(value, set | frozenset)
-        is_other_record = self._use is Use.RESULT and _is_record(value)
+        is_other_record = self._use is Use.RESULT and (
+            _is_record(value) or isinstance(value, _FROZENDICT)
+        )
         if self._use is Use.STORED or is_other_record or (is_set and self._use is not Use.ANSWER):
             remedy = "; a set has another order on each node, so sort it" if is_set else ""
             raise BadValue(f"{path}: expected {expected}, got {type(value).__name__}{remedy}")
@@ -391,6 +396,8 @@ def plain_of(value: object, path: str, depth: int) -> Any:
     """
     if isinstance(value, enum.Enum):
         return plain_of(value._value_, path, depth)
+    if isinstance(value, _FROZENDICT):
+        return plain_of(dict(value), path, depth)
     if isinstance(value, set | frozenset):
         raise BadValue(f"{path}: a set has another order on each node, so sort it")
     if _is_record(value):

@@ -17,7 +17,7 @@ import pytest
 from raft.errors import BadCommand, BadConfiguration, CommandError
 from raft.interfaces import IStateMachine
 from raft.objects import BlockingProxy
-from raft.objects.values import BadValue
+from raft.objects.values import BadValue, plain_of
 from tests.objects.loading import load
 from tests.objects.shop import Direct
 
@@ -890,11 +890,14 @@ class App(Replicated):
         ("class Remote(BlockingProxy, App):", 4),
         ("def main():", 4),
         ("class Other(Replicated, version=2):", None),
+        ("class Mixin:", None),
+        ("IStateMachine(App())\nclass Later(Replicated, version=2):", None),
     ],
 )
 def test_a_migration_that_is_indented_wrongly_is_refused(above, indent, tmp_path, monkeypatch):
     (path := tmp_path / "misplaced.py").write_text(f"""
 from attrs import Factory, define
+from raft import IStateMachine
 from raft.objects import BlockingProxy, Replicated, Table, migration
 
 @define
@@ -913,3 +916,17 @@ class App(Replicated, version=2, retired=["old"]):
         return
     with pytest.raises(BadConfiguration, match=r"move\(\) in line \d+ of misplaced would never"):
         IStateMachine(module.App())
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="frozendict is new in CPython 3.15")
+def test_a_frozendict_cannot_hide_a_set():
+    value = "frozendict(to={'Ada', 'Bob'})"
+    with pytest.raises(BadValue, match="sort it"):
+        plain_of(eval(value), "a job", 9)
+    source = f"""
+class App(Replicated):
+    @command
+    def put(self) -> dict[str, list[str]]: return {value}
+"""
+    with pytest.raises(BadValue, match="expected a dict"):
+        node_of(source).write(["put"])

@@ -197,3 +197,9 @@ def test_a_union_may_not_gain_its_own_type_with_limits(kind):
     limits = {int: Meta(ge=1), datetime: Meta(tz=True)}
     limited = Annotated[kind, limits.get(kind, Meta(min_length=1))]
     assert list(differences(shape_of(kind, "n"), shape_of(kind | limited, "n"), "n"))
+
+
+def test_a_limited_string_cannot_join_a_literal_of_numbers_and_strings():
+    mixed = Literal[0, "unlimited"]
+    limited = shape_of(mixed | Annotated[str, Meta(max_length=3)], "n")
+    assert "read stored values differently" in next(differences(shape_of(mixed, "n"), limited, "n"))
