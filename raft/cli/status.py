@@ -239,8 +239,9 @@ def _divergence_texts(rows: Sequence[Row]) -> list[str]:
         "and their versions of SQLite may read the same file differently: remove no node, and "
         "finish the upgrade of SQLite"
         if len(engines) > 1
-        else "and no side is a majority: compare their data, and restore a backup of the right "
-        "node into a new cluster"
+        else "and no side is a majority: start the nodes that are down, but restart, add and "
+        "remove none, whatever else is advised here; docs/howto/troubleshooting.md says how to "
+        "keep the right state"
     )
     return texts + [
         f"The states of the nodes differ ({sides}), {advice}." for sides in sorted(disputes)

@@ -17,6 +17,7 @@ from raft.client.links import Link, Remaining
 from raft.client.search import NodeSearch
 from raft.errors import (
     BadBackup,
+    Diverged,
     NotAppended,
     OutcomeUnknown,
     RaftError,
@@ -123,7 +124,7 @@ class BackupTransfer:
         async def step(link: Link, seconds: float) -> int:
             try:
                 await self._upload(link, seconds, id, replace)
-            except (OutcomeUnknown, Timeout) as error:
+            except (Diverged, OutcomeUnknown, Timeout) as error:
                 # Only `EndRestore` changes the state.
                 raise NotAppended(f"sending the backup failed: {cause_of(error)}") from error
             end = {"id": id, "size_bytes": found.size_bytes, "digest": found.digest}

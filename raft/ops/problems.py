@@ -331,7 +331,7 @@ def _dispute(status: Facts) -> Problem:
         (
             (
                 "Restart, add and remove no node, whatever else is advised here. Without a "
-                "majority, stop the writers, compare the data, and save that of the right node:"
+                "majority, stop all clients, compare the data, and save that of the right node:"
             ),
             "raft backup -e ADDRESS FILE",
         ),

@@ -225,7 +225,12 @@ async def test_a_client_passes_over_a_diverged_first_endpoint(nodes: Nodes) -> N
     addresses = [nodes.member(node).client_address for node in (follower, leader, healthy)]
     await diverging(nodes, follower)
     await until(lambda: follower.is_set_aside)
-    for request in (lambda it: it.finalize_upgrade(), lambda it: it.remove(follower.id)):
+    await leader.backup(backup := str(nodes.path / "backup"))
+    for request in (
+        lambda it: it.finalize_upgrade(),
+        lambda it: it.restore(backup, replace=True),
+        lambda it: it.remove(follower.id),
+    ):
         client = RaftClient(addresses)
         try:
             await request(client)
