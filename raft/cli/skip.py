@@ -191,8 +191,8 @@ def check(plan: SkipPlan, force: bool) -> None:
     if (past := plan.past()) and not force:
         raise Refused(
             f"entry {plan.index} was already applied by {', '.join(past)}: run the same "
-            "release on the other nodes, or take a snapshot of it and let them join again "
-            "(docs/howto/skip.md); if a minority has applied it with the wrong code, use --force "
+            "release on the other nodes, or follow docs/howto/skip.md to let them join again; "
+            "if a minority has applied it with the wrong code, use --force "
             "instead; a node that has applied it may then stop and must join again, and writes "
             "that were acknowledged after it may be lost"
         )

@@ -124,7 +124,9 @@ class BackupTransfer:
         async def step(link: Link, seconds: float) -> int:
             try:
                 await self._upload(link, seconds, id, replace)
-            except (Diverged, OutcomeUnknown, Timeout) as error:
+            except Diverged as error:
+                raise self.search.passed_over(link, error) from None
+            except (OutcomeUnknown, Timeout) as error:
                 # Only `EndRestore` changes the state.
                 raise NotAppended(f"sending the backup failed: {cause_of(error)}") from error
             end = {"id": id, "size_bytes": found.size_bytes, "digest": found.digest}

@@ -94,7 +94,9 @@ class ClusterRequests:
             # not redirect it.
             try:
                 await self.search.leading(link, seconds)
-            except (Diverged, OutcomeUnknown, Timeout) as error:
+            except Diverged as error:
+                raise self.search.passed_over(link, error) from None
+            except (OutcomeUnknown, Timeout) as error:
                 raise NotAppended(f"finding the leader failed: {cause_of(error)}") from error
             # The node gives up first, so that its reason arrives.
             left = max(remaining(), 0.001)
@@ -147,10 +149,10 @@ class ClusterRequests:
             try:
                 return await timed(link, name, seconds, **arguments)
             except Diverged as error:
-                if link.leads:
+                has_led, link.leads = link.leads, False
+                if has_led:
                     raise
-                # Such a node still accepts connections, and is often the first address.
-                raise NotAppended(cause_of(error)) from error
+                raise self.search.passed_over(link, error) from None
 
         return await self.search.order(step, remaining)
 

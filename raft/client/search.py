@@ -12,6 +12,7 @@ from raft.errors import (
     BadConfiguration,
     ConfigurationAbandoned,
     ConfigurationInProgress,
+    Diverged,
     ElectionInProgress,
     MachineHeld,
     NodeFailed,
@@ -24,6 +25,7 @@ from raft.errors import (
     RaftError,
     StorageFull,
     Timeout,
+    cause_of,
 )
 from raft.transport.arguments import BadValue, unpack_plain
 from raft.transport.endpoints import parse_dial
@@ -129,6 +131,13 @@ class NodeSearch(Generic[L]):
         """
         pauses = RetryPauses(self._rng)
         return self._walk(step, remaining, self._fresh_route(), pauses, _is_for_another)
+
+    def passed_over(self, link: Link, error: Diverged) -> RaftError:
+        """Return the error with which an `order` goes on to other nodes, if any are known.
+
+        A node that has diverged still accepts connections, and is often the first address.
+        """
+        return NotAppended(cause_of(error)) if self.others(link) else error
 
     async def anywhere(self, remaining: Remaining) -> L:
         """Return a link to a randomly chosen node that knows a leader."""

@@ -349,8 +349,12 @@ class BlockingProxy(_Proxy):
 
     def __init__(self, via: BlockingCluster | SimulatedCluster) -> None:
         """Call through a `BlockingClient`, or through a cluster of a test."""
-        if hasattr(via, "__aenter__") and not hasattr(via, "__enter__"):
-            raise BadConfiguration(f"{type(via).__name__} is for asyncio; use an AsyncProxy")
+        kind = type(via)
+        is_asynchronous = hasattr(kind, "__aenter__") or hasattr(kind, "twin")
+        if is_asynchronous and not hasattr(kind, "__enter__"):
+            raise BadConfiguration(
+                f"{kind.__name__} does not block; use an AsyncProxy or a DeferredProxy"
+            )
         self._connect(_client_of(via, is_async=False), None)
         self._sleep = getattr(self._via, "_sleep", time.sleep)
 

@@ -1449,7 +1449,10 @@ def test_a_leader_that_is_removed_behind_a_migration_acknowledges_nothing():
         outcome = migrate_under_writes(hotel, Corrected, Renamed)
         leader = hotel.nodes[hotel.leader]
         others = [leader.replica.configuration.member(id) for id in hotel.nodes if id != leader.id]
+        finalized = leader.finalize_upgrade(50)
         leader.set_configuration(others, replace=True).addErrback(lambda _: None)
+        with pytest.raises(RaftError, match="removed during the switch"):
+            hotel.run(finalized)
         hotel.advance(60)
         assert [isinstance(each, Failure) for each in outcome] == [True]
 
@@ -1837,8 +1840,10 @@ class LooseUser:
     email: str | None = field(validator=validators.optional(validators.instance_of(str)))
 
 
-def test_a_blocking_proxy_refuses_a_client_for_asyncio():
+def test_a_blocking_proxy_refuses_an_asynchronous_client():
     class Remote(BlockingProxy, Hotel): ...
 
-    with Deployment(Hotel, nodes=1) as hotel, pytest.raises(BadConfiguration, match="AsyncProxy"):
-        Remote(hotel.async_client())
+    with Deployment(Hotel, nodes=1) as hotel:
+        for client in (hotel.async_client(), hotel.client()):
+            with pytest.raises(BadConfiguration, match="does not block"):
+                Remote(client)

@@ -176,8 +176,8 @@ class BootstrapWatch:
                 "already run without this data directory, so {id} stands for no election and "
                 "votes for nobody. Remove it from the cluster (raft member remove {id}), empty "
                 "its data directory, take [[members]] out of its file, start it, and let it join "
-                "(raft join). If {peer} belongs to another cluster, correct its address in "
-                "[[members]] instead.",
+                "(raft join). If {peer} belongs to another cluster, stop it or correct its address "
+                "in [[members]] instead, and restart {id}.",
                 id=self.context.id,
                 peer=peer,
             )

@@ -174,8 +174,12 @@ class Upgrades:
             was_tried = migrates and (skips.unconfirmed or not self.has_switch)
             if was_tried and self.is_disputed() and not self.is_undecided():
                 return OutcomeUnknown("the states of the nodes differ; see raft status")
+            if not self.has_switch and not self.is_undecided():
+                return True
+            if context.id not in server.configuration.ids and not self.has_switch:
+                return OutcomeUnknown("this leader was removed during the switch; see raft status")
             if not self.has_switch:
-                return None if self.is_undecided() else True
+                return None
             if server.role is Role.LEADER:
                 return None
             # A client would repeat the request after `NotLeader`, and with it a failing migration.

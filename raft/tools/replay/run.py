@@ -187,6 +187,8 @@ class _Run:
             if erased := before.state.keys() - after.state.keys():
                 when = "after the migration" if migrates else "and runs no migration"
                 report.note(f"It erases the data stored as {', '.join(sorted(erased))} {when}.")
+            elif not migrates:
+                report.note("It runs no migration.")
 
     @contextmanager
     def _replica(self, snapshot_index: int) -> Iterator[ReplayingReplica]:

@@ -236,6 +236,11 @@ async def test_a_client_passes_over_a_diverged_first_endpoint(nodes: Nodes) -> N
             await request(client)
         finally:
             await client.close()
+    alone = RaftClient(addresses[:1])
+    try:
+        assert isinstance(await outcome(alone.restore(backup, 5, replace=True)), Diverged)
+    finally:
+        await alone.close()
     assert leader.context.server.configuration.ids == {leader.id, healthy.id}
 
 
