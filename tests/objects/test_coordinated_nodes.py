@@ -122,6 +122,8 @@ async def test_a_migration_can_be_tried_first_and_a_long_one_costs_no_election(c
         FIRST.replace("(Coordinated", "(Coordinated, retired=['rows']")
     )
     assert "It erases the data stored as rows and runs no migration." in raft(*replay)
+    (tmp_path / "app.py").write_text(FIRST.replace("(Coordinated", "(Coordinated, version=2"))
+    assert "It runs no migration." in raft(*replay)
 
     (tmp_path / "app.py").write_text(second.format(divisor="(row + 1)"))
     for node in cluster.nodes.values():
