@@ -120,7 +120,7 @@ def test_the_longest_steps_are_measured_for_every_command_and_query(
 @pytest.mark.integration
 def test_the_comparison_of_clients_measures_this_library(tmp_path: Path) -> None:
     script = str(ROOT / "benchmarks/peers/python_clients.py")
-    arguments = "--alone --rounds 1 --seconds 0.05 write one-lock queue watch async-get".split()
+    arguments = "--alone --rounds 1 --seconds 0.4 write one-lock queue watch async-get".split()
     assert len(re.findall(r'"txraft": [1-9]', output_of([script, *arguments], tmp_path))) == 9
 
 
