@@ -43,7 +43,7 @@ def raft_cluster(request: pytest.FixtureRequest) -> Iterator[InProcessCluster]:
         yield cluster
         globalLogPublisher.removeObserver(observer)
         nodes = cluster.nodes.values()
-        differ = any(node.is_set_aside or node.divergence.dispute for node in nodes)
+        differ = any(node.is_set_aside or node.components.divergence.dispute for node in nodes)
     # No caller gets the exception of a timer, so a failed test has to show it.
     request.node.add_report_section("teardown", "txraft log", "\n".join(warnings))
     if differ:

@@ -181,21 +181,6 @@ def check_retired_fields(plan: Plan, stored: Schema) -> None:
             )
 
 
-def check_past_migrations(plan: Plan, stored: Schema) -> None:
-    """Raise `BadConfiguration` if a migration that has already run names a new field."""
-    known = {*stored.state, *stored.retired, *plan.schema.retired}
-    new = {each.name for each in plan.fields if each.stored_name not in known}
-    for version, function in plan.migrations.items():
-        code = inspect.unwrap(function).__code__
-        used = new.intersection(_names_in(code, code.co_varnames[0]) if code.co_argcount else ())
-        if used and version in stored.migrations:
-            raise BadConfiguration(
-                f"{plan.name}.{function.__name__}() uses the new field {min(used)}, but the data "
-                f"is past version {version}, and a migration never runs twice. Undo that edit, and "
-                f"fill the field in a migration to a version above {stored.version}"
-            )
-
-
 def _names_used(kind: type, function: Any, seen: set[str], with_guarded: bool) -> Iterator[str]:
     """Yield the attributes of `self` that a method and its helpers use.
 

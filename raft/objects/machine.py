@@ -253,7 +253,6 @@ class ObjectMachine:
     def _check_switch_from(self, stored: Schema) -> None:
         migrations.check_versions(self.plan.name, self.plan.schema, stored)
         class_checks.check_retired_fields(self.plan, stored)
-        class_checks.check_past_migrations(self.plan, stored)
         class_checks.check_retired(self.plan, type(self._instance), stored)
 
     def switch_obstacle(self) -> str:

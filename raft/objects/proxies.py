@@ -349,11 +349,11 @@ class BlockingProxy(_Proxy):
 
     def __init__(self, via: BlockingCluster | SimulatedCluster) -> None:
         """Call through a `BlockingClient`, or through a cluster of a test."""
-        kind = type(via)
-        is_asynchronous = hasattr(kind, "__aenter__") or hasattr(kind, "twin")
-        if is_asynchronous and not hasattr(kind, "__enter__"):
+        is_asynchronous = hasattr(via, "__aenter__") or hasattr(type(via), "twin")
+        if is_asynchronous and not hasattr(via, "__enter__"):
             raise BadConfiguration(
-                f"{kind.__name__} does not block; use an AsyncProxy or a DeferredProxy"
+                f"{type(via).__name__} does not block; use an AsyncProxy with asyncio, and a "
+                "DeferredProxy with Twisted"
             )
         self._connect(_client_of(via, is_async=False), None)
         self._sleep = getattr(self._via, "_sleep", time.sleep)

@@ -398,6 +398,10 @@ def _union_differences(stored: Shape, own: Shape, path: str, is_exact: bool) -> 
     enums = (each for each in own.items if each.names and not _is_text(each))
     if is_exact and any(not values.issuperset(each.values) for each in enums):
         gained.add("enum")
+    # To msgspec a bool is no number, so the first int changes how other numbers are read.
+    now = {value for each in own.items for value in each.values if type(value) is int}
+    if now and not any(type(value) is int for each in before for value in each.values):
+        gained.add("enum")
     # A Literal refuses other numbers, while an enum leaves them to a float or a Decimal.
     numbers = (each for each in (*before, *own.items) if each.kind == "enum" and not _is_text(each))
     if kinds & takes_over.keys() and len({bool(each.names) for each in numbers}) > 1:

@@ -1847,37 +1847,3 @@ def test_a_blocking_proxy_refuses_an_asynchronous_client():
         for client in (hotel.async_client(), hotel.client()):
             with pytest.raises(BadConfiguration, match="does not block"):
                 Remote(client)
-
-
-def test_a_conversion_that_is_added_to_a_past_migration_is_refused():
-    @define
-    class Second(Replicated, version=2):
-        rows: Table[int, int] = Factory(Table)
-
-        @migration(2)
-        def convert(self) -> None:
-            self.rows[0] = 0
-
-    @define
-    class Third(Second, version=3, retired=["rows"]):
-        texts: Table[int, str] = Factory(Table)
-
-        @migration(2)
-        def convert(self) -> None:
-            self.rows[0] = 0
-            self.texts.update((key, str(row)) for key, row in self.rows.items())
-
-    with pytest.raises(BadConfiguration, match="uses the new field texts, but the data is past"):
-        IStateMachine(Third()).check_start(IStateMachine(Second()).schema)
-    IStateMachine(Third()).check_start(IStateMachine(Third()).schema)
-
-    @define
-    class Cleaned(Replicated, version=3):
-        texts: Table[int, str] = Factory(Table)
-
-        @migration(2)
-        def convert(self) -> None:
-            raise NotImplementedError
-
-    # The former code may come back after the retired field has been deleted.
-    IStateMachine(Third()).check_start(IStateMachine(Cleaned()).schema)

@@ -203,3 +203,9 @@ def test_a_limited_string_cannot_join_a_literal_of_numbers_and_strings():
     mixed = Literal[0, "unlimited"]
     limited = shape_of(mixed | Annotated[str, Meta(max_length=3)], "n")
     assert "read stored values differently" in next(differences(shape_of(mixed, "n"), limited, "n"))
+
+
+@pytest.mark.parametrize("number", [float, Decimal])
+def test_a_literal_of_a_bool_cannot_gain_an_int_beside_other_numbers(number):
+    before, after = (shape_of(number | each, "n") for each in (Literal[False], Literal[False, -1]))
+    assert "read stored values differently" in next(differences(before, after, "n"))
