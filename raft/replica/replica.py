@@ -1078,7 +1078,7 @@ class Replica:
             self.recovery = decode_recovery(payload)
         elif kind == Kind.SCHEMA and schemas.migrates(self.class_machine, payload):
             self.skips.migration_error = (
-                f"the migration at entry {index} has failed, and the nodes have logged why"
+                f"the migration at entry {index} has failed or was skipped; see the nodes' logs"
             )
         else:
             self.skips.withheld.add(SWITCH)
