@@ -18,6 +18,7 @@ from raft.errors import BadConfiguration, NotFound, Refused
 
 FAILED: Final = 1
 AGAIN_SECONDS: Final = 0.1
+ANSWER_SECONDS: Final = 0.4
 SHOWN: Final = 200
 """How many characters of a command are shown."""
 
@@ -135,9 +136,13 @@ async def entry_at(client: RaftClient, index: int, timeout_seconds: float) -> di
     while True:
         try:
             return await client.get_entry(index, max(deadline - time.monotonic(), 0.001))
-        except NotFound:
-            if time.monotonic() >= deadline:
-                raise
+        except NotFound as error:
+            # A request without time for its answer would report a failure of the network.
+            if time.monotonic() + AGAIN_SECONDS + ANSWER_SECONDS >= deadline:
+                raise NotFound(
+                    f"the node that was asked has no committed entry {index} in its log; check the "
+                    "index, or name another node with --endpoint"
+                ) from error
         await deferLater(monotonic_reactor(reactor), AGAIN_SECONDS)
 
 

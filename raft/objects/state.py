@@ -381,7 +381,11 @@ class State:
             for storage in self._tables.values():
                 storage.decode = storage.counting_decode  # type: ignore[method-assign]
             self.failure, self.thread = None, get_ident()
-            result = run()
+            try:
+                result = run()
+            except Exception:
+                if self.failure is None:
+                    raise
             if self.failure is not None:
                 raise self.failure
             if result is not None:
@@ -672,6 +676,12 @@ class _WrittenTables(list[Any]):
 
     def append(self, change: Any) -> None:
         table, _, _, row = change
+        if get_ident() != self._state.thread:
+            # Concurrent writes corrupt a table, and a thread pool may hide their errors.
+            self._state.failure = BadValue(
+                f"another thread changes {table.field.name}; store its results from the migration"
+            )
+            raise self._state.failure
         # Such a table keeps its former type, so a row would lose the fields that it has gained.
         if row is not MISSING and table.field.stored_name in self._retired:
             self._state.fail(

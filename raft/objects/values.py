@@ -244,7 +244,10 @@ class _Builder:
                 if use is Use.ARGUMENT or use is Use.ANSWER:
                     return {key: item(each) for key, each in value.items()}
                 if use is Use.STORED:
-                    return {checked(stored_key(key)): item(each) for key, each in value.items()}
+                    flat = {checked(stored_key(key)): item(each) for key, each in value.items()}
+                    if len(flat) < len(value):
+                        raise _same_keys(path)
+                    return flat
                 return {checked(key): item(each) for key, each in value.items()}
             return self._unexpected(value, "a dict", path)
 
@@ -322,7 +325,11 @@ class _Builder:
     @staticmethod
     def _without_defaults(info: Any, members: dict[str, Flatten], flatten: Flatten) -> Flatten:
         defaults = {
-            each.encode_name: (each.name, default, content_of(members[each.encode_name](default)))
+            each.encode_name: (
+                each.name,
+                default,
+                content_of_default(members[each.encode_name], default),
+            )
             for each in info.fields
             if (default := _default_of(each)) is not msgspec.NODEFAULT
         }
@@ -340,6 +347,14 @@ class _Builder:
             return {at: each for at, each in flat.items() if not is_default(value, at, each)}
 
         return shorten
+
+
+def content_of_default(flatten: Flatten, default: object) -> bytes:
+    """Encode a default for comparison; return b"", which no value has, if it cannot be sent."""
+    try:
+        return content_of(flatten(default))
+    except BadValue:
+        return b""
 
 
 def stands_for(default: object, given: object, content: bytes) -> bool:
@@ -425,8 +440,12 @@ def plain_of(value: object, path: str, depth: int) -> Any:
     ]
     plain = dict(sorted(pairs, key=lambda pair: (type(pair[0]).__name__, pair[0])))
     if len(plain) < len(pairs):
-        raise BadValue(f"{path}: two keys of a dict have the same plain form; use a list of pairs")
+        raise _same_keys(path)
     return plain
+
+
+def _same_keys(path: str) -> BadValue:
+    return BadValue(f"{path}: two keys of a dict have the same plain form; use a list of pairs")
 
 
 def content_of(flat: object) -> bytes:
@@ -453,7 +472,11 @@ def _normal_datetime(value: datetime, _: str) -> datetime:
 
 
 def _normal_time(value: time, path: str) -> time:
-    if (offset := value.utcoffset()) and offset % _MINUTE:
+    if (offset := value.utcoffset()) is None and value.tzinfo is not None:
+        raise BadValue(
+            f"{path}: a time would lose its zone; keep a naive time and the zone's name instead"
+        )
+    if offset and offset % _MINUTE:
         raise BadValue(f"{path}: the offset of a time must be whole minutes")
     return value
 

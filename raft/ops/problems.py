@@ -148,7 +148,10 @@ def seen_from_outside(
                 "",
             )
             remedy = RENEWAL if _has_expired(error) else (CLIENT_PORT_REMEDY, "")
-            corrected.insert(0, _problem("outage", id, effect, remedy, again))
+            is_slow = any((each["kind"], each["node"]) == ("slow-call", id) for each in found)
+            wait = [("If it is in a slow call, such as a migration, wait for its end.", "")]
+            steps = [*wait, remedy, again] if is_slow else [remedy, again]
+            corrected.insert(0, _problem("outage", id, effect, *steps))
         elif _has_expired(error) and id not in explained:
             corrected.append(_expired(id))
     return sorted(corrected, key=lambda each: each["level"] != "critical")
@@ -431,6 +434,7 @@ def _of_code(status: Facts) -> Iterator[Problem]:
                 "raft timers list --failing",
             ),
             ("Correct the data, or the code in a new version: docs/howto/coordinated.md.", ""),
+            ("New code has no effect until every node has it and the switch has happened.", ""),
             ("Then resume or cancel each timer:", "raft timers resume NAME"),
         )
     if status.get("migration_error"):

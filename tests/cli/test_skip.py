@@ -31,10 +31,12 @@ class Asked:
         self.checkpoints = {A: 56, B: 0, C: 0}
         self.silent: set[str] = set()
         self.skipped: list[int] = []
+        self.timeouts: list[float] = []
         self.error: Exception | None = None
 
     def get_entry(self, index: int, timeout: float) -> Deferred[dict[str, object]]:
         assert timeout > 0
+        self.timeouts.append(timeout)
         return succeed(self.entry) if index == 57 else fail(NotFound(f"entry {index} is not"))
 
     def status(self, address: str = A) -> dict[str, Any]:
@@ -152,6 +154,12 @@ def test_what_is_not_there_or_not_done_is_one_line(
     asked.error = Timeout()
     assert typed("57", "--yes") == 1
     assert capsys.readouterr().err.count("\n") == 2
+
+
+def test_the_last_attempt_to_find_an_entry_has_time_for_its_answer(asked, capsys):
+    assert typed("58", "--yes", "-t", "0.4") == 1
+    assert "has no committed entry 58 in its log; check the index" in capsys.readouterr().err
+    assert len(asked.timeouts) == 1
 
 
 def test_long_commands_are_shown_in_part(asked: Asked, capsys: pytest.CaptureFixture[str]) -> None:

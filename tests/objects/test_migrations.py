@@ -8,6 +8,7 @@ import itertools
 import json
 import math
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -1847,3 +1848,20 @@ def test_a_blocking_proxy_refuses_an_asynchronous_client():
         for client in (hotel.async_client(), hotel.client()):
             with pytest.raises(BadConfiguration, match="does not block"):
                 Remote(client)
+
+
+@pytest.mark.parametrize("takes_results", [True, False])
+def test_a_migration_fails_if_another_thread_stores_its_rows(hotel, takes_results):
+    @define
+    class Threaded(Renamed):
+        @migration(2)
+        def split_names(self) -> None:
+            with ThreadPoolExecutor(2) as pool:
+                stored = pool.submit(self.people.update, {1: Person("Ada", "Lovelace")})
+            if takes_results and stored.exception():
+                raise KeyError
+
+    roll_out(hotel, Threaded)
+    error = hotel.nodes[hotel.leader].status()["migration_error"]
+    assert "another thread changes people" in error
+    assert (hotel.read(["state"]), hotel.failures()) == ([0, 1, []], {})

@@ -130,6 +130,13 @@ def test_an_expired_certificate_is_named_though_its_node_cannot_tell() -> None:
     assert (found["kind"], found["remedy"][0]["run"]) == ("outage", "raft certs renew DIRECTORY")
 
 
+def test_a_leader_in_a_slow_call_is_not_blamed_on_the_firewall_first():
+    slow = {"kind": "slow-call", "node": "c", "level": "warning"}
+    for found, word in (([slow], "migration"), ([], "firewall")):
+        outage = seen_from_outside(found, ["a", "b"], {"c": "timed out"}, leaders=["c"])[0]
+        assert word in outage["remedy"][0]["say"]
+
+
 @pytest.mark.parametrize("is_seen", [True, False])
 def test_the_time_without_a_leader_begins_when_the_old_one_was_last_heard(is_seen: bool) -> None:
     chronicle = Chronicle(0.0)

@@ -170,7 +170,7 @@ class _Run:
         machine, report = replica.class_machine, self.report
         if machine is None or machine.active_schema in (b"", machine.schema):
             if self._options.migrates:
-                report.note("No switch is waiting, so no migration was run.")
+                report.note("No switch is waiting after the replayed entries, so none was tried.")
         elif not self._options.migrates:
             active = Schema.decode(machine.active_schema)
             # A newer format of the same class runs no migration, so there is nothing to try.
