@@ -14,7 +14,7 @@ from raft.cli.cluster_options import Cluster, cluster_options, run
 from raft.cli.consent import check_name, consent_options
 from raft.cli.json_output import print_result, to_json
 from raft.client import RaftClient
-from raft.errors import BadConfiguration, NotFound, Refused
+from raft.errors import BadConfiguration, NotFound, Refused, cause_of
 
 FAILED: Final = 1
 AGAIN_SECONDS: Final = 0.1
@@ -139,9 +139,10 @@ async def entry_at(client: RaftClient, index: int, timeout_seconds: float) -> di
         except NotFound as error:
             # A request without time for its answer would report a failure of the network.
             if time.monotonic() + AGAIN_SECONDS + ANSWER_SECONDS >= deadline:
+                reason = cause_of(error).removeprefix("not found: ")
                 raise NotFound(
-                    f"the node that was asked has no committed entry {index} in its log; check the "
-                    "index, or name another node with --endpoint"
+                    f"{reason}. Check the index and that a majority of the nodes is running, or "
+                    "ask another node with --endpoint"
                 ) from error
         await deferLater(monotonic_reactor(reactor), AGAIN_SECONDS)
 

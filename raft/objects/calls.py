@@ -21,7 +21,6 @@ from raft.objects.values import (
     Use,
     changed_by_post_init,
     content_of,
-    content_of_default,
     encode_as_given,
     final_type,
     flattener,
@@ -82,7 +81,7 @@ class CallEncoder:
         }
         self._with_hooks = [name for name, hint in hints.items() if has_post_init(hint)]
         self._defaults = {
-            name: content_of_default(self._full[name], each.default)
+            name: content_of(self._full[name](each.default))
             for name, each in signature.parameters.items()
             if each.default is not each.empty
         }

@@ -402,9 +402,6 @@ def _union_differences(stored: Shape, own: Shape, path: str, is_exact: bool) -> 
     now = {value for each in own.items for value in each.values if type(value) is int}
     if now and not any(type(value) is int for each in before for value in each.values):
         gained.add("enum")
-    # Schema format 1 allowed any new value, but no new member.
-    if not is_exact and [each.kind for each in before] == [each.kind for each in own.items]:
-        gained.clear()
     # A Literal refuses other numbers, while an enum leaves them to a float or a Decimal.
     numbers = (each for each in (*before, *own.items) if each.kind == "enum" and not _is_text(each))
     if kinds & takes_over.keys() and len({bool(each.names) for each in numbers}) > 1:

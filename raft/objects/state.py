@@ -677,11 +677,11 @@ class _WrittenTables(list[Any]):
     def append(self, change: Any) -> None:
         table, _, _, row = change
         if get_ident() != self._state.thread:
-            # Concurrent writes corrupt a table, and a thread pool may hide their errors.
+            # Concurrent writes corrupt a table, so the migration will fail at its end. Raising now
+            # would let it end while other threads still write.
             self._state.failure = BadValue(
                 f"another thread changes {table.field.name}; store its results from the migration"
             )
-            raise self._state.failure
         # Such a table keeps its former type, so a row would lose the fields that it has gained.
         if row is not MISSING and table.field.stored_name in self._retired:
             self._state.fail(

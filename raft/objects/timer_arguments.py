@@ -6,8 +6,7 @@ import decimal
 from collections.abc import Mapping
 from typing import Any
 
-from msgspec import NODEFAULT, UNSET, ValidationError
-from msgspec.structs import fields
+from msgspec import UNSET, ValidationError
 
 from raft.objects.plan import Operation
 from raft.objects.shapes import Shape, from_plain
@@ -24,12 +23,6 @@ class TimerArguments:
         hints, own = operation.arguments.struct.__annotations__, operation.arguments.shape.fields
         self._path, self._names = f"start_timer(): {operation.name}()", own.keys()
         self._required = {name for name, each in active.fields.items() if each.default is UNSET}
-        # Code that has added a default must store what the code of that schema passes.
-        self._defaults = {
-            each.name: each.default if each.default_factory is NODEFAULT else each.default_factory()
-            for each in fields(operation.arguments.struct)
-            if each.name in self._required and not each.required
-        }
         self._converters = {
             name: Converter(
                 hints[name], f"{self._path}.{name}", Use.STORED, own[name].shape, each.shape
@@ -42,7 +35,6 @@ class TimerArguments:
         given = dict(zip(self._names, args, strict=False), **named)
         if len(given) != len(args) + len(named) or not given.keys() <= self._names:
             raise BadValue(f"{self._path} takes the arguments ({', '.join(self._names)})")
-        given = self._defaults | given
         if missing := self._required - given.keys():
             raise BadValue(f"{self._path} needs the argument {min(missing)}")
         plain = {

@@ -325,11 +325,7 @@ class _Builder:
     @staticmethod
     def _without_defaults(info: Any, members: dict[str, Flatten], flatten: Flatten) -> Flatten:
         defaults = {
-            each.encode_name: (
-                each.name,
-                default,
-                content_of_default(members[each.encode_name], default),
-            )
+            each.encode_name: (each.name, default, content_of(members[each.encode_name](default)))
             for each in info.fields
             if (default := _default_of(each)) is not msgspec.NODEFAULT
         }
@@ -347,14 +343,6 @@ class _Builder:
             return {at: each for at, each in flat.items() if not is_default(value, at, each)}
 
         return shorten
-
-
-def content_of_default(flatten: Flatten, default: object) -> bytes:
-    """Encode a default for comparison; return b"", which no value has, if it cannot be sent."""
-    try:
-        return content_of(flatten(default))
-    except BadValue:
-        return b""
 
 
 def stands_for(default: object, given: object, content: bytes) -> bool:
@@ -472,11 +460,7 @@ def _normal_datetime(value: datetime, _: str) -> datetime:
 
 
 def _normal_time(value: time, path: str) -> time:
-    if (offset := value.utcoffset()) is None and value.tzinfo is not None:
-        raise BadValue(
-            f"{path}: a time would lose its zone; keep a naive time and the zone's name instead"
-        )
-    if offset and offset % _MINUTE:
+    if (offset := value.utcoffset()) and offset % _MINUTE:
         raise BadValue(f"{path}: the offset of a time must be whole minutes")
     return value
 

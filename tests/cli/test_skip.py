@@ -158,7 +158,10 @@ def test_what_is_not_there_or_not_done_is_one_line(
 
 def test_the_last_attempt_to_find_an_entry_has_time_for_its_answer(asked, capsys):
     assert typed("58", "--yes", "-t", "0.4") == 1
-    assert "has no committed entry 58 in its log; check the index" in capsys.readouterr().err
+    assert (
+        "raft: Not found: entry 58 is not. Check the index and that a majority"
+        in capsys.readouterr().err
+    )
     assert len(asked.timeouts) == 1
 
 

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import json
-from datetime import UTC, time
 from enum import Enum, StrEnum
 from functools import partial
-from zoneinfo import ZoneInfo
 
 import pytest
 from attrs import define, frozen
@@ -16,7 +14,6 @@ from raft.interfaces import IStateMachine
 from raft.objects import BlockingProxy, Coordinated, command
 from raft.objects.values import BadValue, Use, flattener, plain_of
 from raft.testing import InProcessCluster
-from tests.node.deployment import Deployment
 
 
 class Name(StrEnum):
@@ -110,69 +107,7 @@ def test_a_command_with_a_reserved_name_can_be_renamed():
     assert "enqueue" in IStateMachine(Renamed()).active.commands
 
 
-NINE = time(9, tzinfo=ZoneInfo("America/New_York"))
-
-
-def test_a_time_whose_zone_has_no_offset_is_refused():
-    for convert in (flattener(time, "at", Use.STORED), partial(plain_of, path="a job", depth=1)):
-        with pytest.raises(BadValue, match="would lose its zone"):
-            convert(NINE)
-        assert convert(time(9)) != convert(time(9, tzinfo=UTC))
-
-
-@frozen
-class Reminder:
-    at: time = NINE
-
-
-def test_the_default_of_an_argument_may_have_such_a_zone():
-    @define
-    class Alarm(Coordinated):
-        @command
-        def zone(self, at: time = NINE, reminder: Reminder | None = None) -> str:
-            return str(at.tzinfo)
-
-    class RemoteAlarm(BlockingProxy, Alarm): ...
-
-    with InProcessCluster(Alarm, nodes=1) as cluster:
-        assert RemoteAlarm(cluster).zone(reminder=Reminder(time(1))) == "America/New_York"
-        with pytest.raises(BadCommand, match="would lose its zone"):
-            RemoteAlarm(cluster).zone(NINE.replace(hour=10))
-
-
 def test_a_timer_loses_no_key_of_a_dict():
     plan = Enum("Plan", {"FREE": "free"})
     with pytest.raises(BadValue, match="two keys of a dict"):
         flattener(dict[plan, int], "counts", Use.STORED)({plan.FREE: 10, "free": 1})
-
-
-def test_code_that_has_added_a_default_stores_the_same_timer_before_the_switch():
-    @define
-    class Before(Coordinated):
-        @command
-        def open(self) -> None:
-            self.start_timer("t", 600, self.expire, "late", [])
-
-        @command
-        def expire(self, why: str, seats: list[int]) -> None: ...
-
-    @define
-    class After(Coordinated):
-        @command
-        def open(self) -> None:
-            self.start_timer("t", 600, self.expire)
-
-        @command
-        def expire(self, why: str = "late", seats: list[int] = []) -> None: ...  # noqa: B006
-
-    with Deployment(Before) as cluster:
-        cluster.write(["open", {}])
-        cluster.crash("n1")
-        cluster.install("n1", After)
-        cluster.write(["open", {}])
-        cluster.advance(10)
-        stored = [
-            node.replica.machine.query(["$timers", False, 1]) for node in cluster.nodes.values()
-        ]
-        assert [each[0][2] for each in stored] == [["expire", {"why": "late", "seats": []}]] * 3
-        assert cluster.failures() == {}

@@ -1850,18 +1850,22 @@ def test_a_blocking_proxy_refuses_an_asynchronous_client():
                 Remote(client)
 
 
-@pytest.mark.parametrize("takes_results", [True, False])
-def test_a_migration_fails_if_another_thread_stores_its_rows(hotel, takes_results):
+@pytest.mark.parametrize("raises", [True, False])
+def test_a_migration_fails_at_its_end_if_another_thread_stores_its_rows(hotel, raises):
+    errors = []
+
     @define
     class Threaded(Renamed):
         @migration(2)
         def split_names(self) -> None:
             with ThreadPoolExecutor(2) as pool:
                 stored = pool.submit(self.people.update, {1: Person("Ada", "Lovelace")})
-            if takes_results and stored.exception():
+            errors.append(stored.exception())
+            if raises:
                 raise KeyError
 
     roll_out(hotel, Threaded)
     error = hotel.nodes[hotel.leader].status()["migration_error"]
     assert "another thread changes people" in error
+    assert set(errors) == {None}
     assert (hotel.read(["state"]), hotel.failures()) == ([0, 1, []], {})

@@ -209,11 +209,3 @@ def test_a_limited_string_cannot_join_a_literal_of_numbers_and_strings():
 def test_a_literal_of_a_bool_cannot_gain_an_int_beside_other_numbers(number):
     before, after = (shape_of(number | each, "n") for each in (Literal[False], Literal[False, -1]))
     assert "read stored values differently" in next(differences(before, after, "n"))
-
-
-def test_a_literal_beside_a_float_may_gain_an_int_only_in_schema_format_1():
-    before, after = (shape_of(float | each, "n") for each in (Literal["a"], Literal["a", 1]))
-    assert list(differences(before, after, "n"))
-    assert not list(differences(before, after, "n", is_exact=False))
-    wider = shape_of(float | Literal["a", 1] | None, "n")
-    assert list(differences(before, wider, "n", is_exact=False))
