@@ -30,14 +30,16 @@ def timers() -> None:
 
 @contextmanager
 def _connect(cluster: Cluster) -> Iterator[BlockingClient]:
+    refusal = click.ClickException("this needs a cluster that runs a Coordinated class")
     with cluster.connect() as client:
+        # Another state machine may answer any query, and then stop at a command for timers.
+        if client.leader_status().get("timer_count") is None:
+            raise refusal
         try:
             # This asks for the timers after the last name, because one may be too large to send.
             client.read(["$timers", True, 1, chr(sys.maxunicode)])
         except (CommandError, CommandFailed):
-            raise click.ClickException(
-                "this needs a cluster that runs a Coordinated class"
-            ) from None
+            raise refusal from None
         yield client
 
 

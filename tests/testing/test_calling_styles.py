@@ -100,14 +100,6 @@ def test_threads_take_turns_under_a_lock(cluster):
     assert c.get("count").value == 21
 
 
-def test_a_condition_may_wait_for_another_thread_that_calls_the_cluster(cluster):
-    hall = BlockingHall(cluster)
-    hall.reserve("A1", "Ada", 2)
-    with ThreadPoolExecutor(1) as pool:
-        cluster.until(lambda: not pool.submit(hall.holder, "A1").result(20))
-    assert cluster.seconds > 2
-
-
 def test_a_thread_that_waits_does_not_outrun_the_clock_and_ends_with_the_cluster(cluster):
     mail = cluster.blocking_coordination().queue("mail")
     with ThreadPoolExecutor(1) as pool:

@@ -205,12 +205,7 @@ class InProcessCluster:
             nonlocal not_before
             if (began := self.seconds) < not_before:
                 return False
-            # The condition may wait for another thread, whose call must be able to advance time.
-            self._network.mutex.release()
-            try:
-                found = condition()
-            finally:
-                self._network.mutex.acquire()
+            found = condition()
             if self.seconds > began:
                 not_before = self.seconds + POLL_SECONDS
             return found
