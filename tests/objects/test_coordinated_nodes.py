@@ -157,3 +157,26 @@ async def test_a_migration_can_be_tried_first_and_a_long_one_costs_no_election(c
     (tmp_path / "app.py").write_text(emptied)
     assert "No switch is waiting" in raft(*replay)
     assert "is deleted, give --from" in raft(*replay[:-1], code=1)
+
+
+LENIENT = """
+from zope.interface import implementer
+from raft import IStateMachine
+
+@implementer(IStateMachine)
+class App:
+    count = 0
+    def apply(self, command, context): self.count += 1; return True
+    def query(self, query): return self.count
+    def snapshot(self): return [b"%d" % self.count]
+    def restore(self, chunks): self.count = int(b"".join(chunks))
+"""
+
+
+@pytest_twisted.ensureDeferred
+async def test_no_command_for_timers_reaches_a_machine_that_answers_any_query(cluster, tmp_path):
+    (tmp_path / "app.py").write_text(LENIENT)
+    await cluster.start()
+    for verb in ("cancel", "resume"):
+        assert "runs a Coordinated class" in raft("timers", verb, "x", code=1)
+    assert raft("read", ["count"]).strip() == "0"
