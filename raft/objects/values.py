@@ -328,6 +328,7 @@ class _Builder:
             each.encode_name: (each.name, default, content_of(members[each.encode_name](default)))
             for each in info.fields
             if (default := _default_of(each)) is not msgspec.NODEFAULT
+            and _is_filled_in(info, each.name, default)
         }
 
         def is_default(value: Any, stored_name: str, flat: Any) -> bool:
@@ -389,6 +390,19 @@ def holds_record(value: object) -> bool:
 def _default_of(field: Any) -> Any:
     has_factory = field.default_factory is not msgspec.NODEFAULT
     return field.default_factory() if has_factory else field.default
+
+
+def _is_filled_in(info: Any, name: str, default: object) -> bool:
+    """Return whether a record that is decoded without the field `name` has its `default`.
+
+    msgspec sets a default only if the object lacks the attribute, which a base class may supply.
+    """
+    if isinstance(info, types.StructType):
+        return True
+    try:
+        return getattr(object.__new__(_class_of(info)), name) is default
+    except Exception:
+        return True
 
 
 def plain_of(value: object, path: str, depth: int) -> Any:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
 from enum import Enum, StrEnum
 from functools import partial
@@ -111,3 +112,18 @@ def test_a_timer_loses_no_key_of_a_dict():
     plan = Enum("Plan", {"FREE": "free"})
     with pytest.raises(BadValue, match="two keys of a dict"):
         flattener(dict[plan, int], "counts", Use.STORED)({plan.FREE: 10, "free": 1})
+
+
+@dataclasses.dataclass(frozen=True)
+class Grant:
+    level: int = 1
+    rights: tuple[str, ...] = ("read", "write")
+
+
+@dataclasses.dataclass(frozen=True)
+class Guest(Grant):
+    rights: tuple[str, ...] = dataclasses.field(default_factory=tuple)
+
+
+def test_a_default_is_sent_if_an_attribute_of_a_base_would_replace_it():
+    assert flattener(Guest, "guest", Use.ARGUMENT, drops_defaults=True)(Guest()) == {"rights": []}
