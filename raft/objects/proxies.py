@@ -147,14 +147,14 @@ class _Proxy(Remote):
     def using(
         self,
         *,
-        timeout: float | None = None,
+        timeout: float | None = _UNCHANGED,
         holding: Held = _UNCHANGED,
         finishing: Delivered = _UNCHANGED,
     ) -> Self:
         """Return a copy of this proxy with the given options changed.
 
         Args:
-            timeout: for each call, in seconds.
+            timeout: for each call, in seconds, or None for that of the client.
             holding: a lock's hold. A command fails with `LeaseLost`, and changes nothing, unless
                 the lock is still held when the command is applied.
             finishing: a queue's item. A command removes it together with its own changes, or fails
@@ -184,7 +184,7 @@ class _Proxy(Remote):
             )
         other: Any = Replicated.__new__(type(self))  # type: ignore[type-var]
         other.__dict__.update(self.__dict__)
-        other._connect(self._via, self._timeout if timeout is None else timeout)
+        other._connect(self._via, self._timeout if timeout is _UNCHANGED else timeout)
         other._holding = self._holding if holding is _UNCHANGED else holding
         other._finishing = self._finishing if finishing is _UNCHANGED else finishing
         other._is_conditional = (other._holding, other._finishing) != (None, None)

@@ -112,7 +112,11 @@ class RefusalType:
 
     def made(self, detail: str) -> Refusal:
         """Rebuild the `Refusal` exception from `detail`, the JSON that a node encoded it as."""
-        decoded = msgspec.json.decode(detail, type=self.fields.struct, strict=False)
+        try:
+            decoded = msgspec.json.decode(detail, type=self.fields.struct)
+        except msgspec.ValidationError:
+            # An infinite or NaN float is written as a string.
+            decoded = msgspec.json.decode(detail, type=self.fields.struct, strict=False)
         values = msgspec.structs.asdict(decoded)
         if _has_fields(self.kind):
             return self.kind(**values)

@@ -235,20 +235,23 @@ class _Builder:
         stored_key, use = self.of(info.key_type, path)[1], self._use
 
         def checked(key: Any) -> Any:
-            if isinstance(key, frozenset):
+            if isinstance(key, frozenset) and use not in (Use.ARGUMENT, Use.ANSWER):
                 return self._unexpected(key, "a key", path)
+            if type(key) is datetime:
+                return _normal_datetime(key, path)
             return tuple(map(checked, key)) if type(key) in (tuple, list) else key
 
         def flatten(value: Any) -> Any:
             if isinstance(value, dict):
-                if use is Use.ARGUMENT or use is Use.ANSWER:
-                    return {key: item(each) for key, each in value.items()}
                 if use is Use.STORED:
                     flat = {checked(stored_key(key)): item(each) for key, each in value.items()}
                     if len(flat) < len(value):
                         raise _same_keys(path)
                     return flat
-                return {checked(key): item(each) for key, each in value.items()}
+                return {
+                    key if type(key) is str else checked(key): item(each)
+                    for key, each in value.items()
+                }
             return self._unexpected(value, "a dict", path)
 
         return flatten

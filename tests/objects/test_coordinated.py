@@ -205,6 +205,14 @@ def test_a_command_can_depend_on_a_lock(theatre):
     assert list(theatre.timers()) == ["A1"]
 
 
+def test_a_timeout_is_kept_until_it_is_reset(theatre):
+    hold = theatre.run(theatre.locks.lock("import").acquire())
+    hasty = theatre.hall.using(timeout=1e-6).using(holding=hold)
+    with pytest.raises(Timeout):
+        theatre.run(hasty.holder("A1"))
+    assert theatre.run(hasty.using(timeout=None).holder("A1")) is None
+
+
 def test_a_command_finishes_a_job_or_neither_happens(theatre):
     theatre.run(theatre.hall.reserve("A1", "Ada"))
     theatre.run(theatre.mail.put("job"))

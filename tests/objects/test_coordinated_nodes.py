@@ -118,6 +118,8 @@ async def test_a_migration_can_be_tried_first_and_a_long_one_costs_no_election(c
     is_recent = f"(self.context.date.timestamp() > {time.time()})"
     (tmp_path / "app.py").write_text(second.format(divisor=is_recent))
     assert "The switch to this code succeeds" in raft(*replay)
+    assert "neither recorded nor compared" in raft(*replay, "--record", str(tmp_path / "recorded"))
+    assert "neither recorded nor compared" in raft(*replay, "--compare", str(tmp_path / "recorded"))
     (tmp_path / "app.py").write_text(
         FIRST.replace("(Coordinated", "(Coordinated, retired=['rows']")
     )

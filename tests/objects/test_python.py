@@ -402,6 +402,40 @@ def test_a_proxy_refuses_an_argument_that_would_arrive_changed():
     proxy.put({"by": "a"})
 
 
+def test_a_refusal_keeps_a_decimal_beside_a_float():
+    source = """
+@define
+class Short(Refusal):
+    missing: Decimal | float
+@define
+class App(Replicated):
+    @command
+    def take(self) -> None:
+        raise Short(Decimal("0.10"))
+"""
+    proxy, module = proxy_of(source, node_of(source))
+    with pytest.raises(module.Short) as short:
+        proxy.take()
+    assert repr(short.value.missing) == "Decimal('0.10')"
+
+
+@pytest.mark.parametrize("kind", ["datetime", "tuple[int, datetime]"])
+@pytest.mark.parametrize("decorator", ["command", "query"])
+def test_a_key_keeps_a_date_whose_offset_has_seconds(kind, decorator):
+    source = f"""
+from zoneinfo import ZoneInfo
+AT = datetime(1900, 1, 1, tzinfo=ZoneInfo("Europe/Paris"))
+KEY = {"AT" if kind == "datetime" else "1, AT"}
+@define
+class App(Replicated):
+    @{decorator}
+    def find(self, readings: dict[{kind}, int]) -> dict[{kind}, int]:
+        return {{KEY: readings.get(KEY, 0)}}
+"""
+    proxy, module = proxy_of(source, node_of(source))
+    assert proxy.find({module.KEY: 7}) == {module.KEY: 7}
+
+
 def test_a_refusal_keeps_its_attributes_and_infinite_fields():
     source = """
 class TooFew(Refusal):

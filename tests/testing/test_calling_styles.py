@@ -80,6 +80,15 @@ def test_a_condition_may_call_the_cluster(cluster):
     assert 10 < len(answers) < 100
 
 
+def test_a_condition_that_calls_the_cluster_is_evaluated_at_the_timeout(cluster):
+    hall = BlockingHall(cluster)
+    hall.reserve("A1", "Ada", 600)
+    end = cluster.seconds + 0.2
+    cluster.until(lambda: hall.holder("A1") and cluster.seconds >= end, timeout=0.2)
+    with pytest.raises(AssertionError, match="not met within"):
+        cluster.until(lambda: hall.holder("A2"), timeout=0.2)
+
+
 def test_a_twisted_callback_cannot_block(cluster):
     c = cluster.blocking_coordination()
     with pytest.raises(WrongThread):

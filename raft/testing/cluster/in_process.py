@@ -210,7 +210,9 @@ class InProcessCluster:
                 not_before = self.seconds + POLL_SECONDS
             return found
 
-        if not self._network.run(timeout, is_true):
+        # A condition that calls the cluster is not evaluated at each step, and may be true now.
+        run = self._network.run
+        if not (run(timeout, is_true) or (not_before and run(0, condition))):
             raise NeverHappened(f"the condition was not met within {timeout:g} s of simulated time")
 
     def advance(self, seconds: float) -> None:

@@ -189,6 +189,11 @@ class _Run:
                 report.note(f"It erases the data stored as {', '.join(sorted(erased))} {when}.")
             elif not migrates:
                 report.note("It runs no migration.")
+            if migrates and (self._options.writer or self._comparison):
+                report.note(
+                    "The migration's result is neither recorded nor compared. To check it, "
+                    "compare the answers of --query."
+                )
 
     @contextmanager
     def _replica(self, snapshot_index: int) -> Iterator[ReplayingReplica]:
