@@ -101,5 +101,6 @@ async def _await_version_2(access: Access) -> None:
         await access.sleep(PAUSE_SECONDS)
     raise BadConfiguration(
         "cron timers need version 2 of the coordination machine; upgrade and start all "
-        "nodes. `raft status` shows which nodes the switch is waiting for"
+        "nodes. `raft status` shows which nodes the switch is waiting for. A replicated class "
+        "must inherit from Coordinated"
     )

@@ -248,7 +248,8 @@ def _state_fields(kind: Any, renamed: Mapping[str, str]) -> Iterator[StateField]
             raise BadConfiguration(
                 f"{path}: give it an annotation and a default, such as `= 0` or `= Factory(Table)`"
             )
-        is_made, stored_name = hasattr(default, "factory"), renamed.get(name, name)
+        is_made = isinstance(default, attrs.Factory)  # type: ignore[arg-type]
+        stored_name = renamed.get(name, name)
         default = constant(default.factory, path) if is_made else default
         hint = _without_alias(hints[name])
         if Table in (hint, get_origin(hint)):

@@ -187,6 +187,10 @@ def shape_of(annotation: object, path: str, is_stored: bool = False) -> Shape:
         msgspec.msgpack.Decoder(annotation)
     except (TypeError, NameError) as error:
         raise BadConfiguration(f"{path}: {error}") from error
+    except RecursionError as error:
+        raise BadConfiguration(
+            f"{path}: a type that contains itself is not supported; pass such a value as a string"
+        ) from error
     except NotImplementedError as error:
         raise BadConfiguration(
             f"{path}: a class in this annotation has a default that takes self, which cannot be "

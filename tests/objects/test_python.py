@@ -350,6 +350,22 @@ def test_aliases_of_tables_and_keys_are_looked_through():
         node_of(f"class Colour(enum.Enum):\n    RED = 1\ntype Key = Colour\n{source}")
 
 
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="needs the type statement")
+def test_an_alias_that_contains_itself_is_refused():
+    source = "type Json = dict[str, Json] | str\n@define\nclass App(Replicated):\n"
+    source += "    @command\n    def send(self, body: Json) -> None: ...\n"
+    with pytest.raises(BadConfiguration, match=r"body: .*contains itself"):
+        node_of(source)
+
+
+def test_a_default_may_have_an_attribute_named_factory():
+    node = node_of(
+        "@frozen\nclass Site:\n    factory: str = 'Berlin'\n"
+        "@define\nclass App(Replicated):\n    site: Site = Site()\n"
+    )
+    assert node.instance.site.factory == "Berlin"
+
+
 def test_a_key_that_cannot_be_compared_has_no_row_and_is_no_bound():
     node = node_of(
         "@define\nclass App(Replicated):\n"
