@@ -73,12 +73,12 @@ def list_(cluster: Cluster, as_json: bool, failing: bool, limit: int, after: str
             ]
     if as_json:
         click.echo(to_json([dict(zip(HEADS, row, strict=True)) for row in rows], indent=2))
-        return
-    shown = [
-        [name, "paused" if left is None else left, _shortened(command), count or "", error]
-        for name, left, command, count, error in rows
-    ]
-    print_table(HEADS, shown)
+    else:
+        shown = [
+            [name, "paused" if left is None else left, _shortened(command), count or "", error]
+            for name, left, command, count, error in rows
+        ]
+        print_table(HEADS, shown)
     if len(rows) == limit:
         click.echo("There may be more: give --after or --limit.", err=True)
 

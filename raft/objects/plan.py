@@ -183,7 +183,8 @@ def _check_names(kind: Any, stored: Mapping[str, str]) -> None:
     name = kind.__name__
     for each in sorted(RESERVED & stored.keys()):
         raise BadConfiguration(f"{name}.{each}: this name is reserved; choose another one")
-    for each in sorted({*kind._renamed, *kind._retired} - stored.keys()):
+    hidden = attrs.fields_dict(kind._raft_hidden) if kind._raft_hidden else {}
+    for each in sorted({*kind._renamed, *kind._retired} - (stored.keys() - hidden.keys())):
         raise BadConfiguration(
             f"{name}: `renamed` or `retired` has {each!r}, which is not a field, method or "
             "refusal of the class; give its current name. What is retired needs its definition "

@@ -48,7 +48,6 @@ PAUSE_SECONDS: Final = 0.1
 """The backoff of `next_change` while the cluster has no leader."""
 
 _UNCHANGED: Final[Any] = UNSET
-_OF_COORDINATION: Final = {"no-lease": LeaseLost, "full": LimitReached}
 
 
 class Held(Protocol):
@@ -103,6 +102,15 @@ class SimulatedCluster(Protocol):
 
 def _client_of(via: Any, is_async: bool) -> Any:
     return via._proxy_client(is_async) if hasattr(via, "_proxy_client") else via
+
+
+def _is_limit(name: str) -> bool:
+    """Return whether `name` is that of a limit of coordination or of a class's timers."""
+    # A program that has only proxies need not import the coordination machine at its start.
+    from raft.machines.coordination.state import LIMITS
+    from raft.objects.timers import LIMIT_NAME
+
+    return name in LIMITS or name == LIMIT_NAME
 
 
 class _Proxy(Remote):
@@ -221,9 +229,12 @@ class _Proxy(Remote):
         """Prepare a refused call to be sent in another form, or raise its typed error."""
         if call.try_another_form(error):
             return
-        is_of_coordination = self._is_coordinated and error.reason not in self._plan.refusals
-        if is_of_coordination and error.reason in _OF_COORDINATION:
-            raise _OF_COORDINATION[error.reason](error.detail) from None
+        if self._is_coordinated and error.reason not in self._plan.refusals:
+            # A command may raise a `CommandError` of its own with one of these reasons.
+            if error.reason == "no-lease" and self._is_conditional:
+                raise LeaseLost(error.detail) from None
+            if error.reason == "full" and _is_limit(error.detail):
+                raise LimitReached(error.detail) from None
         raise self._plan.typed(error) from None
 
     def _change_request(self, after: Change | None) -> Any:

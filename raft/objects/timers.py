@@ -31,6 +31,7 @@ from raft.errors import CommandError
 from raft.objects.table import Table
 from raft.objects.values import encode_as_given, encode_sorted
 
+LIMIT_NAME: Final = "timers of the class"
 MOST_TIMERS: Final = 2_000_000
 RETRY_SECONDS: Final = 60.0
 SKIPPED: Final = "Skipped"
@@ -140,7 +141,7 @@ class Timers:
 
     def _store(self, name: str, due: float, command: bytes) -> None:
         if not self.cancel(name) and len(self._timers) >= MOST_TIMERS:
-            raise CommandError("full", "timers of the class")
+            raise CommandError("full", LIMIT_NAME)
         due -= self._offset
         self._timers[name], self._agenda[due, name] = (due, command), None
         self._retries_end = min(self._retries_end, (due, name))

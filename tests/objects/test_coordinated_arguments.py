@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 from attrs import define, frozen
 
-from raft.errors import BadCommand, BadConfiguration, CommandFailed
+from raft.errors import BadCommand, BadConfiguration, CommandError, CommandFailed
 from raft.interfaces import IStateMachine
 from raft.objects import BlockingProxy, Coordinated, command
 from raft.objects.values import BadValue, Use, flattener, plain_of
@@ -127,3 +127,26 @@ class Guest(Grant):
 
 def test_a_default_is_sent_if_an_attribute_of_a_base_would_replace_it():
     assert flattener(Guest, "guest", Use.ARGUMENT, drops_defaults=True)(Guest()) == {"rights": []}
+
+
+@pytest.mark.parametrize("reason", ["full", "no-lease"])
+def test_an_error_of_the_class_is_not_taken_for_one_of_coordination(reason):
+    @define
+    class Lockers(Coordinated):
+        @command
+        def take(self) -> None:
+            raise CommandError(reason, "no locker is free")
+
+    class Remote(BlockingProxy, Lockers): ...
+
+    with InProcessCluster(Lockers) as cluster, pytest.raises(CommandError) as refused:
+        Remote(cluster).take()
+    assert (refused.value.reason, refused.value.detail) == (reason, "no locker is free")
+
+
+def test_a_class_cannot_retire_the_fields_of_its_timers():
+    @define
+    class App(Coordinated, retired=["_raft_timers"]): ...
+
+    with pytest.raises(BadConfiguration, match="'_raft_timers', which is not a field"):
+        IStateMachine(App())

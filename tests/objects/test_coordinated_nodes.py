@@ -79,6 +79,7 @@ async def test_an_operator_handles_timers_locks_and_queues(cluster):
     failing, waiting = json.loads(raft("timers", "list", "--json"))
     assert (failing["error"], 500 < waiting["seconds"] <= 600) == ("ZeroDivisionError", True)
     assert "waiting" not in raft("timers", "list", "--failing")
+    assert "There may be more" in raft("timers", "list", "--json", "--limit", "1")
     assert "raft timers list --failing" in raft("status")
 
     raft("write", ["fill", {"first": 0, "end": 3}])
