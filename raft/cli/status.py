@@ -193,6 +193,11 @@ def _switch_text(status: dict[str, Any]) -> str:
     Fields that an older node omits, or reports in another form, are ignored.
     """
     if (status.get("upgrade"), status.get("upgrades")) == ("ready", "manual"):
+        if status.get("migration_error"):
+            return (
+                "An upgrade is waiting: `raft upgrade finalize` tries the switch again. Before you "
+                "go back instead, read the limits in docs/howto/migrations.md."
+            )
         return (
             "An upgrade is waiting: all members run the new code, but still behave as the "
             "previous version. `raft upgrade finalize` makes the switch; you can roll back until "

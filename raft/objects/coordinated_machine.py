@@ -29,6 +29,7 @@ from raft.interfaces import Context, Value
 from raft.internal_interfaces import ITimerMachine
 from raft.machines.coordination import CoordinationMachine, checks, transactions
 from raft.machines.coordination.machine import COMMANDS, QUERIES
+from raft.machines.coordination.state import Tables
 from raft.machines.slices import one_by_one
 from raft.objects.machine import ObjectMachine, named_call
 from raft.objects.methods import Method
@@ -70,8 +71,15 @@ def _seconds(name: str, given: object) -> float:
     return checks.seconds(name, given)
 
 
+class _Tables(Tables):
+    # The coordination machine itself would need a new version for this.
+    recovery_gap = 1 << 32
+
+
 class _Coordination(CoordinationMachine):
     """The coordination state machine, with the extra checks that a `Coordinated` class needs."""
+
+    _tables = _Tables
 
     def __init__(self) -> None:
         super().__init__()

@@ -123,16 +123,24 @@ class RefusalType:
         refusal, hints = self._with_args(values["args"]), _parameters(self.kind)
         for name, plain in msgspec.json.decode(detail).get(_ATTRIBUTES, {}).items():
             with suppress(*PLAIN_ERRORS):
+                # `__init__` may have converted its parameter, which is a string here.
+                made = vars(refusal).get(name, "")
+                if type(made) is not str and spelled_out(to_plain(made)) == plain:
+                    continue
+            with suppress(*PLAIN_ERRORS):
                 plain = msgspec.convert(plain, hints.get(name, Any), strict=not _is_special(plain))
             vars(refusal)[name] = plain
         return refusal
 
     def _with_args(self, args: tuple[str, ...]) -> Refusal:
         """Return an instance with these `args`, from `__init__` if they are its parameters."""
-        with suppress(Exception):
-            if (refusal := self.kind(*args)).args == args:
-                return refusal
         refusal = self.kind.__new__(self.kind)
+        with suppress(Exception):
+            if (made := self.kind(*args)).args == args:
+                return made
+            # Only the attributes that do not depend on the parameters are right.
+            other = vars(self.kind(*(f"?{each}?" for each in args)))
+            vars(refusal).update(each for each in vars(made).items() if each in other.items())
         refusal.args = args
         return refusal
 

@@ -237,9 +237,9 @@ class _Builder:
         def checked(key: Any) -> Any:
             if isinstance(key, frozenset) and use not in (Use.ARGUMENT, Use.ANSWER):
                 return self._unexpected(key, "a key", path)
-            if type(key) is datetime:
-                return _normal_datetime(key, path)
-            return tuple(map(checked, key)) if type(key) in (tuple, list) else key
+            if type(key) in (datetime, time):
+                return _NORMAL[type(key)](key, path)
+            return tuple(map(checked, key)) if isinstance(key, tuple | list) else key
 
         def flatten(value: Any) -> Any:
             if isinstance(value, dict):
@@ -403,9 +403,17 @@ def _is_filled_in(info: Any, name: str, default: object) -> bool:
     if isinstance(info, types.StructType):
         return True
     try:
-        return getattr(object.__new__(_class_of(info)), name) is default
+        found = getattr(object.__new__(_class_of(info)), name)
     except Exception:
         return True
+    return found is default or (type(found) is type(default) and _is_same(found, default))
+
+
+def _is_same(first: object, second: object) -> bool:
+    try:
+        return first == second and content_of(first) == content_of(second)
+    except PLAIN_ERRORS:
+        return False
 
 
 def plain_of(value: object, path: str, depth: int) -> Any:

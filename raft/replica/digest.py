@@ -38,6 +38,8 @@ In format 2, the outcomes are represented as follows:
 Bytes longer than 64 are represented by two checksums: their CRC-32, and the CRC-32 after
 substitution. The substitution table lists all byte values in the order of their SHA-256.
 
+Under a class's schema of format 2, a retry whose result the session has dropped has no outcome.
+
 While a replicated class has an active schema of format 1, members may run txraft 0.1, which does
 not record effects. Effects then go into a separate checksum, which is used only in this node's own
 checkpoint.

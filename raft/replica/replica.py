@@ -32,6 +32,7 @@ from raft.errors import (
     Overloaded,
     RaftError,
     Refused,
+    ResultDropped,
     SessionExpired,
     StateMachineFailed,
     cause_of,
@@ -944,7 +945,7 @@ class Replica:
             elif sequence in session.results:
                 found.append(repeated(session.results[sequence]))
             elif sequence < session.kept_from:
-                found.append(self._outcomes.refused(session.refusal(sequence), index))
+                found.append(self._too_old(session.refusal(sequence), index))
             else:
                 if index == self.skips.next:
                     found.append(self.skips.refused(self._outcomes, index))
@@ -1040,6 +1041,15 @@ class Replica:
         if self._ended:
             self._digest_ended_sessions(index)
         return found
+
+    def _too_old(self, error: RaftError, index: int) -> Result:
+        """Return the outcome of a command whose number the session no longer has a result for."""
+        # An error's text may differ between nodes, and so may the results that fit into a session.
+        # A node that still has the result adds nothing to its digest, but txraft 0.1 adds `error`.
+        machine = self.class_machine
+        if type(error) is ResultDropped and machine is not None and machine.active_format > 1:
+            return encoded_error(error)
+        return self._outcomes.refused(error, index)
 
     def _digest_ended_sessions(self, index: int) -> None:
         for ended in self._ended:

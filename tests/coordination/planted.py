@@ -28,7 +28,7 @@ FAULTS: dict[str, tuple[Any, str, str]] = {
     ),
     "one-holder": (locks._first_fits, "state.places[line.waiting[0][1]].share", "1"),
     "token-grows": (Tables.admit_first, "token=self.revision", "token=waiting.lease"),
-    "token-across-lives": (ticking.resume_after_restore, "int(date * 1_000_000), ", ""),
+    "token-across-lives": (ticking.resume_after_restore, "int(date * 1_000_000)", "0"),
     "no-early-end": (Lease._renew, "max(self._sent_at, sent_at)", "self._access.clock.seconds()"),
     "fenced-effects": (locks.held, "token_of(state, name, place) == token", "name in state.locks"),
     "dead-not-granted": (

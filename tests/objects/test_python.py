@@ -418,6 +418,50 @@ def test_a_proxy_refuses_an_argument_that_would_arrive_changed():
     proxy.put({"by": "a"})
 
 
+@pytest.mark.parametrize("format", [1, 2])
+def test_a_refusal_has_the_attributes_that_its_init_makes(format):
+    source = """
+class Short(Refusal):
+    def __init__(self, missing: str):
+        super().__init__(missing)
+        self.missing, self.wait = Decimal(missing), math.inf
+class Taken(Refusal):
+    def __init__(self, seats):
+        super().__init__(f"{seats} are taken")
+        self.seats, self.headers = seats, {"Retry-After": "60"}
+@define
+class App(Replicated):
+    @command
+    def take(self, short: bool) -> None:
+        raise Short("1.50") if short else Taken(["A1"])
+"""
+    proxy, module = proxy_of(source, node_of(source, format))
+    with pytest.raises(module.Short) as short:
+        proxy.take(True)
+    with pytest.raises(module.Taken) as taken:
+        proxy.take(False)
+    assert vars(short.value) == {"missing": Decimal("1.50"), "wait": math.inf}
+    assert taken.value.args == ("['A1'] are taken",)
+    assert vars(taken.value) == {"headers": {"Retry-After": "60"}}
+
+
+def test_a_new_field_whose_base_has_an_equal_default_is_not_sent():
+    source = """
+class Discounted:
+    discount = Decimal(0)
+@frozen(slots=False)
+class Order(Discounted):
+    name: str
+    %s
+@define
+class App(Replicated):
+    @command
+    def place(self, order: Order) -> str: return order.name
+"""
+    proxy, module = proxy_of(source % "discount: Decimal = Decimal(0)", node_of(source % ""))
+    assert proxy.place(module.Order("tea")) == "tea"
+
+
 def test_a_refusal_keeps_a_decimal_beside_a_float():
     source = """
 @define
@@ -441,7 +485,7 @@ def test_a_key_keeps_a_date_whose_offset_has_seconds(kind, decorator):
     source = f"""
 from zoneinfo import ZoneInfo
 AT = datetime(1900, 1, 1, tzinfo=ZoneInfo("Europe/Paris"))
-KEY = {"AT" if kind == "datetime" else "1, AT"}
+KEY = {"AT" if kind == "datetime" else "NamedTuple('Key', [('n', int), ('at', datetime)])(1, AT)"}
 @define
 class App(Replicated):
     @{decorator}

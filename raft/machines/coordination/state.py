@@ -156,6 +156,9 @@ class Tables:
         timer_date: the planned date, while a timer's operation runs.
     """
 
+    recovery_gap = 0
+    """The revisions that are left out after a restore if the date is behind the last one."""
+
     def __init__(self, version: int) -> None:
         self.version = version
         self.head = rows.Head({name: default for name, (default, _) in LIMITS.items()})

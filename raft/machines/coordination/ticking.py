@@ -112,7 +112,11 @@ def resume_after_restore(state: Tables, date: float) -> None:
     lost history.
     """
     head = state.head
-    revision = max(int(date * 1_000_000), head.revision + 1, state.revision)
+    revision = int(date * 1_000_000)
+    if revision < head.revision and (gap := state.recovery_gap):
+        # This clock or an earlier one is wrong. Two restores of one backup must still differ.
+        revision = head.revision + gap + (revision - head.revision) % gap
+    revision = max(revision, head.revision + 1, state.revision)
     head.base += revision - state.revision
     head.cut = state.revision = revision
     head.is_ready = True

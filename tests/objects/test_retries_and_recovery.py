@@ -1,0 +1,67 @@
+"""A class's nodes agree on a repeated command, and a recovery repeats no token."""
+
+from __future__ import annotations
+
+import pytest
+from attrs import define
+
+from raft.errors import CommandError, ResultDropped
+from raft.formats import records
+from raft.interfaces import IStateMachine
+from raft.objects import Coordinated, Replicated, command
+from raft.replica import Replica, schemas
+from raft.replica.machine import CommandContext
+from tests.replica.test_sessions import Cluster
+
+NOW = 1_900_000_000.0
+
+
+@pytest.mark.parametrize("format", [1, 2])
+def test_nodes_that_keep_different_refusals_agree_on_a_retry(format):
+    def node_with(detail):
+        @define
+        class App(Replicated):
+            @command
+            def upload(self) -> None:
+                raise CommandError("invalid", detail)
+
+        node, machine = Cluster(), IStateMachine(App())
+        node.replica = Replica(machine)
+        schema = machine.schema if format == 2 else machine.compatible_schema
+        node.entry(records.Kind.SCHEMA, schemas.encode_schema("", schema))
+        session = node.register()
+        answers = [node.send(session, number, ["upload"]) for number in (1, 2, 1)]
+        return type(answers[-1]), node.replica.digest
+
+    (kept, first), (dropped, second) = node_with("no"), node_with("no" * 30)
+    assert (kept, dropped) == (CommandError, ResultDropped)
+    # Members that run txraft 0.1 add a dropped result to their digest.
+    assert (first == second) is (format == 2)
+
+
+@define
+class Office(Coordinated): ...
+
+
+def recovered(backup, date):
+    """Return a state machine that has resumed at `date`, and the ids of 50 jobs put since."""
+    machine, context = IStateMachine(Office()), CommandContext(b"")
+    machine.switch_schema(machine.schema)
+    if backup is not None:
+        machine.restore(iter([backup]))
+    machine.revived(context)
+    machine.apply(["tick", date], context)
+    saved, ids = b"".join(machine.snapshot()), set()
+    for context.index in range(1, 51):
+        ids.add(machine.apply(["put", "mail", None], context))
+    return saved, ids
+
+
+@pytest.mark.parametrize("behind", [1, 7200, NOW - 5])
+def test_a_recovery_repeats_no_number_if_the_clock_is_behind_that_of_an_earlier_one(behind):
+    backup, lost = recovered(None, NOW)
+    _, first = recovered(backup, NOW - behind)
+    _, second = recovered(backup, NOW - behind + 0.5)
+    assert len(lost) == 50
+    assert max(lost) < min(first)
+    assert not first & second
