@@ -255,15 +255,15 @@ class StaleSequence(OutcomeUnknown):
 
 
 class ResultDropped(OutcomeUnknown):
-    """The command was applied, but its result is no longer kept, or cannot be sent or decoded.
+    """The command has run, but its result is no longer kept, or cannot be sent or decoded.
 
-    A session's result cache is limited in count and in bytes. The command was applied exactly once,
-    provided that the session's commands reached the log in sequence order, which is how a leader
-    appends them.
+    A session's result cache is limited in count and in bytes, and a result that it has dropped may
+    have been a refusal. The command has run exactly once, provided that the session's commands
+    reached the log in sequence order, which is how a leader appends them.
     """
 
     code = "RESULT_DROPPED"
-    _template = "the command was applied, but its result is not available: {}"
+    _template = "the command has run, but its result or refusal is not available: {}"
 
 
 class BulkWriteStopped(OutcomeUnknown):

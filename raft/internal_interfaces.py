@@ -95,8 +95,8 @@ class ITimerMachine(IClassMachine):
         They fire up to `most` timers, and retry as many. Due timers may have to wait for a pause.
         """
 
-    def postpone_timers(seconds: float, context: Context) -> None:
-        """Postpone all timers, after the restore of a backup whose time is `seconds` earlier."""
+    def backup_restored(seconds: float, context: Context) -> None:
+        """Adapt the state of a backup whose time is `seconds` earlier, as by postponing timers."""
 
     def timer_counts() -> tuple[int, int]:
         """Return the total number of timers, and the number that are failing or paused."""

@@ -73,7 +73,7 @@ def _seconds(name: str, given: object) -> float:
 
 class _Tables(Tables):
     # The coordination machine itself would need a new version for this.
-    recovery_gap = 1 << 32
+    recovery_gap = 1 << 28
 
 
 class _Coordination(CoordinationMachine):
@@ -84,6 +84,19 @@ class _Coordination(CoordinationMachine):
     def __init__(self) -> None:
         super().__init__()
         self.active_version = 2
+        self._replaced_revision = 0
+
+    def restoring(self, chunks: Iterator[bytes]) -> Iterator[None]:
+        self._replaced_revision = self._state.head.revision
+        return super().restoring(chunks)
+
+    def continue_revisions(self) -> None:
+        """Stay above the revisions of the state that a backup has just replaced.
+
+        Otherwise a wrong clock could make fencing tokens fall, and watches wait for ever.
+        """
+        head = self._state.head
+        head.revision = max(head.revision, self._replaced_revision)
 
     @property
     def is_ready(self) -> bool:
@@ -383,11 +396,12 @@ class CoordinatedMachine(ObjectMachine):
             return [[TIMER, name] for name in names], first
         return [[TIMER, ""]] if time - self._last_time > SILENCE_SECONDS else [], first
 
-    def postpone_timers(self, seconds: float, context: Context) -> None:
+    def backup_restored(self, seconds: float, context: Context) -> None:
         """See `ITimerMachine`."""
         if self._has_coordination:
             self._operations = []
             self._atomically(context, self.timers.postpone, seconds)
+            self.coordination.continue_revisions()
 
     def timer_counts(self) -> tuple[int, int]:
         """See `ITimerMachine`."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from functools import cached_property, partial, update_wrapper
+from reprlib import recursive_repr
 from types import CellType, FunctionType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
@@ -28,6 +29,8 @@ class Refusal(Refused):
     the replicated class's module, so that the schema guards it.
     """
 
+    # A subclass's `__repr__` may use `str(self)`, and a RecursionError would stop the nodes.
+    @recursive_repr()
     def __str__(self) -> str:
         return repr(self)
 

@@ -203,7 +203,8 @@ def check_bodies(name: str, migrations: Mapping[int, Any], stored: Schema) -> No
         raise NewerState(
             f"{name} cannot replay the stored data: it has version {stored.version}, and the body "
             f"of the migration {migrations[version].__name__}() is deleted. Run the former code "
-            "until the node has a snapshot from after the switch (raft snapshot)"
+            "until the node has a snapshot from after the switch (raft snapshot); with manual "
+            "upgrades, raft upgrade finalize makes that switch"
         )
 
 

@@ -33,6 +33,7 @@ from raft.objects.shapes import (
 from raft.objects.values import BadValue, Flatten, Use, flattener, flattener_in_force
 
 _ATTRIBUTES: Final = "attributes"
+_CLASS: Final = "$class"
 _PLAIN: Final = (type(None), bool, int, float, str)
 
 
@@ -125,7 +126,7 @@ class RefusalType:
             with suppress(*PLAIN_ERRORS):
                 # `__init__` may have converted its parameter, which is a string here.
                 made = vars(refusal).get(name, "")
-                if type(made) is not str and spelled_out(to_plain(made)) == plain:
+                if type(made) is not str and repr(spelled_out(to_plain(made))) == repr(plain):
                     continue
             with suppress(*PLAIN_ERRORS):
                 plain = msgspec.convert(plain, hints.get(name, Any), strict=not _is_special(plain))
@@ -134,15 +135,59 @@ class RefusalType:
 
     def _with_args(self, args: tuple[str, ...]) -> Refusal:
         """Return an instance with these `args`, from `__init__` if they are its parameters."""
-        refusal = self.kind.__new__(self.kind)
         with suppress(Exception):
-            if (made := self.kind(*args)).args == args:
-                return made
-            # Only the attributes that do not depend on the parameters are right.
-            other = vars(self.kind(*(f"?{each}?" for each in args)))
-            vars(refusal).update(each for each in vars(made).items() if each in other.items())
+            if (refusal := self.kind(*args)).args == args:
+                return refusal
+        refusal = self.kind.__new__(self.kind)
+        vars(refusal).update(_constants(self.kind))
         refusal.args = args
         return refusal
+
+
+class _Unknown:
+    """Stands for a parameter of `__init__`, which may format or store it, but not examine it."""
+
+    def __bool__(self) -> bool:
+        raise TypeError("the value is not known")
+
+    def __eq__(self, other: object) -> bool:
+        return bool(self)
+
+    __hash__: Any = None
+
+
+def _constants(kind: type) -> dict[str, Any]:
+    """Return the attributes that `__init__` sets to the same values whatever its parameters."""
+    found = {}
+    with suppress(Exception):
+        parameters = inspect.signature(kind).parameters.values()
+        if any(each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD) for each in parameters):
+            return {}
+        calls = [{each.name: _Unknown() for each in parameters} for _ in range(2)]
+        first, second = (vars(kind(**each)) for each in calls)
+        for name, value in first.items():
+            with suppress(TypeError):
+                if value == second[name]:
+                    found[name] = value
+    return found
+
+
+def with_class(detail: str, kind: type) -> str:
+    """Add the full name of a refusal's class to `detail`, since another has the same name."""
+    fields = msgspec.json.decode(detail or "{}")
+    return msgspec.json.encode({_CLASS: _full_name(kind), **fields}).decode()
+
+
+def classes_in(detail: str) -> list[type[Refusal]] | None:
+    """Return the refusals with the full name that `with_class` has added, or None without one."""
+    if not detail.startswith(f'{{"{_CLASS}":'):
+        return None
+    name = msgspec.json.decode(detail)[_CLASS]
+    return [each for each in subclasses() if _full_name(each) == name]
+
+
+def _full_name(kind: type) -> str:
+    return f"{kind.__module__}.{kind.__qualname__}"
 
 
 def _read_parameters(kind: Any) -> dict[str, Any]:

@@ -243,6 +243,8 @@ class _Builder:
 
         def flatten(value: Any) -> Any:
             if isinstance(value, dict):
+                if _has_merging_keys(value):
+                    raise _same_keys(path)
                 if use is Use.STORED:
                     flat = {checked(stored_key(key)): item(each) for key, each in value.items()}
                     if len(flat) < len(value):
@@ -410,8 +412,9 @@ def _is_filled_in(info: Any, name: str, default: object) -> bool:
 
 
 def _is_same(first: object, second: object) -> bool:
+    """Return whether two values are immutable and exactly equal."""
     try:
-        return first == second and content_of(first) == content_of(second)
+        return {first} == {second} and content_of(first) == content_of(second)
     except PLAIN_ERRORS:
         return False
 
@@ -457,8 +460,30 @@ def plain_of(value: object, path: str, depth: int) -> Any:
     return plain
 
 
+def _has_merging_keys(value: dict[Any, Any]) -> bool:
+    """Return whether two keys would arrive as one, such as an enum member and its value."""
+    if set(map(type, value)) <= {str, int}:
+        return False
+    try:
+        return len(set(map(_arriving, value))) < len(value)
+    except PLAIN_ERRORS:
+        # The key is not supported, which the encoder reports.
+        return False
+
+
+def _arriving(key: object) -> object:
+    if isinstance(key, tuple):
+        return tuple(map(_arriving, key))
+    # Python compares the dates of one zone by their clock time, even if that does not exist.
+    if isinstance(key, datetime) and (offset := key.utcoffset()) is not None:
+        return key.replace(tzinfo=timezone(offset))
+    return to_plain(key)
+
+
 def _same_keys(path: str) -> BadValue:
-    return BadValue(f"{path}: two keys of a dict have the same plain form; use a list of pairs")
+    return BadValue(
+        f"{path}: two keys of a dict have the same plain form or instant; use a list of pairs"
+    )
 
 
 def content_of(flat: object) -> bytes:

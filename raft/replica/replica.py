@@ -628,7 +628,7 @@ class Replica:
         backup_us, self._backup_time_us = self._backup_time_us, None
         try:
             if backup_us is not None and ITimerMachine.providedBy(self.machine):
-                ITimerMachine(self.machine).postpone_timers((time_us - backup_us) / 1e6, context)
+                ITimerMachine(self.machine).backup_restored((time_us - backup_us) / 1e6, context)
             IRevivedStateMachine(self.machine).revived(context)
         except Exception as error:
             raise StateMachineFailed(

@@ -462,6 +462,115 @@ class App(Replicated):
     assert proxy.place(module.Order("tea")) == "tea"
 
 
+@pytest.mark.parametrize(
+    ("parameters", "given", "value"),
+    [
+        ("code", "'busy'", "(503,) if code == 'busy' else (400,)"),
+        ("code", "'busy'", "[code in ('busy', 'timeout')]"),
+        ("code, owed=Decimal(0)", "'busy', Decimal(5)", "owed"),
+        ("code, **more", "'busy', owed=5", "more"),
+    ],
+)
+def test_a_refusal_has_no_invented_attribute(parameters, given, value):
+    source = f"""
+class Failed(Refusal):
+    def __init__(self, {parameters}):
+        super().__init__(f"failed: {{code}}")
+        self.value = {value}
+@define
+class App(Replicated):
+    @command
+    def pay(self) -> None: raise Failed({given})
+"""
+    proxy, module = proxy_of(source, node_of(source))
+    with pytest.raises(module.Failed) as failed:
+        proxy.pay()
+    assert (failed.value.args, vars(failed.value)) == (("failed: busy",), {})
+
+
+@pytest.mark.parametrize("field", ["number: int", "invoice: int = 0"])
+def test_refusals_of_one_name_in_two_modules_are_told_apart(field):
+    part = """
+@define
+class NotFound(Refusal):
+    {}
+class Part(Replicated):
+    __slots__ = ()
+    @command
+    def {}(self) -> None: raise NotFound(7)
+"""
+    orders, billing = load(part.format(field, "order")), load(part.format("bill: int", "bill"))
+    app = type("App", (orders.Part, billing.Part), {"__slots__": ()})
+    proxy = type("Remote", (BlockingProxy, app), {})(Direct(app()))
+    for module, call in ((orders, proxy.order), (billing, proxy.bill)):
+        with pytest.raises(module.NotFound) as refused:
+            call()
+        assert repr(refused.value) == repr(module.NotFound(7))
+
+
+def test_a_list_of_a_base_class_does_not_replace_an_equal_default():
+    source = """
+class Tagged:
+    tags = []
+@dataclasses.dataclass
+class Order(Tagged):
+    tags: list[str] = dataclasses.field(default_factory=list)
+@define
+class App(Replicated):
+    @command
+    def place(self, order: Order) -> bool: return order.tags is Tagged.tags
+"""
+    proxy, module = proxy_of(source, node_of(source))
+    assert proxy.place(module.Order()) is False
+
+
+def test_a_refusal_may_have_its_own_new_and_repr():
+    source = """
+class Taken(Refusal):
+    def __new__(cls, seat): return super().__new__(cls, seat)
+    def __repr__(self): return f"<Taken {self}>"
+@define
+class App(Replicated):
+    @command
+    def take(self) -> None: raise Taken("A1")
+"""
+    proxy, module = proxy_of(source, node_of(source))
+    with pytest.raises(module.Taken) as taken:
+        proxy.take()
+    assert (taken.value.args, str(taken.value)) == (("A1",), "<Taken ...>")
+
+
+@pytest.mark.parametrize(
+    ("kind", "keys"),
+    [
+        ("datetime", "(datetime(2026, 3, 29, hour, tzinfo=BERLIN) for hour in (2, 3))"),
+        ("tuple[datetime]", "((datetime(2026, 3, 29, hour, tzinfo=BERLIN),) for hour in (2, 3))"),
+        ("Plan", "(Plan.PRO, 'pro')"),
+        ("UUID", "(UUID(int=1), str(UUID(int=1)))"),
+    ],
+)
+def test_a_dict_whose_keys_would_merge_is_refused(kind, keys):
+    source = f"""
+from zoneinfo import ZoneInfo
+BERLIN = ZoneInfo("Europe/Berlin")
+class Plan(enum.Enum):
+    PRO = "pro"
+BOTH = dict.fromkeys({keys}, 1)
+@define
+class App(Replicated):
+    @command
+    def count(self, given: dict[{kind}, int]) -> int: return len(given)
+    @command
+    def both(self) -> dict[{kind}, int]: return BOTH
+"""
+    proxy, module = proxy_of(source, node_of(source))
+    assert proxy.count(dict([next(iter(module.BOTH.items()))])) == 1
+    with pytest.raises(BadCommand, match="two keys of a dict"):
+        proxy.count(module.BOTH)
+    with pytest.raises(BadValue, match="two keys of a dict"):
+        proxy.both()
+
+
 def test_a_refusal_keeps_a_decimal_beside_a_float():
     source = """
 @define

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 import pytest
 from attrs import define
 
@@ -11,6 +13,7 @@ from raft.interfaces import IStateMachine
 from raft.objects import Coordinated, Replicated, command
 from raft.replica import Replica, schemas
 from raft.replica.machine import CommandContext
+from tests.node.deployment import Deployment
 from tests.replica.test_sessions import Cluster
 
 NOW = 1_900_000_000.0
@@ -65,3 +68,32 @@ def test_a_recovery_repeats_no_number_if_the_clock_is_behind_that_of_an_earlier_
     assert len(lost) == 50
     assert max(lost) < min(first)
     assert not first & second
+
+
+@pytest.mark.parametrize("error", [timedelta(hours=1), timedelta(minutes=-1)])
+def test_tokens_grow_at_each_restore_in_one_cluster_whatever_its_date(error, tmp_path):
+    with Deployment(Office) as cluster:
+
+        def token_after_restore():
+            cluster.run(cluster.caller.restore(tmp_path / "backup", replace=True))
+            cluster.caller = cluster.client()
+            cluster.advance(3)
+            with cluster.blocking_coordination().lock("import") as hold:
+                return hold.token
+
+        cluster.write(["set", "key", 1])
+        cluster.run(cluster.caller.backup(tmp_path / "backup"))
+        tokens = [token_after_restore()]
+        cluster.crash("n3")
+        cluster.date += error
+        tokens.append(token_after_restore())
+        cluster.run(cluster.nodes["n1"].take_snapshot())
+        cluster.crash("n1")
+        cluster.restart("n1")
+        cluster.restart("n3")
+        cluster.date -= error
+        tokens.append(token_after_restore())
+        assert tokens == sorted(set(tokens))
+        nodes = cluster.nodes.values()
+        cluster.until(lambda: len({each.replica.last_applied for each in nodes}) == 1)
+        assert len({b"".join(each.replica.machine.snapshot()) for each in nodes}) == 1

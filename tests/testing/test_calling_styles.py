@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 
 import pytest
 
 from raft.aio import AsyncCoordination
-from raft.errors import AlreadyHeld, CommandError, LeaseLost, Timeout, WrongThread
+from raft.errors import AlreadyHeld, BadConfiguration, CommandError, LeaseLost, Timeout, WrongThread
 from raft.objects import AsyncProxy, BlockingProxy
 from raft.testing import InProcessCluster, SimCluster
 from raft.testing.cluster.threads import STEP_SECONDS
@@ -87,6 +89,12 @@ def test_a_condition_that_calls_the_cluster_is_evaluated_at_the_timeout(cluster)
     cluster.until(lambda: hall.holder("A1") and cluster.seconds >= end, timeout=0.2)
     with pytest.raises(AssertionError, match="not met within"):
         cluster.until(lambda: hall.holder("A2"), timeout=0.2)
+
+
+@pytest.mark.parametrize("seconds", [timedelta(minutes=1), math.nan])
+def test_time_advances_only_by_a_number(cluster, seconds):
+    with pytest.raises(BadConfiguration, match="give a number of seconds"):
+        cluster.advance(seconds)
 
 
 def test_a_twisted_callback_cannot_block(cluster):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import heapq
+import math
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -15,6 +16,7 @@ from twisted.internet.address import IPv4Address
 from twisted.internet.base import DelayedCall
 from twisted.python.failure import Failure
 
+from raft.errors import BadConfiguration
 from raft.testing.cluster.world import Pool
 
 TURN_SECONDS: Final = 0.00001
@@ -46,6 +48,8 @@ class SimulatedNetwork:
 
         Returns whether it became true.
         """
+        if not hasattr(seconds, "__float__") or math.isnan(seconds):
+            raise BadConfiguration(f"cannot let {seconds!r} pass; give a number of seconds")
         with self.mutex:
             outer = self.calling_thread
             try:
