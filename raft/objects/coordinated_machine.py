@@ -24,7 +24,7 @@ from zope.interface import implementer
 from raft import interfaces
 from raft.canonical import canonical_encoder
 from raft.codec import DEPTH_LIMIT
-from raft.errors import BadConfiguration, CommandError
+from raft.errors import BadConfiguration, CommandError, NodeFailed
 from raft.interfaces import Context, Value
 from raft.internal_interfaces import ITimerMachine
 from raft.machines.coordination import CoordinationMachine, checks, transactions
@@ -301,9 +301,11 @@ class CoordinatedMachine(ObjectMachine):
         is_retry, began = self.timers.is_failing(name), self._clock()
         try:
             self._atomically(context, self._fire, name, command)
-        except LOCAL_ERRORS:
-            raise
         except Exception as error:
+            # The same exceptions stop the node as in any other command.
+            stops = isinstance(error, (*LOCAL_ERRORS, NodeFailed))
+            if stops and not isinstance(error, CommandError):
+                raise
             return self._timer_failed(name, error, context)
         finally:
             self._batches.record(command[0], is_retry, began, self._clock())

@@ -29,7 +29,6 @@ from raft.objects.calls import BAD_ARGUMENT
 from raft.objects.changes import ChangeLog
 from raft.objects.methods import Refusal
 from raft.objects.plan import Operation, plan_of
-from raft.objects.refusals import with_class
 from raft.objects.retired import unusable_fields
 from raft.objects.schema import FORMAT as SCHEMA_FORMAT
 from raft.objects.schema import Schema, Signature
@@ -464,20 +463,15 @@ class ObjectMachine:
 
     def _error_for(self, refusal: Refusal) -> CommandError:
         known = self.plan.refusal_type(type(refusal))
-        # The schema has only one of several refusals with the same name.
-        listed = self.plan.refusals.get(known.stored_name, known)
-        is_hidden = listed is not known and self.active.format > 1
-        shape = None if is_hidden else self.active.refusals.get(known.stored_name)
+        shape = self.active.refusals.get(known.stored_name, known.fields.shape)
         try:
-            detail = known.detail(refusal, shape or known.fields.shape, self.active.format)
+            detail = known.detail(refusal, shape, self.active.format)
         except BadValue as error:
-            if self.active.format == 1 or shape is not None:
+            if self.active.format == 1 or known.stored_name in self.active.refusals:
                 raise
             # No schema has its fields, so they may fit on other nodes. The digest has its name.
             self._explain(error)
             detail = ""
-        if is_hidden:
-            detail = with_class(detail, known.kind)
         return CommandError(known.stored_name, detail)
 
     def is_refusal(self, error: Exception) -> bool:

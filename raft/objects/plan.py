@@ -18,7 +18,7 @@ from raft.errors import BadConfiguration, CommandError
 from raft.objects.calls import CallEncoder, result_decoder
 from raft.objects.methods import Method, Refusal
 from raft.objects.migrations import migrations_of
-from raft.objects.refusals import RefusalType, classes_in, refusals_of, subclasses
+from raft.objects.refusals import RefusalType, refusals_of, subclasses
 from raft.objects.schema import FORMAT, Schema, Signature
 from raft.objects.shapes import (
     PLAIN_ERRORS,
@@ -118,9 +118,7 @@ class Plan:
         """Return the `Refusal` that a node encoded in `error`, or else `error` itself."""
         known = self.refusals.get(error.reason)
         try:
-            if (named := classes_in(error.detail)) is not None:
-                known = self.refusal_type(named[-1]) if named else None
-            elif known is None:
+            if known is None:
                 named = [kind for kind in subclasses() if kind.__name__ == error.reason]
                 # Several classes may each nest a refusal of this name.
                 named.sort(key=lambda kind: kind.__qualname__ == f"{self.name}.{error.reason}")

@@ -14,7 +14,6 @@ import attrs
 import msgspec
 from attrs import field, frozen
 
-from raft.errors import BadConfiguration
 from raft.objects import format_1
 from raft.objects.methods import Refusal
 from raft.objects.shapes import (
@@ -33,7 +32,6 @@ from raft.objects.shapes import (
 from raft.objects.values import BadValue, Flatten, Use, flattener, flattener_in_force
 
 _ATTRIBUTES: Final = "attributes"
-_CLASS: Final = "$class"
 _PLAIN: Final = (type(None), bool, int, float, str)
 
 
@@ -106,7 +104,8 @@ class RefusalType:
         hints = _parameters(self.kind)
         for name, value in vars(refusal).items():
             if not name.startswith("_") and (name in hints or type(value) in _PLAIN):
-                with suppress(*PLAIN_ERRORS):
+                # No schema has these types, so they must not change the command's outcome.
+                with suppress(Exception):
                     flatten = flattener(hints.get(name, type(value)), name, Use.RESULT)
                     msgspec.json.encode(plain := to_plain(flatten(value)))
                     yield name, plain
@@ -172,30 +171,12 @@ def _constants(kind: type) -> dict[str, Any]:
     return found
 
 
-def with_class(detail: str, kind: type) -> str:
-    """Add the full name of a refusal's class to `detail`, since another has the same name."""
-    fields = msgspec.json.decode(detail or "{}")
-    return msgspec.json.encode({_CLASS: _full_name(kind), **fields}).decode()
-
-
-def classes_in(detail: str) -> list[type[Refusal]] | None:
-    """Return the refusals with the full name that `with_class` has added, or None without one."""
-    if not detail.startswith(f'{{"{_CLASS}":'):
-        return None
-    name = msgspec.json.decode(detail)[_CLASS]
-    return [each for each in subclasses() if _full_name(each) == name]
-
-
-def _full_name(kind: type) -> str:
-    return f"{kind.__module__}.{kind.__qualname__}"
-
-
 def _read_parameters(kind: Any) -> dict[str, Any]:
     """Return the annotations of a refusal's `__init__` that have supported types."""
     found = {}
-    with suppress(NameError, TypeError, AttributeError):
+    with suppress(Exception):
         for name, hint in get_type_hints(kind.__init__).items():
-            with suppress(BadConfiguration):
+            with suppress(Exception):
                 shape_of(hint, name)
                 found[name] = hint
     return found

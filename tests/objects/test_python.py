@@ -488,24 +488,49 @@ class App(Replicated):
     assert (failed.value.args, vars(failed.value)) == (("failed: busy",), {})
 
 
-@pytest.mark.parametrize("field", ["number: int", "invoice: int = 0"])
-def test_refusals_of_one_name_in_two_modules_are_told_apart(field):
-    part = """
+@pytest.mark.parametrize("other", ["", "Other = type('NotFound', (Refusal,), {})"])
+def test_another_refusal_of_the_same_name_does_not_change_an_outcome(other):
+    source = """
 @define
 class NotFound(Refusal):
-    {}
-class Part(Replicated):
-    __slots__ = ()
+    key: str
+%s
+@define
+class App(Replicated):
     @command
-    def {}(self) -> None: raise NotFound(7)
+    def cancel(self) -> None: raise NotFound(7)
 """
-    orders, billing = load(part.format(field, "order")), load(part.format("bill: int", "bill"))
-    app = type("App", (orders.Part, billing.Part), {"__slots__": ()})
-    proxy = type("Remote", (BlockingProxy, app), {})(Direct(app()))
-    for module, call in ((orders, proxy.order), (billing, proxy.bill)):
-        with pytest.raises(module.NotFound) as refused:
-            call()
-        assert repr(refused.value) == repr(module.NotFound(7))
+    node = node_of(source % other)
+    node.machine.switch_schema(node_of(source % "").machine.schema)
+    with pytest.raises(BadValue):
+        node.write(["cancel"])
+
+
+@pytest.mark.parametrize(
+    ("field", "hint"),
+    [
+        ("int = dataclasses.field(init=False)", "Draft"),
+        ("str = dataclasses.field(default_factory=lambda: open('').read())", "Draft"),
+        ("int = 0", "'the new draft'"),
+    ],
+)
+def test_an_attribute_that_cannot_be_sent_does_not_change_an_outcome(field, hint):
+    source = f"""
+@dataclasses.dataclass
+class Draft:
+    number: {field}
+class Duplicate(Refusal):
+    def __init__(self, draft: {hint}):
+        super().__init__("duplicate")
+        self.draft = draft
+@define
+class App(Replicated):
+    @command
+    def add(self) -> None: raise Duplicate(object.__new__(Draft))
+"""
+    proxy, module = proxy_of(source, node_of(source))
+    with pytest.raises(module.Duplicate):
+        proxy.add()
 
 
 def test_a_list_of_a_base_class_does_not_replace_an_equal_default():

@@ -1,4 +1,4 @@
-"""A class's nodes agree on a repeated command, and a recovery repeats no token."""
+"""Nodes of a class agree on a retry or a failed timer, and a recovery repeats no token."""
 
 from __future__ import annotations
 
@@ -7,13 +7,14 @@ from datetime import timedelta
 import pytest
 from attrs import define
 
-from raft.errors import CommandError, ResultDropped
+from raft.errors import CommandError, ResultDropped, StateMachineFailed
 from raft.formats import records
 from raft.interfaces import IStateMachine
 from raft.objects import Coordinated, Replicated, command
 from raft.replica import Replica, schemas
 from raft.replica.machine import CommandContext
 from tests.node.deployment import Deployment
+from tests.objects.shop import Direct
 from tests.replica.test_sessions import Cluster
 
 NOW = 1_900_000_000.0
@@ -97,3 +98,36 @@ def test_tokens_grow_at_each_restore_in_one_cluster_whatever_its_date(error, tmp
         nodes = cluster.nodes.values()
         cluster.until(lambda: len({each.replica.last_applied for each in nodes}) == 1)
         assert len({b"".join(each.replica.machine.snapshot()) for each in nodes}) == 1
+
+
+class Denied(CommandError, PermissionError): ...
+
+
+def with_due_timer(error):
+    @define
+    class App(Coordinated):
+        @command
+        def plan(self) -> None:
+            self.start_timer("work", 0, self.work)
+
+        @command
+        def work(self) -> None:
+            raise error
+
+    node = Direct(App())
+    node.time = 0.0
+    node.write(["plan"])
+    return node
+
+
+def test_a_timer_stops_its_node_for_a_fault_of_the_state_machine():
+    node = with_due_timer(StateMachineFailed("a file is missing on this host"))
+    with pytest.raises(StateMachineFailed):
+        node.write(["$timer", "work"])
+    assert node.machine.timer_counts() == (1, 0)
+
+
+def test_a_timer_counts_a_command_error_that_is_an_os_error_as_a_failure():
+    node = with_due_timer(Denied("denied"))
+    assert node.write(["$timer", "work"]) == "Denied"
+    assert node.machine.timer_counts() == (1, 1)
