@@ -233,6 +233,7 @@ class _Builder:
     def _dict(self, info: Any, path: str) -> Flatten:
         item = self.of(info.value_type, path)[1]
         stored_key, use = self.of(info.key_type, path)[1], self._use
+        has_dates = any(isinstance(each, types.DateTimeType) for each in _parts(info.key_type))
 
         def checked(key: Any) -> Any:
             if isinstance(key, frozenset) and use not in (Use.ARGUMENT, Use.ANSWER):
@@ -243,7 +244,7 @@ class _Builder:
 
         def flatten(value: Any) -> Any:
             if isinstance(value, dict):
-                if _has_merging_keys(value):
+                if _has_merging_keys(value, has_dates):
                     raise _same_keys(path)
                 if use is Use.STORED:
                     flat = {checked(stored_key(key)): item(each) for key, each in value.items()}
@@ -460,22 +461,22 @@ def plain_of(value: object, path: str, depth: int) -> Any:
     return plain
 
 
-def _has_merging_keys(value: dict[Any, Any]) -> bool:
+def _has_merging_keys(value: dict[Any, Any], has_dates: bool) -> bool:
     """Return whether two keys would arrive as one, such as an enum member and its value."""
     if set(map(type, value)) <= {str, int}:
         return False
     try:
-        return len(set(map(_arriving, value))) < len(value)
+        return len({_arriving(key, has_dates) for key in value}) < len(value)
     except PLAIN_ERRORS:
         # The key is not supported, which the encoder reports.
         return False
 
 
-def _arriving(key: object) -> object:
+def _arriving(key: object, has_dates: bool) -> object:
     if isinstance(key, tuple):
-        return tuple(map(_arriving, key))
+        return tuple(_arriving(each, has_dates) for each in key)
     # Python compares the dates of one zone by their clock time, even if that does not exist.
-    if isinstance(key, datetime) and (offset := key.utcoffset()) is not None:
+    if has_dates and isinstance(key, datetime) and (offset := key.utcoffset()) is not None:
         return key.replace(tzinfo=timezone(offset))
     return to_plain(key)
 
@@ -524,7 +525,11 @@ _NORMAL: Final[dict[type, Callable[[Any, str], Any]]] = {
 
 def parts_of(annotation: Any) -> Iterator[Any]:
     """Yield `msgspec.inspect`'s description of an annotation, and of all types inside it."""
-    waiting = [type_info(annotation)]
+    return _parts(type_info(annotation))
+
+
+def _parts(info: Any) -> Iterator[Any]:
+    waiting = [info]
     while waiting:
         yield (info := _bare(waiting.pop()))
         inner = (getattr(info, name, None) for name in ("item_type", "key_type", "value_type"))

@@ -596,6 +596,19 @@ class App(Replicated):
         proxy.both()
 
 
+def test_dates_of_one_instant_are_different_keys_as_strings():
+    source = """
+from zoneinfo import ZoneInfo
+BERLIN = ZoneInfo("Europe/Berlin")
+@define
+class App(Replicated):
+    @query
+    def hours(self) -> dict[str, int]:
+        return {datetime(2026, 3, 29, hour, tzinfo=BERLIN): hour for hour in (2, 3)}
+"""
+    assert list(proxy_of(source, node_of(source))[0].hours().values()) == [2, 3]
+
+
 def test_a_refusal_keeps_a_decimal_beside_a_float():
     source = """
 @define
