@@ -228,8 +228,10 @@ class Lease:
         try:
             answer = await shielded(client.write(["renew", [self.id]], seconds))
         except RaftError as error:
-            # A restored backup may be of a class that had no coordination yet.
-            is_unserved = isinstance(error, CommandError) and error.reason == "unknown-command"
+            # A restored backup may be of a class that had no coordination yet, and that may have a
+            # command of this name.
+            reasons = ("unknown-command", "bad-argument")
+            is_unserved = isinstance(error, CommandError) and error.reason in reasons
             if not (self._access.is_closed or is_unserved):
                 return False
             answer = None

@@ -13,7 +13,7 @@ from raft.interfaces import IStateMachine
 from raft.objects import Coordinated, Replicated, command
 from raft.replica import Replica, schemas
 from raft.replica.machine import CommandContext
-from tests.node.deployment import Deployment
+from tests.node.deployment import Deployment, roll_out
 from tests.objects.shop import Direct
 from tests.replica.test_sessions import Cluster
 
@@ -131,3 +131,22 @@ def test_a_timer_counts_a_command_error_that_is_an_os_error_as_a_failure():
     node = with_due_timer(Denied("denied"))
     assert node.write(["$timer", "work"]) == "Denied"
     assert node.machine.timer_counts() == (1, 1)
+
+
+def test_a_lease_ends_at_the_restore_of_a_class_that_has_its_own_renew(tmp_path):
+    def library(base, version):
+        @define
+        class Library(base, version=version):
+            @command
+            def renew(self, book: str) -> None: ...
+
+        return Library
+
+    with Deployment(library(Replicated, 1), upgrades="manual") as cluster:
+        cluster.write(["renew", {"book": "Emma"}])
+        cluster.run(cluster.caller.backup(tmp_path / "backup"))
+        roll_out(cluster, library(Coordinated, 2))
+        cluster.run(cluster.caller.finalize_upgrade())
+        hold = cluster.blocking_coordination().lock("import").acquire()
+        cluster.run(cluster.caller.restore(tmp_path / "backup", replace=True))
+        cluster.until(hold.lost.done, 20)
