@@ -69,6 +69,7 @@ _FROZENDICT: Final[Any] = getattr(builtins, "frozendict", ())
 _BUFFERS: Final = (bytearray, memoryview)
 """Their plain form is base64, which would pass for a string."""
 _OWN_REASONS: Final = ("bad-argument", "bad-key", "bad-value", "full", "unknown-command")
+_PLAIN_KEYS: Final = frozenset({str, int})
 _MINUTE: Final = timedelta(minutes=1)
 _to_builtins: Final = msgspec.to_builtins
 encode_as_given: Final = msgspec.msgpack.Encoder().encode
@@ -244,17 +245,17 @@ class _Builder:
 
         def flatten(value: Any) -> Any:
             if isinstance(value, dict):
-                if _has_merging_keys(value, has_dates):
+                has_plain_keys = set(map(type, value)) <= _PLAIN_KEYS
+                if not has_plain_keys and _has_merging_keys(value, has_dates):
                     raise _same_keys(path)
                 if use is Use.STORED:
                     flat = {checked(stored_key(key)): item(each) for key, each in value.items()}
                     if len(flat) < len(value):
                         raise _same_keys(path)
                     return flat
-                return {
-                    key if type(key) is str else checked(key): item(each)
-                    for key, each in value.items()
-                }
+                if has_plain_keys:
+                    return {key: item(each) for key, each in value.items()}
+                return {checked(key): item(each) for key, each in value.items()}
             return self._unexpected(value, "a dict", path)
 
         return flatten
@@ -463,8 +464,6 @@ def plain_of(value: object, path: str, depth: int) -> Any:
 
 def _has_merging_keys(value: dict[Any, Any], has_dates: bool) -> bool:
     """Return whether two keys would arrive as one, such as an enum member and its value."""
-    if set(map(type, value)) <= {str, int}:
-        return False
     try:
         return len({_arriving(key, has_dates) for key in value}) < len(value)
     except PLAIN_ERRORS:
