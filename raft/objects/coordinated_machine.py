@@ -79,7 +79,7 @@ class _Tables(Tables):
 class _Coordination(CoordinationMachine):
     """The coordination state machine, with the extra checks that a `Coordinated` class needs."""
 
-    _tables = _Tables
+    _tables_class = _Tables
 
     def __init__(self) -> None:
         super().__init__()

@@ -139,10 +139,10 @@ class CoordinationMachine:
 
     machine_name = "coordination"
     version = machine_version = 2
-    _tables = Tables
+    _tables_class = Tables
 
     def __init__(self) -> None:
-        self._state = self._tables(1)
+        self._state = self._tables_class(1)
         self._wall_clock = WallClockCheck()
         # A subclass may inspect commands or add queries, so it needs decoded values.
         if type(self) is CoordinationMachine:
@@ -301,17 +301,17 @@ class CoordinationMachine:
 
     def restore(self, chunks: Iterator[bytes]) -> None:
         """Replace the state. Raise ValueError if the chunks are not a complete snapshot."""
-        state = self._tables(self.active_version)
+        state = self._tables_class(self.active_version)
         for _ in filling(state, chunks):
             pass
         self._state = state
 
     def restoring(self, chunks: Iterator[bytes]) -> Iterator[None]:
         """Restore like `restore`, but in small steps, and free the old rows first."""
-        state = self._tables(self.active_version)
+        state = self._tables_class(self.active_version)
         steps = filling(state, chunks)
         next(steps)
-        old, self._state = self._state, self._tables(self.active_version)
+        old, self._state = self._state, self._tables_class(self.active_version)
         yield from old.draining()
         yield from steps
         self._state = state
