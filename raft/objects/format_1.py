@@ -12,7 +12,8 @@ faults of that format stay until the leader switches to format 2. The difference
 - The hooks of a field's value run in the application's decimal context.
 - A command may assign attributes that are no fields.
 - A refusal without fields carries only its `args`.
-- The effects of commands are not part of the digest that nodes compare.
+- The effects of commands are not part of the digest that nodes compare. The switch adds a checksum
+  of the whole state to it instead.
 """
 
 from __future__ import annotations
@@ -20,14 +21,26 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 from types import CellType
-from typing import Any
+from typing import Any, Final
 
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from raft.canonical import canonical_encoder
 from raft.interfaces import Value
-from raft.objects.shapes import NOT_FINITE, Field, Shape, from_plain, projected, to_plain
+from raft.objects.shapes import (
+    NOT_FINITE,
+    PLAIN_ERRORS,
+    Field,
+    Shape,
+    from_plain,
+    projected,
+    strict_type,
+    to_plain,
+)
 from raft.objects.values import Converter, Use, encode_as_given
+
+_encode_canonically: Final = canonical_encoder(None)
 
 
 class InstanceConverter(Converter):
@@ -77,10 +90,31 @@ def _is_only_wider(own: Shape, active: Shape) -> bool:
     return names(own) == names(active) and types(own) != types(active)
 
 
+def canonical_form(shape: Shape) -> Callable[[bytes], bytes]:
+    """Return a function that gives equal bytes for equal values of `shape` that format 1 stored.
+
+    Their own bytes may differ in the order of fields, in an int for a float, and in the order of a
+    tuple that was built from a set. It runs no code of the application.
+    """
+    decode = msgpack.Decoder(strict_type(shape)).decode
+    has_lists = any(each.kind == "list" for each in shape.walk())
+
+    def canonical(content: bytes) -> bytes:
+        try:
+            value = decode(content)
+            return _encode_canonically(_sorted(to_plain(value)) if has_lists else value)
+        except PLAIN_ERRORS:
+            return _encode_canonically(_sorted(msgpack.decode(content)))
+
+    return canonical
+
+
 def _sorted(plain: Any) -> Any:
     if isinstance(plain, dict):
         return {name: _sorted(each) for name, each in plain.items()}
-    return sorted(map(_sorted, plain), key=encode_as_given) if isinstance(plain, list) else plain
+    if isinstance(plain, list | tuple):
+        return sorted(map(_sorted, plain), key=encode_as_given)
+    return plain
 
 
 def shape_of(shape: Shape) -> Shape:

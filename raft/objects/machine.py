@@ -305,6 +305,9 @@ class ObjectMachine:
             effects += self._tolerate_stored_values()
         if after.format > 1:
             self._state.decode_fields_again()
+        if before.format < after.format and not is_first:
+            # The nodes have not compared what the commands under format 1 wrote.
+            effects += self._state.checksum(self._tolerated)
         if context is not None and effects:
             self.record_effects(context.index, effects, True)
 
@@ -543,19 +546,13 @@ class ObjectMachine:
         head = _head(slices)
         try:
             stored = Schema.decode(head.schema) if head.schema else self.plan.schema
-        except BadConfiguration as error:
-            raise NewerState(str(error)) from error
-        if not head.schema and self.active.format == 1:
-            # txraft 0.1 applied commands right behind such a restore, and they must replay alike.
-            stored = self.active
-        try:
+            if not head.schema and self.active.format == 1:
+                # txraft 0.1 applied commands right behind such a restore, which must replay alike.
+                stored = self.active
             self._check_replays(stored)
         except BadConfiguration as error:
-            # Other nodes may run code that can read it, so this must not count as a refusal. Only
-            # under format 1 may a leader have accepted the backup of an unrelated class.
-            if not self.active_schema or self.active.format > 1 or stored.replays(self.active):
-                raise NewerState(str(error)) from error
-            raise
+            # Other code may have restored it, on this node or another, so it is not a refusal.
+            raise NewerState(str(error)) from error
         if not head.schema:
             slices = self._current_fields(slices, stored, self.plan.schema.state)
         content = yield from self._state.reading(stored, slices)

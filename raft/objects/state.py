@@ -15,7 +15,7 @@ has the schema's JSON.
 from __future__ import annotations
 
 import decimal
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from copy import copy
 from functools import partial
 from operator import attrgetter, is_not
@@ -29,7 +29,7 @@ from zlib_ng.zlib_ng import crc32
 from raft.errors import BadConfiguration
 from raft.machines.slices import packed
 from raft.objects.changes import Key
-from raft.objects.format_1 import InstanceConverter
+from raft.objects.format_1 import InstanceConverter, canonical_form
 from raft.objects.keys import comparable
 from raft.objects.plan import Plan, StateField
 from raft.objects.retired import guard, unusable_fields
@@ -140,12 +140,13 @@ class TableStorage(Storage):
             other.rows.exchange(key, row)
         return other
 
-    def checksum(self) -> int:
-        """Return a checksum of all keys and rows, which does not depend on their history."""
+    def checksum(self, canonical: Callable[[bytes], bytes]) -> int:
+        """Return a checksum of all keys, and of the `canonical` form of all rows."""
         found = 0
         for key, row in self.rows.forwards(MISSING):
             self._state.progress += 1
-            found = crc32(_encode((to_plain(key), self.values.sorted_again(row))), found)
+            plain = to_plain(key) if self.has_times else key
+            found = crc32(_encode((plain, canonical(row))), found)
         return found
 
     def drop_unknown_fields(self) -> None:
@@ -391,8 +392,12 @@ class State:
             if result is not None:
                 raise BadValue("it must return None; a coroutine or a generator would not run")
             effects = self.commit()[1]
-            tables = sorted(each.field.stored_name for each in written.tables if each.is_active)
-            return effects + _encode([(name, self._tables[name].checksum()) for name in tables])
+            checksums = [
+                (each.field.stored_name, each.checksum(each.values.sorted_again))
+                for each in written.tables
+                if each.is_active
+            ]
+            return effects + _encode(sorted(checksums))
         except BaseException:
             self._values = values
             self.put_back_fields()
@@ -588,6 +593,24 @@ class State:
             if (converter := self._converters.get(each.stored_name)) is not None:
                 found[each.stored_name] = _problem(each, converter, map(converter.encode, [value]))
         return {name: problem for name, problem in sorted(found.items()) if problem}
+
+    def checksum(self, tolerated: Collection[str]) -> bytes:
+        """Return bytes for the digest that represent the whole state, which format 1 has written.
+
+        A field in `tolerated` is left out unless it is a table, because its hook may change it each
+        time a node loads a snapshot.
+        """
+        fields = self._active.state
+        found = {
+            name: each.checksum(canonical_form(fields[name].shape.items[1]))
+            for name, each in self._tables.items()
+            if each.is_active
+        }
+        for each, value in zip(self._scalars, self._values, strict=False):
+            if (name := each.stored_name) in fields and name not in tolerated:
+                content = self._converters[name].encode(value)
+                found[name] = crc32(canonical_form(fields[name].shape)(content))
+        return _encode(sorted(found.items()))
 
     def replace(
         self, active: Schema, tables: dict[str, SortedRows], scalars: dict[str, Any]

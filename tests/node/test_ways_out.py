@@ -152,7 +152,10 @@ class Flags(Replicated):
 
 
 @pytest.mark.parametrize("is_checked", [True, False], ids=["by the leader", "in an old log"])
-def test_the_backup_of_another_class_is_refused(is_checked, tmp_path, monkeypatch):
+def test_the_backup_of_another_class_is_refused_or_can_be_skipped(
+    is_checked, tmp_path, monkeypatch
+):
+    """An old log does not say whether other code has restored it, so no node may guess."""
     if not is_checked:
         monkeypatch.setattr(MachineVersions, "check_backup_schema", lambda *_: None)
         # Only txraft 0.1 did not check, and it had schemas of format 1.
@@ -163,8 +166,13 @@ def test_the_backup_of_another_class_is_refused(is_checked, tmp_path, monkeypatc
         monkeypatch.setattr(MachineVersions, "first_schema", lambda _: former)
     with Deployment(Till) as cluster:
         cluster.write(SELL)
-        with pytest.raises(BadBackup, match="is_on is gone" if is_checked else "refused it"):
-            cluster.run(cluster.caller.restore(backup, replace=True))
+        restoring = cluster.caller.restore(backup, replace=True)
+        if is_checked:
+            with pytest.raises(BadBackup, match="is_on is gone"):
+                cluster.run(restoring)
+        else:
+            restoring.addErrback(lambda _: None)
+            skip_the_failure(cluster)
         roll_out(cluster, Till)
         assert cluster.read(["takings"]) == 250
         assert cluster.run(cluster.nodes[cluster.leader].take_snapshot())

@@ -1,0 +1,170 @@
+"""At a class's switch from the format of txraft 0.1, the nodes compare their whole state."""
+
+from __future__ import annotations
+
+import os
+from contextlib import contextmanager, suppress
+
+import pytest
+from attrs import Factory, define, field, frozen
+
+from raft import IStateMachine
+from raft.errors import Diverged, OutcomeUnknown
+from raft.formats import records
+from raft.node.members.upgrades import Upgrades
+from raft.objects import Replicated, Table, command, migration, query
+from raft.replica import Replica, schemas
+from tests.node.deployment import SELL, Deployment, Sale, Till, roll_out
+
+
+@contextmanager
+def in_format_1(code, monkeypatch, nodes=3):
+    """Yield a cluster that does not switch until `monkeypatch` is undone."""
+    monkeypatch.setattr(Upgrades, "may_switch", False)
+    with Deployment(code, nodes=nodes) as cluster:
+        for node in cluster.nodes.values():
+            node.pending.first_schema = lambda it=node.replica.machine: it.compatible_schema
+        yield cluster
+
+
+def switch(cluster, monkeypatch):
+    assert {each.replica.machine_version for each in cluster.nodes.values()} == {1}
+    assert (cluster.failures(), cluster.problems()) == ({}, [])
+    monkeypatch.undo()
+    # The leader may be the node that stops.
+    with suppress(OutcomeUnknown):
+        cluster.run(cluster.caller.finalize_upgrade())
+    cluster.advance(5)
+    assert cluster.nodes[cluster.leader].replica.machine_version == 2
+
+
+def snapshot(cluster, id):
+    cluster.run(cluster.nodes[id].take_snapshot())
+
+
+@define
+class OtherField(Till):
+    @command
+    def sell(self, price: int) -> None:
+        self.total += price + 1
+        self.sales[0] = Sale(price)
+
+
+@define
+class OtherRow(Till):
+    @command
+    def sell(self, price: int) -> None:
+        self.total += price
+        self.sales[0] = Sale(price + 1)
+
+
+@define
+class OtherKey(Till):
+    @command
+    def sell(self, price: int) -> None:
+        self.total += price
+        self.sales[1] = Sale(price)
+
+
+@define
+class Migrating(Till, version=2):
+    extra: int = 0
+
+    @migration(2)
+    def fill(self) -> None:
+        self.extra = 1
+
+
+@pytest.mark.parametrize("final", [Till, Migrating])
+@pytest.mark.parametrize("changed", [OtherField, OtherRow, OtherKey])
+def test_a_node_that_has_written_something_else_stops(changed, final, monkeypatch):
+    with in_format_1(Till, monkeypatch) as cluster:
+        cluster.write(["reset"])
+        cluster.install("n1", changed)
+        cluster.write(SELL)
+        snapshot(cluster, "n1")
+        roll_out(cluster, final)
+        switch(cluster, monkeypatch)
+        assert {id: type(it) for id, it in cluster.failures().items()} == {"n1": Diverged}
+
+
+@define
+class Nonces(Replicated):
+    rows: Table[int, bytes] = Factory(Table)
+
+    @command
+    def add(self) -> None:
+        self.rows[len(self.rows)] = os.urandom(8)
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_a_restore_before_the_switch_prevents_a_dispute(is_restored, monkeypatch, tmp_path):
+    with in_format_1(Nonces, monkeypatch) as cluster:
+        cluster.write(["add"])
+        if is_restored:
+            cluster.run(cluster.caller.backup(tmp_path / "backup"))
+            cluster.run(cluster.caller.restore(tmp_path / "backup", replace=True))
+            cluster.advance(2)
+        switch(cluster, monkeypatch)
+        disputed = cluster.nodes[cluster.leader].status()["disputed"]
+        assert (cluster.failures(), len(disputed)) == ({}, 0 if is_restored else 3)
+
+
+@frozen
+class Reading:
+    level: float = 0
+    tags: tuple[str, ...] = ()
+
+
+@define(frozen=True)
+class Escaped:
+    text: str = ""
+
+    def __attrs_post_init__(self):
+        object.__setattr__(self, "text", self.text.replace("&", "&amp;"))
+
+
+def meter(level, tags):
+    """Return a class whose nodes store equal values in the given forms."""
+
+    @define
+    class Meter(Replicated):
+        rows: Table[int, Reading] = Factory(Table)
+        last: Reading = Reading()
+        title: Escaped = field(factory=Escaped)
+
+        @command
+        def read(self) -> None:
+            self.rows[0] = self.last = Reading(level, tags)
+            self.title = Escaped("&")
+
+        @query
+        def level(self) -> float:
+            return self.rows[0].level
+
+    return Meter
+
+
+def test_what_format_1_stores_in_several_forms_is_no_difference(monkeypatch):
+    """A tuple may be built from a set, and a hook may change a field whenever it is loaded."""
+    with in_format_1(meter(1, ("a", "b")), monkeypatch) as cluster:
+        cluster.write(["read"])
+        snapshot(cluster, "n1")
+        cluster.install("n1")
+        cluster.directory("n2").joinpath("checkpoint").unlink()
+        cluster.install("n2", meter(1.0, ("b", "a")))
+        cluster.advance(3)
+        snapshot(cluster, "n3")
+        switch(cluster, monkeypatch)
+        cluster.install("n3")
+        cluster.advance(3)
+        assert (cluster.failures(), cluster.problems(), cluster.read(["level"])) == ({}, [], 1)
+
+
+def test_the_first_schema_has_one_digest_also_after_an_empty_snapshot_of_txraft_0_1():
+    fresh, loaded = Replica(IStateMachine(Till())), Replica(IStateMachine(Till()))
+    loaded.class_machine.assume_format_1()
+    for each in (fresh, loaded):
+        payload = schemas.switch_payload(each.machine)
+        each.apply(records.encode(1, 1, 0, records.Kind.SCHEMA, payload))
+    assert fresh.digest == loaded.digest
