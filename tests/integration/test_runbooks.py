@@ -329,9 +329,11 @@ def test_a_cluster_is_upgraded_taken_back_and_upgraded_for_good(
     present.mkdir()
     as_former = shlex.join(unpacked(FORMER_COMMIT, former))
 
-    def install(checkout: Path, key: str, release: str) -> None:
-        before = f"cd {shlex.quote(str(checkout))}\n"
-        operator.follow_on_each(key, "upgrade/install", before=before)
+    upgrading = "upgrade/record", "upgrade/compare"
+    going_back = "upgrade/remove-key", "upgrade/install"
+
+    def install(checkout: Path, blocks: tuple[str, str], release: str) -> None:
+        operator.follow_on_each(*blocks, before=f"cd {shlex.quote(str(checkout))}\n")
         assert [node["version"] for node in operator.nodes().values()] == [release] * 3
         operator.has_every_write()
 
@@ -342,19 +344,19 @@ def test_a_cluster_is_upgraded_taken_back_and_upgraded_for_good(
         host.run(f"/opt/raft/bin/pip install {shlex.quote(str(former))}")
     deploy(operator)
     operator.follow("upgrade/back-up")
-    install(present, "upgrade/add-key", VERSION)
+    install(present, upgrading, VERSION)
     operator.follow("upgrade/watch")
     operator.desk.run("raft snapshot")
-    install(former, "upgrade/remove-key", "0.1.0")
-    install(present, "upgrade/add-key", VERSION)
+    install(former, going_back, "0.1.0")
+    install(present, upgrading, VERSION)
     operator.follow("upgrade/watch")
     operator.follow("upgrade/finalize")
     operator.sees_health()
     # The manual says that the former release now stops, and that its directory stays intact.
     with pytest.raises(AssertionError, match="Job for raft@node3"):
-        operator.follow_on(3, "upgrade/remove-key", "upgrade/install", before=f"cd {former}\n")
+        operator.follow_on(3, *going_back, before=f"cd {former}\n")
     assert "upgrade it" in operator.site.journal(3)
-    operator.follow_on(3, "upgrade/add-key", "upgrade/install", before=f"cd {present}\n")
+    operator.follow_on(3, "upgrade/install", before=f"cd {present}\n")
     operator.sees_health()
     operator.has_every_write()
 
