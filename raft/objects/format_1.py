@@ -3,8 +3,8 @@
 Old logs must replay to the same state, and old and new nodes must agree during an upgrade. So the
 faults of that format stay until the leader switches to format 2. The differences are:
 
-- Values are encoded by their instance instead of their annotation, and keys are not checked. The
-  switch removes the further fields of a subclass from stored rows.
+- Values are encoded by their instance instead of their annotation, also in snapshots, and keys are
+  not checked. The switch removes the further fields of a subclass from stored rows.
 - The schema has no names of enum members, and has null for a default that is not finite.
 - A command that another one calls is not undone by itself.
 - `super()` and `Base.method(self)` fail in a command, and so does every command after one that has
@@ -20,6 +20,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import cached_property
 from types import CellType
 from typing import Any, Final
 
@@ -41,6 +43,7 @@ from raft.objects.shapes import (
 from raft.objects.values import Converter, Use, encode_as_given
 
 _encode_canonically: Final = canonical_encoder(None)
+_NESTED: Final = frozenset({dict, list, tuple})
 
 
 class InstanceConverter(Converter):
@@ -50,7 +53,6 @@ class InstanceConverter(Converter):
         super().__init__(annotation, path, use, shape_of(own), shape_of(active))
         self._needs_decoding = True
         self._is_only_wider = _is_only_wider(own, active)
-        self._has_lists = any(each.kind == "list" for each in active.walk())
         if use is Use.STORED and not self.is_in_force and (normal := self.normalizer()) is not None:
             # A field that this code has added must not show what a stored subclass has left.
             decode = self.decode
@@ -69,9 +71,25 @@ class InstanceConverter(Converter):
         return plain, content, self.decode(content)
 
     def canonical(self, content: bytes) -> bytes:
-        """See `Converter`. Lists are sorted too, because a tuple may have been built from a set."""
-        content = self.sorted_again(content)
-        return encode_as_given(_sorted(msgpack.decode(content))) if self._has_lists else content
+        """See `Converter` and `canonical_form`."""
+        return self._canonical(content)
+
+    @cached_property
+    def _canonical(self) -> Callable[[bytes], bytes]:
+        return canonical_form(self._active)
+
+    def for_snapshot(self, decoded: object) -> bytes:
+        """See `Converter`. They are the bytes that txraft 0.1 writes, where it can.
+
+        Results and rows are encoded by their instance, so a node that loads other bytes could
+        compute other ones than the nodes that do not, or than its own recording.
+        """
+        try:
+            plain = to_plain(decoded)
+            is_cut = self._older is not None and not self._is_only_wider
+            return encode_as_given(projected(plain, self._active) if is_cut else plain)
+        except PLAIN_ERRORS:
+            return self.encode(decoded)
 
 
 def _is_only_wider(own: Shape, active: Shape) -> bool:
@@ -93,28 +111,34 @@ def _is_only_wider(own: Shape, active: Shape) -> bool:
 def canonical_form(shape: Shape) -> Callable[[bytes], bytes]:
     """Return a function that gives equal bytes for equal values of `shape` that format 1 stored.
 
-    Their own bytes may differ in the order of fields, in an int for a float, and in the order of a
-    tuple that was built from a set. It runs no code of the application.
+    Their own bytes may differ in the order of fields, in further attributes, in a default that is
+    left out, in an int for a float, and in the order of a tuple that was built from a set. It runs
+    no code of the application.
     """
-    decode = msgpack.Decoder(strict_type(shape)).decode
-    has_lists = any(each.kind == "list" for each in shape.walk())
+    decode = msgpack.Decoder(strict_type(shape, has_defaults=True)).decode
+    kinds = {each.kind for each in shape.walk()}
 
     def canonical(content: bytes) -> bytes:
         try:
             value = decode(content)
-            return _encode_canonically(_sorted(to_plain(value)) if has_lists else value)
         except PLAIN_ERRORS:
-            return _encode_canonically(_sorted(msgpack.decode(content)))
+            value = projected(msgpack.decode(content), shape)
+            with suppress(*PLAIN_ERRORS):
+                value = decode(encode_as_given(value))
+        if "list" in kinds:
+            return _encode_canonically(_sorted(to_plain(value)))
+        # MessagePack's own form of a datetime has no offset, and a smaller range.
+        return _encode_canonically(to_plain(value) if "datetime" in kinds else value)
 
     return canonical
 
 
 def _sorted(plain: Any) -> Any:
-    if isinstance(plain, dict):
-        return {name: _sorted(each) for name, each in plain.items()}
-    if isinstance(plain, list | tuple):
-        return sorted(map(_sorted, plain), key=encode_as_given)
-    return plain
+    if type(plain) not in _NESTED:
+        return plain
+    if type(plain) is dict:
+        return {name: _sorted(it) if type(it) in _NESTED else it for name, it in plain.items()}
+    return sorted(map(_sorted, plain), key=_encode_canonically)
 
 
 def shape_of(shape: Shape) -> Shape:

@@ -11,6 +11,7 @@ import enum
 import math
 from collections import UserDict, UserList, UserString
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import lru_cache, partial
@@ -509,22 +510,25 @@ def projected(value: Any, shape: Shape) -> Any:
     return value
 
 
-def strict_type(shape: Shape, has_tuple_keys: bool = True, is_key: bool = False) -> Any:
+def strict_type(
+    shape: Shape, has_tuple_keys: bool = True, is_key: bool = False, has_defaults: bool = False
+) -> Any:
     """Return a type by which msgspec accepts exactly the plain values of `shape`.
 
     Unless `has_tuple_keys`, it refuses a dict's key with a `tuple[X, ...]`, as txraft 0.1 did.
+    Unless `has_defaults`, a record's field that is left out becomes None.
     """
     items: Any = tuple(
-        strict_type(each, has_tuple_keys, is_key or (shape.kind, at) == ("dict", 0))
+        strict_type(each, has_tuple_keys, is_key or (shape.kind, at) == ("dict", 0), has_defaults)
         for at, each in enumerate(shape.items)
     )
     generic: Mapping[str, Any] = {"list": list, "tuple": tuple, "dict": dict, "union": Union}
     made: Any
     if shape.kind == "record":
-        fields: list[Any] = [
-            (f"f{at}", strict_type(field.shape, has_tuple_keys), _option(name, field))
-            for at, (name, field) in enumerate(shape.fields.items())
-        ]
+        fields: list[Any] = []
+        for at, (name, field) in enumerate(shape.fields.items()):
+            kind = strict_type(field.shape, has_tuple_keys, has_defaults=has_defaults)
+            fields.append((f"f{at}", kind, _option(name, field, kind, has_defaults)))
         made = msgspec.defstruct("Record", fields, kw_only=True, forbid_unknown_fields=True)
     elif shape.kind == "table":
         made = generic["list"][generic["tuple"][items]]
@@ -537,7 +541,12 @@ def strict_type(shape: Shape, has_tuple_keys: bool = True, is_key: bool = False)
     return Annotated[made, msgspec.Meta(**shape.limits)] if shape.limits else made
 
 
-def _option(name: str, field: Field) -> Any:
+def _option(name: str, field: Field, kind: Any, has_default: bool) -> Any:
     if field.default is UNSET:
         return msgspec.field(name=name)
+    if has_default:
+        # A schema cannot hold a float that is not finite.
+        with suppress(*PLAIN_ERRORS):
+            default = msgspec.json.decode(_json(field.default), type=kind)
+            return msgspec.field(name=name, default_factory=lambda: default)
     return msgspec.field(name=name, default=None)

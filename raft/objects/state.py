@@ -494,7 +494,7 @@ class State:
         def slices() -> Iterator[bytes]:
             yield from packed([FORMAT, _encode(head)])
             for name, converter, value in scalars:
-                yield from packed([name, converter.encode(value)])
+                yield from packed([name, converter.for_snapshot(value)])
             for name, leaves in tables.items():
                 for keys, rows in _batches(*leaves):
                     yield from packed([name, _encode([to_plain(keys), rows])])

@@ -696,6 +696,10 @@ class Converter:
         at = f"; see {self._path}{place[1]}" if place else ""
         return BadValue(f"{self._path}: the value is no valid {self._active}{validator}{at}")
 
+    def for_snapshot(self, decoded: object) -> bytes:
+        """Return the bytes of a field's value in a snapshot. Only schema format 1 changes them."""
+        return self.encode(decoded)
+
     def canonical(self, content: bytes) -> bytes:
         """Return the form of `content` that enters the digest. Only schema format 1 changes it."""
         return content

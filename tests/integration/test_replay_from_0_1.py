@@ -20,12 +20,18 @@ from tests.integration.releases import FORMER_COMMIT, restarted, unpacked
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(120)]
 
 FIRST = """
+from dataclasses import dataclass
 from attrs import Factory, define, field, frozen, validators
 from raft.objects import *
 
 @frozen
 class Limit:
     most: int = field(default=0, validator=validators.le(1000))
+
+@dataclass(frozen=True)
+class Tariff:
+    name: str
+    fee: int = 5
 
 @define
 class Taken(Refusal):
@@ -35,7 +41,12 @@ class Taken(Refusal):
 class App(Replicated):
     rows: Table[int, int] = Factory(Table)
     limit: Limit = Limit()
+    tariff: Tariff | None = None
     note: str = ""
+
+    @command
+    def set_tariff(self, tariff: Tariff) -> None:
+        self.tariff = tariff
 
     @command
     def put(self, number: int) -> None:
@@ -126,6 +137,7 @@ def make_site(make_cluster, connect, tmp_path, monkeypatch):
 async def test_a_class_that_becomes_coordinated_passes_and_a_changed_command_does_not(make_site):
     site = await make_site(FIRST)
     await site.put(1, 2)
+    await site.client.write(["set_tariff", {"tariff": {"name": "without its default"}}])
     await site.client.take_snapshot(site.node.id)
     for command in (["put", {"number": 1}], ["put", {"number": 0}], ["put"], ["gone"], 7):
         with pytest.raises(RaftError):

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import math
 import os
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta, timezone
 
+import msgspec
 import pytest
 from attrs import Factory, define, field, frozen
 
@@ -13,6 +17,8 @@ from raft.errors import Diverged, OutcomeUnknown
 from raft.formats import records
 from raft.node.members.upgrades import Upgrades
 from raft.objects import Replicated, Table, command, migration, query
+from raft.objects.format_1 import canonical_form
+from raft.objects.shapes import shape_of, to_plain
 from raft.replica import Replica, schemas
 from tests.node.deployment import SELL, Deployment, Sale, Till, roll_out
 
@@ -105,7 +111,11 @@ def test_a_restore_before_the_switch_prevents_a_dispute(is_restored, monkeypatch
             cluster.run(cluster.caller.backup(tmp_path / "backup"))
             cluster.run(cluster.caller.restore(tmp_path / "backup", replace=True))
             cluster.advance(2)
+            for id in cluster.nodes:
+                snapshot(cluster, id)
         switch(cluster, monkeypatch)
+        if is_restored:
+            roll_out(cluster, Nonces)
         disputed = cluster.nodes[cluster.leader].status()["disputed"]
         assert (cluster.failures(), len(disputed)) == ({}, 0 if is_restored else 3)
 
@@ -168,3 +178,67 @@ def test_the_first_schema_has_one_digest_also_after_an_empty_snapshot_of_txraft_
         payload = schemas.switch_payload(each.machine)
         each.apply(records.encode(1, 1, 0, records.Kind.SCHEMA, payload))
     assert fresh.digest == loaded.digest
+
+
+@dataclass(frozen=True)
+class Tariff:
+    name: str
+    fee: int = 5
+
+
+class Terms(msgspec.Struct, frozen=True, omit_defaults=True):
+    name: str
+    currency: str = "EUR"
+
+
+@pytest.mark.parametrize("kind", [Tariff, Terms])
+def test_a_node_that_loads_a_snapshot_of_format_1_gives_the_same_results(kind, monkeypatch):
+    """These records leave out a default, unless they were decoded with it."""
+
+    def choose(self, record):
+        self.current = record
+
+    def order(self):
+        self.orders[len(self.orders)] = self.current
+        return self.current
+
+    choose.__annotations__ = {"record": kind, "return": None}
+    order.__annotations__ = {"return": kind | None}
+    body = {"current": None, "orders": Factory(Table), "choose": command(choose)}
+    body["order"] = command(order)
+    body["__annotations__"] = {"current": kind | None, "orders": Table[int, kind | None]}
+    code = define(type("Shop", (Replicated,), body))
+    with in_format_1(code, monkeypatch) as cluster:
+        cluster.write(["choose", {"record": {"name": "a"}}])
+        for id in ("n1", "n2"):
+            snapshot(cluster, id)
+        cluster.install("n1")
+        cluster.write(["order"])
+        cluster.advance(3)
+        switch(cluster, monkeypatch)
+        roll_out(cluster, code)
+        assert (cluster.failures(), cluster.problems()) == ({}, [])
+
+
+NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
+EAST = timezone(timedelta(hours=5))
+
+
+@pytest.mark.parametrize(
+    ("kind", "first", "second", "is_equal"),
+    [
+        (Tariff, {"name": "a"}, {"fee": 5, "name": "a"}, True),
+        (Tariff, {"name": "a", "cached": 1}, {"name": "a", "fee": 5}, True),
+        (Tariff, {"name": "a"}, {"name": "a", "fee": 6}, False),
+        (Reading, {}, {"level": 0.0, "tags": []}, True),
+        (Reading | None, None, {}, False),
+        (tuple[float, ...], [math.nan, -1.0], [-math.nan, -1], True),
+        (tuple[int, int], [1, 2], [2, 1], False),
+        (datetime, NOON, NOON.astimezone(EAST), False),
+        (datetime, datetime.min.replace(tzinfo=EAST), NOON, False),
+    ],
+)
+def test_stored_values_are_compared_by_what_they_decode_to(kind, first, second, is_equal):
+    canonical = canonical_form(shape_of(kind, "value"))
+    one, other = (canonical(msgspec.msgpack.encode(to_plain(each))) for each in (first, second))
+    assert (one == other) is is_equal
