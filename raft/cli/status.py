@@ -200,8 +200,8 @@ def _switch_text(status: dict[str, Any]) -> str:
             )
         return (
             "An upgrade is waiting: all members run the new code, but still behave as the "
-            "previous version. `raft upgrade finalize` makes the switch; you can roll back until "
-            "you have run it."
+            "previous version. `raft upgrade finalize` makes the switch. Until then you can roll "
+            "back, within the limits in docs/howto/upgrade.md."
         )
     spans, waited = status.get("machine_versions"), status.get("switch_waits_for")
     active = status.get("machine_version")

@@ -20,16 +20,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import cached_property
 from types import CellType
-from typing import Any, Final
+from typing import Any
 
-from msgspec import msgpack
 from msgspec.structs import replace
 
-from raft.canonical import canonical_encoder
 from raft.interfaces import Value
+from raft.objects.equal_forms import canonical_form
 from raft.objects.shapes import (
     NOT_FINITE,
     PLAIN_ERRORS,
@@ -37,13 +35,9 @@ from raft.objects.shapes import (
     Shape,
     from_plain,
     projected,
-    strict_type,
     to_plain,
 )
 from raft.objects.values import Converter, Use, encode_as_given
-
-_encode_canonically: Final = canonical_encoder(None)
-_NESTED: Final = frozenset({dict, list, tuple})
 
 
 class InstanceConverter(Converter):
@@ -76,7 +70,7 @@ class InstanceConverter(Converter):
 
     @cached_property
     def _canonical(self) -> Callable[[bytes], bytes]:
-        return canonical_form(self._active)
+        return canonical_form(self._active, ignores_order=True)
 
     def for_snapshot(self, decoded: object) -> bytes:
         """See `Converter`. They are the bytes that txraft 0.1 writes, where it can.
@@ -106,39 +100,6 @@ def _is_only_wider(own: Shape, active: Shape) -> bool:
         return Counter((each.kind, *sorted(each.limits.items())) for each in shape.walk())
 
     return names(own) == names(active) and types(own) != types(active)
-
-
-def canonical_form(shape: Shape) -> Callable[[bytes], bytes]:
-    """Return a function that gives equal bytes for equal values of `shape` that format 1 stored.
-
-    Their own bytes may differ in the order of fields, in further attributes, in a default that is
-    left out, in an int for a float, and in the order of a tuple that was built from a set. It runs
-    no code of the application.
-    """
-    decode = msgpack.Decoder(strict_type(shape, has_defaults=True)).decode
-    kinds = {each.kind for each in shape.walk()}
-
-    def canonical(content: bytes) -> bytes:
-        try:
-            value = decode(content)
-        except PLAIN_ERRORS:
-            value = projected(msgpack.decode(content), shape)
-            with suppress(*PLAIN_ERRORS):
-                value = decode(encode_as_given(value))
-        if "list" in kinds:
-            return _encode_canonically(_sorted(to_plain(value)))
-        # MessagePack's own form of a datetime has no offset, and a smaller range.
-        return _encode_canonically(to_plain(value) if "datetime" in kinds else value)
-
-    return canonical
-
-
-def _sorted(plain: Any) -> Any:
-    if type(plain) not in _NESTED:
-        return plain
-    if type(plain) is dict:
-        return {name: _sorted(it) if type(it) in _NESTED else it for name, it in plain.items()}
-    return sorted(map(_sorted, plain), key=_encode_canonically)
 
 
 def shape_of(shape: Shape) -> Shape:

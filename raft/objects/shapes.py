@@ -357,6 +357,16 @@ def spelled_out(plain: Any, prefix: str = "") -> Any:
     return f"{prefix}{plain}" if isinstance(plain, float) and not math.isfinite(plain) else plain
 
 
+def _with_floats(default: Any, shape: Shape) -> Any:
+    """Undo `spelled_out` for a default of `shape`."""
+    if isinstance(default, dict):
+        return {key: _with_floats(each, shape) for key, each in default.items()}
+    if isinstance(default, list):
+        return [_with_floats(each, shape) for each in default]
+    is_float = default in NOT_FINITE and any(each.kind == "float" for each in shape.walk())
+    return float(default[1:]) if is_float else default
+
+
 def differences(stored: Shape, own: Shape, path: str, is_exact: bool = True) -> Iterator[str]:
     """Yield the incompatibilities that keep code with the shape `own` from replaying `stored`.
 
@@ -545,8 +555,8 @@ def _option(name: str, field: Field, kind: Any, has_default: bool) -> Any:
     if field.default is UNSET:
         return msgspec.field(name=name)
     if has_default:
-        # A schema cannot hold a float that is not finite.
+        # Schema format 1 has null for a float that is not finite.
         with suppress(*PLAIN_ERRORS):
-            default = msgspec.json.decode(_json(field.default), type=kind)
+            default = msgspec.convert(_with_floats(field.default, field.shape), kind)
             return msgspec.field(name=name, default_factory=lambda: default)
     return msgspec.field(name=name, default=None)

@@ -29,7 +29,8 @@ from zlib_ng.zlib_ng import crc32
 from raft.errors import BadConfiguration
 from raft.machines.slices import packed
 from raft.objects.changes import Key
-from raft.objects.format_1 import InstanceConverter, canonical_form
+from raft.objects.equal_forms import canonical_form
+from raft.objects.format_1 import InstanceConverter
 from raft.objects.keys import comparable
 from raft.objects.plan import Plan, StateField
 from raft.objects.retired import guard, unusable_fields
@@ -140,9 +141,10 @@ class TableStorage(Storage):
             other.rows.exchange(key, row)
         return other
 
-    def checksum(self, canonical: Callable[[bytes], bytes]) -> int:
-        """Return a checksum of all keys, and of the `canonical` form of all rows."""
-        found = 0
+    def checksum(self, active: Schema, ignores_order: bool = False) -> int:
+        """Return a checksum of all keys, and of the `canonical_form` of all rows."""
+        shape = active.state[self.field.stored_name].shape.items[1]
+        canonical, found = canonical_form(shape, ignores_order), 0
         for key, row in self.rows.forwards(MISSING):
             self._state.progress += 1
             plain = to_plain(key) if self.has_times else key
@@ -392,12 +394,8 @@ class State:
             if result is not None:
                 raise BadValue("it must return None; a coroutine or a generator would not run")
             effects = self.commit()[1]
-            checksums = [
-                (each.field.stored_name, each.checksum(each.values.sorted_again))
-                for each in written.tables
-                if each.is_active
-            ]
-            return effects + _encode(sorted(checksums))
+            tables = sorted(each.field.stored_name for each in written.tables if each.is_active)
+            return effects + _encode([(it, self._tables[it].checksum(during)) for it in tables])
         except BaseException:
             self._values = values
             self.put_back_fields()
@@ -602,14 +600,14 @@ class State:
         """
         fields = self._active.state
         found = {
-            name: each.checksum(canonical_form(fields[name].shape.items[1]))
+            name: each.checksum(self._active, ignores_order=True)
             for name, each in self._tables.items()
             if each.is_active
         }
         for each, value in zip(self._scalars, self._values, strict=False):
             if (name := each.stored_name) in fields and name not in tolerated:
                 content = self._converters[name].encode(value)
-                found[name] = crc32(canonical_form(fields[name].shape)(content))
+                found[name] = crc32(canonical_form(fields[name].shape, ignores_order=True)(content))
         return _encode(sorted(found.items()))
 
     def replace(

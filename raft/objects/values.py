@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
+from functools import cached_property
 from typing import Any, Final
 from uuid import UUID
 
@@ -25,6 +26,7 @@ from msgspec.structs import replace
 
 from raft.canonical import NAN
 from raft.errors import CommandError
+from raft.objects.equal_forms import canonical_form
 from raft.objects.shapes import (
     BYTES,
     PLAIN_ERRORS,
@@ -704,16 +706,10 @@ class Converter:
         """Return the form of `content` that enters the digest. Only schema format 1 changes it."""
         return content
 
-    def sorted_again(self, content: bytes) -> bytes:
-        """Re-encode stored bytes canonically; schema format 1 may have used another form."""
-        if not self._has_records:
-            return content
-        return encode_sorted(projected(msgspec.msgpack.decode(content), self._active))
-
     def normalizer(self) -> Callable[[bytes], bytes] | None:
         """Return a function that removes unknown fields from stored bytes, or None if none can be.
 
-        It is much faster than `sorted_again`, and returns the same object if nothing is wrong.
+        That function returns the same object if nothing is wrong.
         """
         if not self._has_records:
             return None
@@ -723,7 +719,7 @@ class Converter:
             try:
                 check(content)
             except PLAIN_ERRORS:
-                return self.sorted_again(content)
+                return encode_sorted(projected(msgspec.msgpack.decode(content), self._active))
             return content
 
         return normal
@@ -731,12 +727,23 @@ class Converter:
     def check_stored(self, content: bytes) -> None:
         """Raise if the class's validators reject the stored `content`, or its hooks change it."""
         decoded = self.decode(content)
-        if self._has_post_init and self.encode(decoded) != content:
-            # Earlier code may have stored fewer fields, or a number for a Decimal.
-            stored = projected(msgspec.msgpack.decode(content), self._own)
-            normal = to_plain(from_plain(stored, strict_type(self._own)))
-            if not _agree(stored, normal, to_plain(self._flatten_decoded(decoded))):
-                raise changed_by_post_init(self._path)
+        if not self._has_post_init or (again := self.encode(decoded)) == content:
+            return
+        if self._canonical_form(again) == self._canonical_form(content):
+            return
+        # The hook may compute a field that earlier code has not stored.
+        stored = projected(msgspec.msgpack.decode(content), self._own)
+        normal = to_plain(from_plain(stored, self._strict))
+        if not _agree(stored, normal, to_plain(self._flatten_decoded(decoded))):
+            raise changed_by_post_init(self._path)
+
+    @cached_property
+    def _canonical_form(self) -> Callable[[bytes], bytes]:
+        return canonical_form(self._own)
+
+    @cached_property
+    def _strict(self) -> Any:
+        return strict_type(self._own)
 
 
 def _agree(pattern: Any, first: Any, second: Any) -> bool:

@@ -17,8 +17,9 @@ from raft.errors import Diverged, OutcomeUnknown
 from raft.formats import records
 from raft.node.members.upgrades import Upgrades
 from raft.objects import Replicated, Table, command, migration, query
-from raft.objects.format_1 import canonical_form
+from raft.objects.equal_forms import canonical_form
 from raft.objects.shapes import shape_of, to_plain
+from raft.objects.values import Converter, Use
 from raft.replica import Replica, schemas
 from tests.node.deployment import SELL, Deployment, Sale, Till, roll_out
 
@@ -134,7 +135,7 @@ class Escaped:
         object.__setattr__(self, "text", self.text.replace("&", "&amp;"))
 
 
-def meter(level, tags):
+def meter(level, tags, migrates=False):
     """Return a class whose nodes store equal values in the given forms."""
 
     @define
@@ -152,7 +153,13 @@ def meter(level, tags):
         def level(self) -> float:
             return self.rows[0].level
 
-    return Meter
+    @define
+    class Migrated(Meter, version=2):
+        @migration(2)
+        def add(self) -> None:
+            self.rows[1] = Reading()
+
+    return Migrated if migrates else Meter
 
 
 def test_what_format_1_stores_in_several_forms_is_no_difference(monkeypatch):
@@ -178,6 +185,37 @@ def test_the_first_schema_has_one_digest_also_after_an_empty_snapshot_of_txraft_
         payload = schemas.switch_payload(each.machine)
         each.apply(records.encode(1, 1, 0, records.Kind.SCHEMA, payload))
     assert fresh.digest == loaded.digest
+
+
+def test_a_migration_takes_such_forms_in_other_rows_for_no_difference(monkeypatch):
+    with in_format_1(meter(1, ()), monkeypatch) as cluster:
+        cluster.write(["read"])
+        cluster.directory("n2").joinpath("checkpoint").unlink()
+        cluster.install("n2", meter(1.0, ()))
+        cluster.advance(3)
+        snapshot(cluster, "n2")
+        roll_out(cluster, meter(1, (), migrates=True))
+        switch(cluster, monkeypatch)
+        assert (cluster.failures(), cluster.problems()) == ({}, [])
+
+
+@dataclass(frozen=True)
+class Checked:
+    price: int
+    name: str
+    total: int = 0
+
+    def __post_init__(self):
+        object.__setattr__(self, "total", self.total or self.price)
+
+
+@pytest.mark.parametrize("row", [{"price": 0, "name": "a"}, {"price": 2, "name": "a"}])
+def test_the_check_of_a_hook_makes_no_classes_for_each_old_row(row, monkeypatch):
+    shape, content = shape_of(Checked, "row"), msgspec.msgpack.encode(row)
+    converter = Converter(Checked, "row", Use.STORED, shape, shape)
+    converter.check_stored(content)
+    monkeypatch.delattr(msgspec, "defstruct")
+    converter.check_stored(content)
 
 
 @dataclass(frozen=True)
@@ -220,6 +258,14 @@ def test_a_node_that_loads_a_snapshot_of_format_1_gives_the_same_results(kind, m
         assert (cluster.failures(), cluster.problems()) == ({}, [])
 
 
+@frozen
+class Limits:
+    most: float = math.inf
+    reading: Reading = Reading(math.nan, ("a",))
+    mark: str = "$inf"
+    key: bytes = b"\xff"
+
+
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
 EAST = timezone(timedelta(hours=5))
 
@@ -231,6 +277,7 @@ EAST = timezone(timedelta(hours=5))
         (Tariff, {"name": "a", "cached": 1}, {"name": "a", "fee": 5}, True),
         (Tariff, {"name": "a"}, {"name": "a", "fee": 6}, False),
         (Reading, {}, {"level": 0.0, "tags": []}, True),
+        (Limits, {}, Limits(), True),
         (Reading | None, None, {}, False),
         (tuple[float, ...], [math.nan, -1.0], [-math.nan, -1], True),
         (tuple[int, int], [1, 2], [2, 1], False),
@@ -239,6 +286,6 @@ EAST = timezone(timedelta(hours=5))
     ],
 )
 def test_stored_values_are_compared_by_what_they_decode_to(kind, first, second, is_equal):
-    canonical = canonical_form(shape_of(kind, "value"))
+    canonical = canonical_form(shape_of(kind, "value"), ignores_order=True)
     one, other = (canonical(msgspec.msgpack.encode(to_plain(each))) for each in (first, second))
     assert (one == other) is is_equal
