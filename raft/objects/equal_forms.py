@@ -50,4 +50,6 @@ def _sorted(plain: Any) -> Any:
         return plain
     if type(plain) is dict:
         return {name: _sorted(it) if type(it) in _NESTED else it for name, it in plain.items()}
+    if set(map(type, plain)) in ({int}, {str}):
+        return sorted(plain)
     return sorted(map(_sorted, plain), key=_encode)

@@ -280,6 +280,8 @@ EAST = timezone(timedelta(hours=5))
         (Limits, {}, Limits(), True),
         (Reading | None, None, {}, False),
         (tuple[float, ...], [math.nan, -1.0], [-math.nan, -1], True),
+        (tuple[int, ...], [1, -2, 300], [300, 1, -2], True),
+        (tuple[int | str, ...], [1, "a"], ["a", 1], True),
         (tuple[int, int], [1, 2], [2, 1], False),
         (datetime, NOON, NOON.astimezone(EAST), False),
         (datetime, datetime.min.replace(tzinfo=EAST), NOON, False),
