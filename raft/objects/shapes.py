@@ -286,6 +286,8 @@ def _record(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> S
         at = f"{path}.{each.name}"
         if each.name.startswith("_"):
             raise BadConfiguration(f"{at}: a private field is not stored; drop the underscore")
+        # msgspec does not find a field with a non-ASCII name until that string has been encoded.
+        _json(each.name)
         shape = _shape(each.type, at, is_stored, (*outer, info.cls))
         default = each.default
         if each.default_factory is not msgspec.NODEFAULT:

@@ -329,10 +329,9 @@ def test_a_cluster_is_upgraded_taken_back_and_upgraded_for_good(
     present.mkdir()
     as_former = shlex.join(unpacked(FORMER_COMMIT, former))
 
-    upgrading = "upgrade/record", "upgrade/compare"
     going_back = "upgrade/remove-key", "upgrade/install"
 
-    def install(checkout: Path, blocks: tuple[str, str], release: str) -> None:
+    def install(checkout: Path, blocks: tuple[str, ...], release: str) -> None:
         operator.follow_on_each(*blocks, before=f"cd {shlex.quote(str(checkout))}\n")
         assert [node["version"] for node in operator.nodes().values()] == [release] * 3
         operator.has_every_write()
@@ -344,11 +343,14 @@ def test_a_cluster_is_upgraded_taken_back_and_upgraded_for_good(
         host.run(f"/opt/raft/bin/pip install {shlex.quote(str(former))}")
     deploy(operator)
     operator.follow("upgrade/back-up")
-    install(present, upgrading, VERSION)
+    install(present, ("upgrade/record", "upgrade/compare"), VERSION)
     operator.follow("upgrade/watch")
     operator.desk.run("raft snapshot")
     install(former, going_back, "0.1.0")
-    install(present, upgrading, VERSION)
+    # A built-in state machine needs no replays, and one member's key is enough.
+    operator.follow_on(1, "upgrade/record", "upgrade/compare", before=f"cd {present}\n")
+    for number in (2, 3):
+        operator.follow_on(number, "upgrade/install", before=f"cd {present}\n")
     operator.follow("upgrade/watch")
     operator.follow("upgrade/finalize")
     operator.sees_health()
