@@ -7,12 +7,15 @@ import os
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, timezone
+from functools import cached_property
 
 import msgspec
 import pytest
 from attrs import Factory, define, field, frozen
 
 from raft import IStateMachine
+from raft.cli.all_nodes import Row
+from raft.cli.status import problems_in
 from raft.errors import Diverged, OutcomeUnknown
 from raft.formats import records
 from raft.node.members.upgrades import Upgrades
@@ -176,6 +179,70 @@ def test_what_format_1_stores_in_several_forms_is_no_difference(monkeypatch):
         cluster.install("n3")
         cluster.advance(3)
         assert (cluster.failures(), cluster.problems(), cluster.read(["level"])) == ({}, [], 1)
+
+
+@dataclass(frozen=True)
+class Name:
+    text: str = "a"
+
+    @cached_property
+    def upper(self) -> str:
+        return self.text.upper()
+
+
+@define
+class Badge(Replicated):
+    name: Name = Name()
+
+    @command
+    def rename(self) -> None:
+        self.name = Name("b")
+
+    @command
+    def current(self) -> Name:
+        return self.name
+
+    @query
+    def shout(self) -> str:
+        return self.name.upper
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_after_the_switch_a_restart_replays_no_entry_of_format_1(nodes, monkeypatch):
+    """Under format 1 the result of `current` depends on whether a query has run."""
+    with in_format_1(Badge, monkeypatch, nodes) as cluster:
+        cluster.write(["rename"])
+        for node in cluster.nodes.values():
+            cluster.run(node.read(["shout"], consistency="local"))
+        cluster.write(["current"])
+        switch(cluster, monkeypatch)
+        assert {each.status()["snapshot_index"] > 0 for each in cluster.nodes.values()} == {True}
+        roll_out(cluster, Badge)
+        assert (cluster.failures(), cluster.problems(), cluster.read(["shout"])) == ({}, [], "B")
+
+
+def test_a_new_cluster_takes_no_snapshot_at_its_first_schema():
+    with Deployment(Till) as cluster:
+        cluster.write(SELL)
+        cluster.advance(5)
+        assert {each.status()["snapshot_index"] for each in cluster.nodes.values()} == {0}
+
+
+def test_the_status_names_only_the_divergence_of_a_node_that_has_started_again(monkeypatch):
+    with in_format_1(Till, monkeypatch) as cluster:
+        cluster.write(["reset"])
+        wrong = cluster.follower
+        cluster.install(wrong, OtherField)
+        cluster.write(SELL)
+        switch(cluster, monkeypatch)
+        stopped = cluster.nodes[wrong].status()
+        cluster.crash(wrong)
+        leader = cluster.leader
+        cluster.install(leader, Till)
+        cluster.advance(20)
+        statuses = {id: node.status() for id, node in cluster.nodes.items()} | {wrong: stopped}
+        found = problems_in([Row(id, id, status) for id, status in statuses.items()])
+        assert [each["kind"] for each in found if each["node"] == wrong] == ["diverged"]
 
 
 def test_the_first_schema_has_one_digest_also_after_an_empty_snapshot_of_txraft_0_1():

@@ -16,6 +16,7 @@ from raft.machines.coordination import CoordinationMachine
 from raft.machines.sqlite import SQLiteDatabase
 from raft.node.bounds import Bounds
 from raft.node.health import row_checks
+from raft.node.members.upgrades import Upgrades
 from raft.objects import Table, command
 from raft.storage.directory.checkpoint import decode_checkpoint, encode_checkpoint
 from tests.node.deployment import SELL, Adder, Deployment, Till
@@ -44,7 +45,8 @@ class Doubler(Adder):
 
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("format", [1, 2])
-def test_code_that_replays_to_another_state_does_not_start(nodes, format):
+def test_code_that_replays_to_another_state_does_not_start(nodes, format, monkeypatch):
+    monkeypatch.setattr(Upgrades, "may_switch", False)
     with Deployment(Till, nodes=nodes) as cluster:
         for node in cluster.nodes.values() if format == 1 else ():
             node.pending.first_schema = lambda it=node.replica.machine: it.compatible_schema

@@ -124,16 +124,24 @@ class Snapshots:
     def consider(self, last_applied: int) -> None:
         """Take a snapshot if the policy finds it due, and one can be taken [RULES N3].
 
-        A restore makes one due if a starting node could not verify the entries behind it.
+        One is also due if a starting node could not verify the log: after a restore, and after a
+        class's switch from format 1.
         """
         server, replica = self.context.server, self.context.replica
         restorations, machine = replica.restorations, replica.class_machine
-        if not restorations.has_ended and self.policy.is_far(server, last_applied):
+        is_unverified = (
+            restorations.has_ended and not replica.is_durable
+            if machine is None
+            else machine.has_left_format_1
+        )
+        if not is_unverified and self.policy.is_far(server, last_applied):
             return
         if self.is_taking or restorations.current is not None:
             return
-        is_unverified = restorations.has_ended and machine is None and not replica.is_durable
-        restorations.has_ended = False
+        if machine is None:
+            restorations.has_ended = False
+        else:
+            machine.has_left_format_1 = False
         if machine is not None and not machine.active_schema:
             # Such a snapshot would not say by which rules the entries behind it are applied.
             return
