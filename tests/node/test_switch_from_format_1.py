@@ -237,8 +237,8 @@ def test_the_status_names_only_the_divergence_of_a_node_that_has_started_again(m
         switch(cluster, monkeypatch)
         stopped = cluster.nodes[wrong].status()
         cluster.crash(wrong)
-        leader = cluster.leader
-        cluster.install(leader, Till)
+        # The others forget the divergence, and find the node unreachable.
+        roll_out(cluster, Till)
         cluster.advance(20)
         statuses = {id: node.status() for id, node in cluster.nodes.items()} | {wrong: stopped}
         found = problems_in([Row(id, id, status) for id, status in statuses.items()])
