@@ -11,7 +11,7 @@ from raft.cli.all_nodes import Row, gather, members_of
 from raft.cli.cluster_options import Cluster, cluster_options
 from raft.cli.json_output import to_json
 from raft.cli.tables import print_table, say
-from raft.ops.problems import seen_from_outside, verdict
+from raft.ops.problems import problems, seen_from_outside, verdict
 from raft.transport.endpoints import readable
 
 FAILING = 1
@@ -130,6 +130,10 @@ def problems_in(rows: Sequence[Row]) -> list[dict[str, Any]]:
         for each in (row.status or {})["problems"]:
             if row is reporting[0] or each["node"] == row.id or each["kind"] == "split":
                 found.setdefault((each["kind"], each["node"]), each)
+    for row in rows:
+        if row.status and row.status.get("role") == "diverged":
+            # Its status has no list, and the others forget its divergence when they restart.
+            found.setdefault(("diverged", row.id), *problems(row.status))
     answered = {row.id for row in rows if row.status}
     errors = {row.id: row.error for row in rows if row.id and not row.status}
     leaders = {str(row.status.get("leader")) for row in rows if row.status}

@@ -25,7 +25,7 @@ from raft.internal_interfaces import IClassMachine, MigrationFailed, NewerState
 from raft.machines.slices import unpacked
 from raft.objects import changes, class_checks, format_1, migrations
 from raft.objects.attributes import Attributes
-from raft.objects.calls import BAD_ARGUMENT
+from raft.objects.calls import BAD_ARGUMENT, NO_CALL
 from raft.objects.changes import ChangeLog
 from raft.objects.methods import Refusal
 from raft.objects.plan import Operation, plan_of
@@ -637,7 +637,7 @@ def named_call(request: Any, known: dict[str, _Callable], what: str) -> tuple[_C
     "query".
     """
     if type(request) is not list or len(request) not in (1, 2) or type(request[0]) is not str:
-        raise CommandError("bad-command", 'expected ["name", {"argument": value}]')
+        raise CommandError("bad-command", NO_CALL)
     if (method := known.get(request[0])) is None:
         raise CommandError(f"unknown-{what}", f"{request[0][:100]} is not in the schema; {_REMEDY}")
     return method, request[1] if len(request) == 2 else {}

@@ -36,7 +36,7 @@ from raft.errors import (
     Timeout,
 )
 from raft.interfaces import Value
-from raft.objects.calls import Call
+from raft.objects.calls import NO_CALL, Call
 from raft.objects.changes import QUERY, Change
 from raft.objects.coordinated import Coordinated
 from raft.objects.methods import Remote, ReturnsCoroutines, ReturnsDeferreds
@@ -229,6 +229,11 @@ class _Proxy(Remote):
         """Prepare a refused call to be sent in another form, or raise its typed error."""
         if call.try_another_form(error):
             return
+        if self._is_conditional and (error.reason, error.detail) == ("bad-command", NO_CALL):
+            raise LeaseLost(
+                "the cluster has no locks or jobs, because no Coordinated class is in force, as "
+                "after the restore of an older backup; see `raft status`"
+            ) from None
         if self._is_coordinated and error.reason not in self._plan.refusals:
             # A command may raise a `CommandError` of its own with one of these reasons.
             if error.reason == "no-lease" and self._is_conditional:

@@ -216,16 +216,51 @@ def test_after_the_switch_a_restart_replays_no_entry_of_format_1(nodes, monkeypa
             cluster.run(node.read(["shout"], consistency="local"))
         cluster.write(["current"])
         switch(cluster, monkeypatch)
-        assert {each.status()["snapshot_index"] > 0 for each in cluster.nodes.values()} == {True}
+        assert min(snapshot_indexes(cluster)) > 0
         roll_out(cluster, Badge)
         assert (cluster.failures(), cluster.problems(), cluster.read(["shout"])) == ({}, [], "B")
+
+
+def snapshot_indexes(cluster):
+    return [each.status()["snapshot_index"] for each in cluster.nodes.values()]
+
+
+def test_an_idle_node_takes_that_snapshot_once_another_has_ended(monkeypatch):
+    with in_format_1(Till, monkeypatch, nodes=1) as cluster:
+        cluster.write(SELL)
+        snapshots = cluster.nodes["n1"].snapshots
+        snapshots.is_taking = True
+        switch(cluster, monkeypatch)
+        assert snapshot_indexes(cluster) == [0]
+        snapshots.is_taking = False
+        cluster.advance(2)
+        assert snapshot_indexes(cluster) == [cluster.nodes["n1"].replica.last_applied]
+
+
+@pytest.mark.parametrize("is_alone", [False, True])
+def test_a_node_that_has_stopped_before_that_snapshot_takes_it_at_its_start(is_alone, monkeypatch):
+    with in_format_1(Till, monkeypatch) as cluster:
+        cluster.write(SELL)
+        late = cluster.follower
+        cluster.nodes[late].snapshots.is_taking = True
+        switch(cluster, monkeypatch)
+        others = [id for id in cluster.nodes if id != late and is_alone]
+        for id in others:
+            cluster.crash(id)
+        cluster.install(late)
+        cluster.advance(3)
+        assert min(snapshot_indexes(cluster)) > 0
+        for id in others:
+            cluster.install(id)
+        cluster.write(SELL)
+        assert (cluster.failures(), cluster.read(["takings"])) == ({}, 500)
 
 
 def test_a_new_cluster_takes_no_snapshot_at_its_first_schema():
     with Deployment(Till) as cluster:
         cluster.write(SELL)
         cluster.advance(5)
-        assert {each.status()["snapshot_index"] for each in cluster.nodes.values()} == {0}
+        assert snapshot_indexes(cluster) == [0, 0, 0]
 
 
 def test_the_status_names_only_the_divergence_of_a_node_that_has_started_again(monkeypatch):

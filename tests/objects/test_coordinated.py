@@ -19,13 +19,14 @@ from raft.errors import (
     Timeout,
 )
 from raft.interfaces import IStateMachine
+from raft.node.members.upgrades import Upgrades
 from raft.objects import Coordinated, DeferredProxy, Replicated, Table, command, query
 from raft.objects import timers as timers_module
 from raft.objects.coordinated_machine import CoordinatedMachine
 from raft.objects.values import BadValue, plain_of
 from raft.replica.machine import CommandContext
 from raft.testing import SimCluster, check_determinism
-from tests.node.deployment import Deployment, roll_out, skip_the_failure
+from tests.node.deployment import Deployment, backup_of, roll_out, skip_the_failure
 from tests.objects.coordinated_hall import Hall, Taken
 from tests.objects.shop import Direct
 
@@ -203,6 +204,18 @@ def test_a_command_can_depend_on_a_lock(theatre):
         theatre.run(guarded.using(timeout=5).reserve("A2", "Ada"))
     assert theatre.run(guarded.holder("A2")) is None
     assert list(theatre.timers()) == ["A1"]
+
+
+def test_a_lock_is_lost_with_the_restore_of_a_backup_without_coordination(tmp_path, monkeypatch):
+    backup = backup_of(PlainHall, ["reserve", {"seat": "A1", "name": "Ada"}], tmp_path)
+    with Theatre() as theatre:
+        hold = theatre.run(theatre.locks.lock("import").acquire())
+        monkeypatch.setattr(Upgrades, "may_switch", False)
+        theatre.run(theatre.caller.restore(backup, replace=True))
+        hall = RemoteHall(theatre.client())
+        with pytest.raises(LeaseLost, match="no Coordinated class is in force"):
+            theatre.run(hall.using(holding=hold).reserve("A2", "Bo"))
+        assert [theatre.run(hall.holder(seat)) for seat in ("A1", "A2")] == ["Ada", None]
 
 
 def test_a_timeout_is_kept_until_it_is_reset(theatre):

@@ -221,7 +221,7 @@ class Parts:
 def stopped_status(id: str, replica: Replica, failure: BaseException | None) -> dict[str, object]:
     """Return the status of a node that is not serving."""
     if isinstance(failure, Diverged):
-        status: dict[str, object] = {
+        return {
             "id": id,
             "role": "diverged",
             "last_applied": replica.last_applied,
@@ -229,7 +229,6 @@ def stopped_status(id: str, replica: Replica, failure: BaseException | None) -> 
             "diverged": {id: failure.index},
             "failure": str(failure),
         }
-        return status | {"problems": problems(status)}
     return {"id": id, "role": "stopped", "failure": str(failure) if failure else ""}
 
 

@@ -121,19 +121,22 @@ class Snapshots:
 
     # Taking.
 
-    def consider(self, last_applied: int) -> None:
-        """Take a snapshot if the policy finds it due, and one can be taken [RULES N3].
+    @property
+    def is_log_unverifiable(self) -> bool:
+        """Whether a snapshot is due because a starting node could not verify the log.
 
-        One is also due if a starting node could not verify the log: after a restore, and after a
-        class's switch from format 1.
+        That is so after a class's switch from format 1, and for other machines after a restore.
         """
+        replica = self.context.replica
+        if replica.class_machine is not None:
+            return replica.class_machine.has_left_format_1
+        return replica.restorations.has_ended and not replica.is_durable
+
+    def consider(self, last_applied: int) -> None:
+        """Take a snapshot if one is due, and can be taken [RULES N3]."""
         server, replica = self.context.server, self.context.replica
         restorations, machine = replica.restorations, replica.class_machine
-        is_unverified = (
-            restorations.has_ended and not replica.is_durable
-            if machine is None
-            else machine.has_left_format_1
-        )
+        is_unverified = self.is_log_unverifiable
         if not is_unverified and self.policy.is_far(server, last_applied):
             return
         if self.is_taking or restorations.current is not None:

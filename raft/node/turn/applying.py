@@ -98,6 +98,7 @@ class Applying:
             or skips.named
             or writes.replaced
             or pending.order.early_bytes
+            or self.snapshots.is_log_unverifiable
         ):
             return
         deadline = context.clock() + APPLY_SECONDS
