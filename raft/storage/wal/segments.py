@@ -28,11 +28,12 @@ newer file.
 from __future__ import annotations
 
 import contextlib
+import operator
 import os
 import re
 import secrets
 import struct
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 
 from attrs import define, field
 from zlib_ng.zlib_ng import crc32
@@ -202,16 +203,29 @@ def prepare(
     return Segment(number, segment_id, path, fd, size_bytes, cipher=cipher)
 
 
-def extend(files: Files, segment: Segment, size_bytes: int) -> None:
-    """Grow an unused segment to `size_bytes`, for a frame that exceeds the usual segment size."""
+def extend(
+    files: Files,
+    segment: Segment,
+    size_bytes: int,
+    with_space: Callable[[Callable[[], None]], None] = operator.call,
+) -> None:
+    """Grow an unused segment to `size_bytes`, for a frame that exceeds the usual segment size.
+
+    `with_space` runs the allocation, and may repeat it. The sync is never repeated [RULES D3].
+    """
     grow = size_bytes - segment.size_bytes
-    if grow > 0:
-        fd = open_fd(files, segment)
+    if grow <= 0:
+        return
+    fd = open_fd(files, segment)
+
+    def allocate() -> None:
         files.allocate(fd, segment.size_bytes, grow)
         for offset in range(files.size(fd), size_bytes, len(ZEROS)):
             write_all(files, fd, [ZEROS[: size_bytes - offset]], offset)
-        sync(files, fd)
-        segment.size_bytes = size_bytes
+
+    with_space(allocate)
+    sync(files, fd)
+    segment.size_bytes = size_bytes
 
 
 def open_fd(files: Files, segment: Segment) -> int:
