@@ -86,14 +86,8 @@ def _verdict(rows: Sequence[Row]) -> str:
 
 def _print_remarks(rows: Sequence[Row]) -> None:
     """Print pending upgrades, divergence, full disks, and why nodes have no leader."""
-    # Only an upgraded node knows of a pending version switch, and the leader may be upgraded last.
-    for row in sorted(rows, key=lambda row: not row.leads):
-        # A node without a leader may have an empty or an old log.
-        if not (found := row.status or {}).get("leaderless_reason") and (
-            said := _switch_text(found)
-        ):
-            say(said)
-            break
+    if said := _pending_switch_text(rows):
+        say(said)
     for said in _divergence_texts(rows):
         say(said, "red", bold=True)
     for row in rows:
@@ -133,7 +127,8 @@ def problems_in(rows: Sequence[Row]) -> list[dict[str, Any]]:
     for row in rows:
         if row.status and row.status.get("role") == "diverged":
             # Its status has no list, and the others forget its divergence when they restart.
-            found.setdefault(("diverged", row.id), *problems(row.status))
+            members = (reporting[0].status or {}).get("members", []) if reporting else []
+            found.setdefault(("diverged", row.id), *problems(row.status | {"members": members}))
     answered = {row.id for row in rows if row.status}
     errors = {row.id: row.error for row in rows if row.id and not row.status}
     leaders = {str(row.status.get("leader")) for row in rows if row.status}
@@ -189,6 +184,23 @@ def _colour(row: Row) -> str | None:
     if row.status is None:
         return "red"
     return "green" if row.leads else None
+
+
+def _pending_switch_text(rows: Sequence[Row]) -> str:
+    """Describe the pending switch that the nodes report, or return "" if there is none."""
+    statuses = [row.status or {} for row in sorted(rows, key=lambda row: not row.leads)]
+    upgraded = (each for each in statuses if "upgrade" in each)
+    furthest = max(upgraded, key=lambda each: each.get("last_applied", 0), default=None)
+    # Only an upgraded node knows of a pending version switch, and the leader may be upgraded last.
+    for status in statuses:
+        # A node without a leader may have an old log, and a lagging one may lack the switch.
+        if status.get("leaderless_reason"):
+            continue
+        if status.get("upgrade") == "ready" and (furthest or {}).get("upgrade") != "ready":
+            continue
+        if said := _switch_text(status):
+            return said
+    return ""
 
 
 def _switch_text(status: dict[str, Any]) -> str:

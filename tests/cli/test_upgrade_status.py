@@ -2,7 +2,8 @@
 
 import pytest
 
-from raft.cli.status import _switch_text
+from raft.cli.all_nodes import Row
+from raft.cli.status import _pending_switch_text, _switch_text
 
 
 @pytest.mark.parametrize("error", [None, "the migration convert() raised KeyError"])
@@ -10,3 +11,12 @@ def test_a_rollback_is_not_promised_after_a_failed_migration(error):
     text = _switch_text({"upgrade": "ready", "upgrades": "manual", "migration_error": error})
     assert "raft upgrade finalize" in text
     assert ("you can roll back" in text) is (error is None)
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.parametrize("upgrade", ["ready", ""])
+def test_a_node_that_has_not_applied_the_switch_offers_no_rollback(upgrade, role):
+    behind = {"role": "follower", "upgrade": "ready", "upgrades": "manual", "last_applied": 5}
+    ahead = behind | {"role": role, "upgrade": upgrade, "last_applied": 9}
+    text = _pending_switch_text([Row("a", "a", behind), Row("b", "b", ahead)])
+    assert ("you can roll back" in text) is (upgrade == "ready")
