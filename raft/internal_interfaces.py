@@ -29,9 +29,9 @@ class IClassMachine(ISchemaStateMachine):
         "The format of the schema in force. Snapshots and backups have it as their version, so "
         "that txraft 0.1 refuses those that it cannot read."
     )
-    has_left_format_1: bool = Attribute(
-        "Set at the switch from the format of txraft 0.1, whose entries may not replay exactly. "
-        "The node clears it when it takes a snapshot."
+    format_switch_index: int = Attribute(
+        "The index of the switch from the format of txraft 0.1, whose entries may not replay "
+        "exactly. The node resets it to 0 when it takes a snapshot."
     )
     record_effects: Callable[[int, bytes, bool], None] = Attribute(
         "Set by the replica. It gets the index of each entry that changes the state, canonical "

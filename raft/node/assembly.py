@@ -241,6 +241,7 @@ def _build_membership(
     node.divergence = DivergenceWatch(context, network, diverged)
     applying, divergence = node.turn.applying, node.divergence
     applying.is_incomparable, applying.is_agreed = divergence.is_incomparable, divergence.is_agreed
+    node.snapshots.is_settled = divergence.is_settled
     node.upgrades = Upgrades(
         context, network, node.waiters, lambda: bool(divergence.dispute), applying.is_undecided
     )

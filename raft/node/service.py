@@ -571,11 +571,11 @@ class RaftService(Service):
     def take_snapshot(self) -> Deferred[int]:
         """Take a snapshot now, and fire with the index up to which the log may be compacted.
 
-        If a snapshot is being taken already, or nothing was applied since the last one, it fires
-        with the index of that snapshot.
+        If a snapshot that covers all applied entries exists or is being taken, it fires with the
+        index of that one.
         """
         self.serving.check_thread()
-        return self.components.snapshots.take() if self.serves else fail(self.not_running())
+        return self.components.snapshots.take_current() if self.serves else fail(self.not_running())
 
     def backup(self, path: str, timeout: float = BACKUP_SECONDS) -> Deferred[BackupMeta]:
         """Write a backup of the current state to the new file `path`, and fire once it is durable.

@@ -164,7 +164,7 @@ class ObjectMachine:
         self.validators = describe_validators({it.stored_name: it.types[-1] for it in plan.fields})
         needs_format_2 = plan.migrations or any(each.is_hidden for each in plan.fields)
         self.compatible_schema = b"" if needs_format_2 else plan.schema.in_format(1).encode()
-        self.has_left_format_1 = False
+        self.format_switch_index = 0
         self.record_effects: Callable[[int, bytes, bool], None] = lambda *_: None
         self.context: Context | None = None
         self.active: Schema = plan.schema
@@ -309,7 +309,7 @@ class ObjectMachine:
         if before.format < after.format and not is_first:
             # The nodes have not compared what the commands under format 1 wrote.
             effects += self._state.checksum(self._tolerated)
-            self.has_left_format_1 = True
+            self.format_switch_index = 0 if context is None else context.index
         if context is not None and effects:
             self.record_effects(context.index, effects, True)
 

@@ -8,10 +8,12 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, timezone
 from functools import cached_property
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 from attrs import Factory, define, field, frozen
+from twisted.internet.defer import Deferred
 
 from raft import IStateMachine
 from raft.cli.all_nodes import Row
@@ -237,23 +239,40 @@ def test_an_idle_node_takes_that_snapshot_once_another_has_ended(monkeypatch):
         assert snapshot_indexes(cluster) == [cluster.nodes["n1"].replica.last_applied]
 
 
-@pytest.mark.parametrize("is_alone", [False, True])
-def test_a_node_that_has_stopped_before_that_snapshot_takes_it_at_its_start(is_alone, monkeypatch):
+def test_a_node_that_has_stopped_before_that_snapshot_takes_it_later(monkeypatch):
     with in_format_1(Till, monkeypatch) as cluster:
         cluster.write(SELL)
         late = cluster.follower
         cluster.nodes[late].snapshots.is_taking = True
         switch(cluster, monkeypatch)
-        others = [id for id in cluster.nodes if id != late and is_alone]
-        for id in others:
-            cluster.crash(id)
         cluster.install(late)
+        cluster.write(SELL)
         cluster.advance(3)
         assert min(snapshot_indexes(cluster)) > 0
-        for id in others:
-            cluster.install(id)
-        cluster.write(SELL)
         assert (cluster.failures(), cluster.read(["takings"])) == ({}, 500)
+
+
+def test_nodes_that_differ_at_the_switch_keep_their_logs(monkeypatch):
+    with in_format_1(Nonces, monkeypatch) as cluster:
+        cluster.write(["add"])
+        switch(cluster, monkeypatch)
+        assert (cluster.problems(), snapshot_indexes(cluster)) == (["disputed"], [0, 0, 0])
+
+
+def test_a_requested_snapshot_covers_what_was_applied_since_another_began():
+    with Deployment(Till, nodes=1) as cluster:
+        cluster.write(SELL)
+        node = cluster.nodes["n1"]
+        held, call = Deferred(), node.snapshots.threads.call
+        node.snapshots.threads = SimpleNamespace(
+            call=lambda *it: held.addCallback(lambda _: call(*it))
+        )
+        first = node.take_snapshot()
+        cluster.write(SELL)
+        wanted, second = node.replica.last_applied, node.take_snapshot()
+        node.snapshots.threads = call.__self__
+        held.callback(None)
+        assert cluster.run(first) < wanted == cluster.run(second)
 
 
 def test_a_new_cluster_takes_no_snapshot_at_its_first_schema():
@@ -278,6 +297,7 @@ def test_the_status_names_only_the_divergence_of_a_node_that_has_started_again(m
         statuses = {id: node.status() for id, node in cluster.nodes.items()} | {wrong: stopped}
         found = problems_in([Row(id, id, status) for id, status in statuses.items()])
         assert [each["kind"] for each in found if each["node"] == wrong] == ["diverged"]
+        assert "ADDRESS" not in found[0]["remedy"][-1]["run"]
 
 
 def test_the_first_schema_has_one_digest_also_after_an_empty_snapshot_of_txraft_0_1():

@@ -95,6 +95,8 @@ class Snapshots:
     failed_count: int = 0
     last_error: str = ""
     """The error of the last attempt to take a snapshot, or "" if it succeeded."""
+    is_settled: Callable[[int], bool] = bool
+    """Returns whether a comparison of digests has ruled out a dispute about an entry."""
     sending: SendingSnapshots = field(init=False)
     receiving: Receiving = field(init=False)
     installing: Installing = field(init=False)
@@ -125,11 +127,14 @@ class Snapshots:
     def is_log_unverifiable(self) -> bool:
         """Whether a snapshot is due because a starting node could not verify the log.
 
-        That is so after a class's switch from format 1, and for other machines after a restore.
+        That is so after a class's switch from format 1, and for other machines after a restore. The
+        nodes must first agree on the state after that switch: until then, a skip or a lagging node
+        may need the entries before it.
         """
         replica = self.context.replica
         if replica.class_machine is not None:
-            return replica.class_machine.has_left_format_1
+            index = replica.class_machine.format_switch_index
+            return bool(index) and self.is_settled(index)
         return replica.restorations.has_ended and not replica.is_durable
 
     def consider(self, last_applied: int) -> None:
@@ -143,8 +148,8 @@ class Snapshots:
             return
         if machine is None:
             restorations.has_ended = False
-        else:
-            machine.has_left_format_1 = False
+        elif is_unverified:
+            machine.format_switch_index = 0
         if machine is not None and not machine.active_schema:
             # Such a snapshot would not say by which rules the entries behind it are applied.
             return
@@ -173,6 +178,11 @@ class Snapshots:
             self.is_taking = True
             Deferred.fromCoroutine(self._take()).addBoth(self._taken)
         return asker
+
+    def take_current(self) -> Deferred[int]:
+        """Like `take`, but take another snapshot if the one in progress lacks applied entries."""
+        wanted = self.context.replica.last_applied
+        return self.take().addCallback(lambda index: index if index >= wanted else self.take())
 
     def take_anew(self) -> None:
         """Replace the newest snapshot, which is damaged.
