@@ -381,42 +381,6 @@ def test_a_full_disk_is_told_with_its_reason_and_tried_again(writer, call, code)
     assert writer.spare is not None
 
 
-def fail_in(writer, call):
-    def fault(made, number):
-        if made == call:
-            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-
-    writer.files.fault = fault
-
-
-def test_an_entry_that_is_larger_than_the_spare_segment_waits_for_space(writer):
-    while writer.tidy():
-        pass
-    waits = []
-
-    def wait_for_space():
-        waits.append(writer.full)
-        if len(waits) == 3:
-            writer.files.fault = None
-        return True
-
-    fail_in(writer, "allocate")
-    writer.wait_for_space = wait_for_space
-    writer.write(entries(3 * SEGMENT_BYTES))
-    while writer.tidy():
-        pass
-    assert (waits, writer.full, found(writer).next_index) == ([True] * 3, False, 2)
-
-
-def test_the_sync_of_an_extended_segment_is_not_repeated(writer):
-    while writer.tidy():
-        pass
-    fail_in(writer, "fdatasync")
-    writer.wait_for_space = lambda: pytest.fail("it waits for space")
-    with pytest.raises(OSError, match=os.strerror(errno.ENOSPC)):
-        writer.write(entries(3 * SEGMENT_BYTES))
-
-
 @pytest.mark.parametrize(
     ("call", "code"),
     [("allocate", errno.EIO), ("unlink", errno.ENOSPC), ("sync_directory", errno.EIO)],

@@ -28,12 +28,11 @@ newer file.
 from __future__ import annotations
 
 import contextlib
-import operator
 import os
 import re
 import secrets
 import struct
-from collections.abc import Callable, Generator
+from collections.abc import Generator
 
 from attrs import define, field
 from zlib_ng.zlib_ng import crc32
@@ -203,29 +202,16 @@ def prepare(
     return Segment(number, segment_id, path, fd, size_bytes, cipher=cipher)
 
 
-def extend(
-    files: Files,
-    segment: Segment,
-    size_bytes: int,
-    with_space: Callable[[Callable[[], None]], None] = operator.call,
-) -> None:
-    """Grow an unused segment to `size_bytes`, for a frame that exceeds the usual segment size.
-
-    `with_space` runs the allocation, and may repeat it. The sync is never repeated [RULES D3].
-    """
+def extend(files: Files, segment: Segment, size_bytes: int) -> None:
+    """Grow an unused segment to `size_bytes`, for a frame that exceeds the usual segment size."""
     grow = size_bytes - segment.size_bytes
-    if grow <= 0:
-        return
-    fd = open_fd(files, segment)
-
-    def allocate() -> None:
+    if grow > 0:
+        fd = open_fd(files, segment)
         files.allocate(fd, segment.size_bytes, grow)
         for offset in range(files.size(fd), size_bytes, len(ZEROS)):
             write_all(files, fd, [ZEROS[: size_bytes - offset]], offset)
-
-    with_space(allocate)
-    sync(files, fd)
-    segment.size_bytes = size_bytes
+        sync(files, fd)
+        segment.size_bytes = size_bytes
 
 
 def open_fd(files: Files, segment: Segment) -> int:

@@ -256,11 +256,18 @@ class LogWriter:
     def roll(self, size_bytes: int) -> None:
         """Switch to the spare segment, and make sure that a body of `size_bytes` fits into it.
 
-        This blocks while the disk has no space to prepare a spare, or to extend it. The segment's
-        first frame is written too, with the hard state and the latest snapshot mark.
+        If there is no spare, one is prepared first, which may block while the disk is full. The
+        segment's first frame is written too, with the hard state and the latest snapshot mark.
         """
         while self.spare is None:
-            self._with_space(self._prepare)
+            try:
+                self._prepare()
+            except OSError as error:
+                if error.errno not in NO_SPACE:
+                    raise
+                self._record_full(error)
+                if not self.wait_for_space():
+                    raise
         term = self.term_at(self.segment_index.next_index - 1)
         opening = [
             encode_segment(self.segment_index.next_index, term),
@@ -269,7 +276,7 @@ class LogWriter:
         if self.segment_index.mark is not None:
             opening.append(encode_mark(self.segment_index.mark, How.REPEATED))
         needed = HEADER_BLOCK_BYTES + sum(map(len, opening)) + self.added_bytes + size_bytes
-        segments.extend(self.files, self.spare, needed + 2 * frames.HEADER_BYTES, self._with_space)
+        segments.extend(self.files, self.spare, needed + 2 * frames.HEADER_BYTES)
         with self.lock:
             if self.segment_index.segments:
                 self.reader.retire(self.segment)
@@ -277,18 +284,6 @@ class LogWriter:
         self.spare = None
         self.offset = HEADER_BLOCK_BYTES
         self._write_frame(opening)
-
-    def _with_space(self, allocate: Callable[[], None]) -> None:
-        """Call `allocate`, and repeat it for as long as the disk is full [RULES D4]."""
-        while True:
-            try:
-                return allocate()
-            except OSError as error:
-                if error.errno not in NO_SPACE:
-                    raise
-                self._record_full(error)
-                if not self.wait_for_space():
-                    raise
 
     def close(self) -> None:
         """Close all files; remove the segment that was being prepared."""
