@@ -109,12 +109,7 @@ class Applying:
         if context.settings.hold:
             self._answer_committed()
             return
-        if skips.named or replica.stops_on_error:
-            end = skips.prepare_apply(replica, self._safe_end())
-        if skips.announced:
-            end = self._before_announced_skip(end)
-        if replica.class_machine is not None:
-            end = self._before_doubtful_switch(end)
+        end = self._before_possible_skips(end)
         self._apply(end, deadline)
         if not context.turns.is_open:
             # The state machine has stopped the node from within `apply`.
@@ -136,6 +131,17 @@ class Applying:
         may_go_on = last_applied + 1 < end and not replica.restorations.is_waiting
         if (may_go_on and not self.awaits_majority()) or reads.queued or released or is_working:
             context.turns.schedule()
+
+    def _before_possible_skips(self, end: int) -> int:
+        """Prepare the known skips, and return `end` or the first entry that may yet be skipped."""
+        replica, skips = self.context.replica, self.log.encoding.skips
+        if skips.named or replica.stops_on_error:
+            end = skips.prepare_apply(replica, self._safe_end())
+        if skips.announced:
+            end = self._before_announced_skip(end)
+        if replica.class_machine is not None:
+            end = self._before_doubtful_switch(end)
+        return end
 
     def _safe_end(self) -> int:
         """Return the exclusive end of the entries that are safe to apply now.
