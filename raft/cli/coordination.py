@@ -37,7 +37,8 @@ def connect(cluster: Cluster) -> Iterator[BlockingClient]:
     with cluster.connect() as client:
         if usage_of(client) is None:
             raise click.ClickException(
-                'this needs a cluster with machine = "coordination", or with a Coordinated class'
+                'this needs a cluster with machine = "coordination", or with a Coordinated class; '
+                "during an upgrade to such a class, `raft status` says what the switch waits for"
             )
         yield client
 

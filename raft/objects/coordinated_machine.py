@@ -306,7 +306,7 @@ class CoordinatedMachine(ObjectMachine):
             stops = isinstance(error, (*LOCAL_ERRORS, NodeFailed))
             if stops and not isinstance(error, CommandError):
                 raise
-            return self._timer_failed(name, error, context)
+            return self._timer_failed(name, command[0], error, context)
         finally:
             self._batches.record(command[0], is_retry, began, self._clock())
         return True
@@ -316,7 +316,7 @@ class CoordinatedMachine(ObjectMachine):
         self.timers.cancel(name)
         self._run_command(*named_call(command, self._commands, "command"))
 
-    def _timer_failed(self, name: str, error: Exception, context: Context) -> Value:
+    def _timer_failed(self, name: str, method: str, error: Exception, context: Context) -> Value:
         """End a timer whose command raised a `Refusal`, or else schedule a retry.
 
         Returns the error's reason or class name, which becomes the entry's result.
@@ -331,7 +331,9 @@ class CoordinatedMachine(ObjectMachine):
             self._atomically(context, self.timers.failed, name, reason, context.time)
             if not isinstance(error, CommandError):
                 self.record_exception(context.index, error)
-            place = where(error, OWN_FILES)
+            if (place := where(error, OWN_FILES)).startswith(OWN_FILES):
+                # Jobs are checked against the limits after the command has returned.
+                place = f"the command {method}"
             problem = f"failed with {reason}{safe_detail(error)} in {place}"
             if reason == "unknown-command":
                 problem = "has a retired command; cancel it, or bring that command back"

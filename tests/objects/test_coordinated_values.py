@@ -386,6 +386,31 @@ def test_the_log_says_what_to_do_about_a_timer_of_a_retired_command(logged_texts
     assert any("'failing' has a retired command; cancel it" in each for each in logged_texts)
 
 
+def test_the_log_names_the_command_and_the_limit_at_which_a_timer_fails(logged_texts):
+    @define
+    class Mailer(Coordinated):
+        @command
+        def start(self) -> None:
+            self.start_timer("a", 0, self.many)
+            self.start_timer("b", 0, self.large)
+
+        @command
+        def many(self) -> None:
+            for number in range(129):
+                self.enqueue("mail", number)
+
+        @command
+        def large(self) -> None:
+            self.enqueue("mail", "x" * 300_000)
+
+    with Deployment(Mailer) as cluster:
+        cluster.write(["start"])
+        cluster.advance(2)
+    log = "\n".join(logged_texts)
+    assert "'a' failed with full (operations) in the command many;" in log
+    assert "'b' failed with full (value_bytes) in the command large;" in log
+
+
 @pytest.mark.parametrize("copied", [copy.copy, copy.deepcopy])
 def test_a_copy_of_a_table_is_no_part_of_the_state(copied):
     @define
