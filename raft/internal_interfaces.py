@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from typing import Final
 
 from zope.interface import Attribute, Interface
 
 from raft.errors import BadConfiguration
 from raft.interfaces import Context, ISchemaStateMachine, Value
+
+NO_CALL: Final = 'expected ["name", {"argument": value}]'
+"""The detail with which a class refuses a request of another form, as those of coordination."""
 
 
 class IClassMachine(ISchemaStateMachine):

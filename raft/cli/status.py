@@ -193,8 +193,10 @@ def _pending_switch_text(rows: Sequence[Row]) -> str:
     furthest = max(upgraded, key=lambda each: each.get("last_applied", 0), default=None)
     # Only an upgraded node knows of a pending version switch, and the leader may be upgraded last.
     for status in statuses:
-        # A node without a leader may have an old log, and a lagging one may lack the switch.
-        if status.get("leaderless_reason"):
+        # A leaderless node may have an old log, and a held or lagging one may lack the switch.
+        if status.get("leaderless_reason") or status.get("machine_held"):
+            continue
+        if status.get("last_applied", 0) < status.get("checkpoint_index", 0):
             continue
         if status.get("upgrade") == "ready" and (furthest or {}).get("upgrade") != "ready":
             continue

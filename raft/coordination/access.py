@@ -29,6 +29,7 @@ from raft.errors import (
     SessionExpired,
     Timeout,
 )
+from raft.internal_interfaces import NO_CALL
 from raft.runtime.monotonic_reactor import MonotonicReactor
 from raft.runtime.rate_limited_log import RateLimitedLog
 
@@ -60,6 +61,8 @@ def typed(error: CommandError) -> RaftError:
         return LeaseLost(error.detail)
     if error.reason == "history-gone":
         return HistoryGone(int(error.detail))
+    if error.reason in ("unknown-command", "unknown-query") or error.detail == NO_CALL:
+        return CommandError(error.reason, "no Coordinated class is in force; see `raft status`")
     return LimitReached(error.detail) if error.reason == "full" else error
 
 

@@ -30,7 +30,6 @@ from raft.objects.values import (
 )
 
 BAD_ARGUMENT: Final = "bad-argument"
-NO_CALL: Final = 'expected ["name", {"argument": value}]'
 _REFUSED_NAME: Final = re.compile(r"\w+\((\w+)\) does not fit")
 _LEFT_OUT: Final = object()
 

@@ -21,11 +21,11 @@ from zope.interface import implementer
 from raft import interfaces
 from raft.errors import BadConfiguration, CommandError, NodeFailed
 from raft.interfaces import Context, Value
-from raft.internal_interfaces import IClassMachine, MigrationFailed, NewerState
+from raft.internal_interfaces import NO_CALL, IClassMachine, MigrationFailed, NewerState
 from raft.machines.slices import unpacked
 from raft.objects import changes, class_checks, format_1, migrations
 from raft.objects.attributes import Attributes
-from raft.objects.calls import BAD_ARGUMENT, NO_CALL
+from raft.objects.calls import BAD_ARGUMENT
 from raft.objects.changes import ChangeLog
 from raft.objects.methods import Refusal
 from raft.objects.plan import Operation, plan_of

@@ -36,7 +36,8 @@ from raft.errors import (
     Timeout,
 )
 from raft.interfaces import Value
-from raft.objects.calls import NO_CALL, Call
+from raft.internal_interfaces import NO_CALL
+from raft.objects.calls import Call
 from raft.objects.changes import QUERY, Change
 from raft.objects.coordinated import Coordinated
 from raft.objects.methods import Remote, ReturnsCoroutines, ReturnsDeferreds

@@ -20,3 +20,9 @@ def test_a_node_that_has_not_applied_the_switch_offers_no_rollback(upgrade, role
     ahead = behind | {"role": role, "upgrade": upgrade, "last_applied": 9}
     text = _pending_switch_text([Row("a", "a", behind), Row("b", "b", ahead)])
     assert ("you can roll back" in text) is (upgrade == "ready")
+
+
+@pytest.mark.parametrize("reason", [{"machine_held": True}, {"checkpoint_index": 12}])
+def test_no_rollback_is_offered_while_all_nodes_have_their_log_still_to_apply(reason):
+    status = {"role": "leader", "upgrade": "ready", "upgrades": "manual", "last_applied": 8}
+    assert _pending_switch_text([Row("a", "a", status | reason)]) == ""

@@ -218,6 +218,18 @@ def test_a_lock_is_lost_with_the_restore_of_a_backup_without_coordination(tmp_pa
         assert [theatre.run(hall.holder(seat)) for seat in ("A1", "A2")] == ["Ada", None]
 
 
+def test_coordination_names_the_cause_while_no_coordinated_class_is_in_force(tmp_path, monkeypatch):
+    backup = backup_of(PlainHall, ["reserve", {"seat": "A1", "name": "Ada"}], tmp_path)
+    with Theatre() as theatre:
+        waiting = theatre.locks.queue("mail").get()
+        theatre.advance(1)
+        monkeypatch.setattr(Upgrades, "may_switch", False)
+        theatre.run(theatre.caller.restore(backup, replace=True))
+        for call in waiting, theatre.locks.queue("mail").put(1), theatre.locks.get("key"):
+            with pytest.raises(CommandError, match="no Coordinated class is in force"):
+                theatre.run(call)
+
+
 def test_a_timeout_is_kept_until_it_is_reset(theatre):
     hold = theatre.run(theatre.locks.lock("import").acquire())
     hasty = theatre.hall.using(timeout=1e-6).using(holding=hold)

@@ -20,7 +20,7 @@ from twisted.python.failure import Failure
 
 from raft.core import events as ev
 from raft.core import outputs as out
-from raft.errors import NodeStopped, NotFound, Overloaded
+from raft.errors import NodeStopped, NotFound, Overloaded, RestoreInProgress
 from raft.formats.records import Kind, encode_sessions
 from raft.node.context import NodeContext
 from raft.node.log.node_log import NodeLog
@@ -216,7 +216,7 @@ class Snapshots:
         self.last_error, self._open = "", None
         if self.context.replica.restorations.is_waiting:
             self.context.turns.schedule()
-        if isinstance(result, Failure):
+        if isinstance(result, Failure) and not result.check(RestoreInProgress):
             if result.check(CancelledError):
                 result = Failure(NodeStopped())
             self.failed_count += 1

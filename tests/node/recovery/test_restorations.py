@@ -220,6 +220,7 @@ async def test_a_client_that_dies_midway_holds_up_snapshots_for_a_while_only(
     with pytest.raises(RestoreInProgress):
         own.begin(b"2" * 16, meta_bytes, True)
     assert isinstance(await outcome(node.take_snapshot()), RestoreInProgress)
+    assert "cannot take a snapshot" not in str(node.status()["problems"])
     with pytest.raises(RestoreAbandoned):
         await own.chunk(b"2" * 16, 0, b"some", 3.0)
     for id, chunk in ((b"1", b"x"), (b"1" * 16, b""), (b"1" * 16, b"x" * (1 << 19))):
