@@ -94,7 +94,8 @@ async def _await_version_2(access: Access) -> None:
     """
     for _ in range(SWITCH_TRIES):
         status: dict[str, Any] = await access.client.leader_status()
-        if status["machine_version"] >= 2:
+        # A Coordinated class has cron timers from the start, and its version is another number.
+        if status["machine_version"] >= 2 or status.get("timer_count") is not None:
             return
         if status["machine_versions"][-1] < 2:
             break

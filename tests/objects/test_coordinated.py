@@ -230,6 +230,11 @@ def test_coordination_names_the_cause_while_no_coordinated_class_is_in_force(tmp
                 theatre.run(call)
 
 
+def test_a_wrong_operation_of_a_cron_timer_is_not_blamed_on_the_version(theatre):
+    with pytest.raises(CommandError, match=r'expected \["put", queue, value'):
+        theatre.run(theatre.locks.schedule("report", cron="0 9 * * *", operation=["put", "mail"]))
+
+
 def test_a_timeout_is_kept_until_it_is_reset(theatre):
     hold = theatre.run(theatre.locks.lock("import").acquire())
     hasty = theatre.hall.using(timeout=1e-6).using(holding=hold)

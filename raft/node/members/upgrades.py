@@ -195,6 +195,8 @@ class Upgrades:
 
     def _obstacle(self) -> str:
         found, id = self.handshakes(), self.context.id
+        if self.is_disputed():
+            return "the states of the nodes differ; remove no member, and see raft status"
         if others := self._with_other_code(found):
             return f"{', '.join(others)} and {id} run different code; upgrade all members first"
         missing = sorted(self.context.server.configuration.ids - {id, *found})
