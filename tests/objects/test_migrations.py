@@ -1398,6 +1398,15 @@ def test_a_dispute_ends_the_wait_although_a_voter_is_frozen():
         assert outcome == [None]
 
 
+def test_finalize_does_not_advise_removing_the_voter_that_would_decide_a_dispute():
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        migrate_under_writes(hotel, Renamed, Corrected)
+        hotel.crash(hotel.follower)
+        hotel.advance(20)
+        with pytest.raises(Refused, match="differ; remove no member"):
+            hotel.run(hotel.caller.finalize_upgrade())
+
+
 def test_a_leader_in_a_dispute_is_not_set_aside_before_its_removal_is_done():
     with Deployment(Hotel, nodes=2, upgrades="manual") as hotel:
         migrate_under_writes(hotel, Corrected, Renamed)
