@@ -67,11 +67,13 @@ def migrations_of(kind: Any) -> dict[int, Any]:
     found: dict[int, Any] = {}
     for name, member in inspect.getmembers_static(kind, _is_marked):
         version, path = getattr(member, _VERSION), f"{kind.__name__}.{name}()"
-        is_plain = inspect.isfunction(member) and not (
-            inspect.iscoroutinefunction(member) or inspect.isgeneratorfunction(member)
+        is_plain = inspect.isfunction(member) and not _is_lazy(
+            inspect.unwrap(member, stop=_is_lazy)
         )
         if not is_plain or len(inspect.signature(member).parameters) != 1:
-            raise BadConfiguration(f"{path}: a migration is a plain method without arguments")
+            raise BadConfiguration(
+                f"{path}: a migration is a plain method without arguments, `yield` or `async`"
+            )
         if version > kind._version:
             raise BadConfiguration(f"{path}: write `version={version}` in the class statement")
         if version in found:
@@ -89,6 +91,12 @@ def migrations_of(kind: Any) -> dict[int, Any]:
             "body of the class"
         )
     return dict(sorted(found.items()))
+
+
+def _is_lazy(function: Any) -> bool:
+    """Return whether calling `function` does not run its body, which a decorator may conceal."""
+    tests = inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction
+    return any(test(function) for test in tests)
 
 
 def _check_hidden(kind: Any, found: Mapping[int, Any]) -> None:

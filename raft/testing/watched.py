@@ -47,6 +47,8 @@ class WallClock:
         }
         for name in ("gmtime", "localtime", "ctime"):
             self._false[name] = self._shifted(_REAL[name], now)
+        self._false = {name: self._while_entered(name, each) for name, each in self._false.items()}
+        self._is_entered = False
         homes = [time.__dict__, *_homes(machine)]
         self._places = [
             (home, key, name)
@@ -60,11 +62,17 @@ class WallClock:
     def _shifted(real: Callable[[float], Any], now: Callable[[], float]) -> Callable[..., Any]:
         return lambda seconds=None: real(now() if seconds is None else seconds)
 
+    def _while_entered(self, name: str, false: Callable[..., Any]) -> Callable[..., Any]:
+        # A module that is first imported within a command may keep the function for good.
+        return lambda *args: (false if self._is_entered else _REAL[name])(*args)
+
     def __enter__(self) -> None:
+        self._is_entered = True
         for home, key, name in self._places:
             home[key] = self._false[name]
 
     def __exit__(self, *_: object) -> None:
+        self._is_entered = False
         for home, key, name in self._places:
             home[key] = _REAL[name]
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import functools
 import gc
 import itertools
 import json
@@ -1767,8 +1768,8 @@ def test_a_migration_whose_body_does_not_run_fails(hotel):
     @define
     class Lazy(Hotel, version=2, retired=["guests", "add"]):
         @migration(2)
-        async def move_guests(self):
-            yield
+        def move_guests(self):
+            return (each for each in self.guests)
 
     roll_out(hotel, Lazy)
     hotel.advance(5)
@@ -1848,6 +1849,28 @@ class StrictUser:
 @frozen
 class LooseUser:
     email: str | None = field(validator=validators.optional(validators.instance_of(str)))
+
+
+def test_a_migration_whose_body_would_never_run_is_refused_under_a_decorator_too():
+    def generator(self):
+        yield
+
+    async def coroutine(self): ...
+
+    async def asynchronous_generator(self):
+        yield
+
+    for body in generator, coroutine, asynchronous_generator:
+
+        @define
+        class Lazy(Hotel, version=2):
+            @migration(2)
+            @functools.wraps(body)
+            def move(self):
+                self.move.__wrapped__(self)
+
+        with pytest.raises(BadConfiguration, match="`yield` or `async`"):
+            Deployment(Lazy, nodes=1)
 
 
 def test_a_blocking_proxy_refuses_an_asynchronous_client():

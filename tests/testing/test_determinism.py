@@ -21,7 +21,7 @@ from raft.interfaces import Context, IVersionedStateMachine, Value
 from raft.machines.slices import packed
 from raft.testing import MachineFault, SimCluster, check_determinism
 from raft.testing.named import name_of
-from raft.testing.watched import States
+from raft.testing.watched import States, WallClock
 from tests import planted_machines as planted
 from tests.planted_machines import Jobs
 
@@ -255,3 +255,10 @@ def test_rows_in_another_order_are_the_same_state_although_their_slices_have_oth
     assert not States().differ(one, snapshot(["a", "long"], ["b", "longer"]))
     assert not States().differ(b"\4\0\0\0\7\0\0\0", b"\7\0\0\0\4\0\0\0")
     assert States().differ(one, snapshot(["a", "long"], ["c", "longer"]))
+
+
+def test_a_module_that_is_imported_within_a_command_keeps_no_false_clock():
+    with WallClock(lambda: 5.0):
+        imported = time.time
+        assert imported() == 5.0
+    assert time.time() <= imported()
