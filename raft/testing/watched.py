@@ -63,7 +63,7 @@ class WallClock:
         return lambda seconds=None: real(now() if seconds is None else seconds)
 
     def _while_entered(self, name: str, false: Callable[..., Any]) -> Callable[..., Any]:
-        # A module that is first imported within a command may keep the function for good.
+        # A module that is first imported within a command may keep the function permanently.
         return lambda *args: (false if self._is_entered else _REAL[name])(*args)
 
     def __enter__(self) -> None:
