@@ -10,6 +10,7 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable, Iterator
+from threading import get_ident
 from typing import Any, Final
 
 from attrs import Factory, define, frozen
@@ -30,29 +31,46 @@ _REAL: Final[dict[str, Any]] = {
 _NANOSECONDS: Final = 1_000_000_000
 
 
+@frozen(eq=False)
+class _FalseFunction:
+    """Replaces a function of `time` while the current thread has entered `clock`.
+
+    A module that is first imported within a command may keep it permanently. It is an object, so
+    that it does not become a method as a class attribute.
+    """
+
+    clock: WallClock
+    real: Callable[..., Any]
+    false: Callable[..., Any]
+
+    def __call__(self, *args: object) -> Any:
+        return (self.false if self.clock.thread == get_ident() else self.real)(*args)
+
+
 class WallClock:
     """A context manager that makes the `time` functions return `now()`, in seconds since 1970.
 
     Functions imported by name from `time` are also patched, in the modules that define the class of
-    `machine` and its bases. `datetime.now()` cannot be patched, but its microseconds differ between
-    nodes anyway.
+    `machine` and its bases. One that the test has patched itself is left alone. `datetime.now()`
+    cannot be patched, but its microseconds differ between nodes anyway.
+
+    Attributes:
+        thread: the identifier of the thread that has entered it. Other threads see the real time.
     """
 
     def __init__(self, now: Callable[[], float], machine: object = None) -> None:
-        self._false: dict[str, Any] = {
+        false: dict[str, Any] = {
             "time": now,
             "monotonic": now,
             "time_ns": lambda: int(now() * _NANOSECONDS),
             "monotonic_ns": lambda: int(now() * _NANOSECONDS),
         }
         for name in ("gmtime", "localtime", "ctime"):
-            self._false[name] = self._shifted(_REAL[name], now)
-        self._false = {name: self._while_entered(name, each) for name, each in self._false.items()}
-        self._is_entered = False
-        homes = [time.__dict__, *_homes(machine)]
+            false[name] = self._shifted(_REAL[name], now)
+        self.thread: int | None = None
         self._places = [
-            (home, key, name)
-            for home in homes
+            (home, key, _FalseFunction(self, real, false[name]))
+            for home in [time.__dict__, *_homes(machine)]
             for key, value in home.items()
             for name, real in _REAL.items()
             if value is real
@@ -62,19 +80,17 @@ class WallClock:
     def _shifted(real: Callable[[float], Any], now: Callable[[], float]) -> Callable[..., Any]:
         return lambda seconds=None: real(now() if seconds is None else seconds)
 
-    def _while_entered(self, name: str, false: Callable[..., Any]) -> Callable[..., Any]:
-        # A module that is first imported within a command may keep the function permanently.
-        return lambda *args: (false if self._is_entered else _REAL[name])(*args)
-
     def __enter__(self) -> None:
-        self._is_entered = True
-        for home, key, name in self._places:
-            home[key] = self._false[name]
+        self.thread = get_ident()
+        for home, key, function in self._places:
+            if home.get(key) is function.real:
+                home[key] = function
 
     def __exit__(self, *_: object) -> None:
-        self._is_entered = False
-        for home, key, name in self._places:
-            home[key] = _REAL[name]
+        self.thread = None
+        for home, key, function in self._places:
+            if home.get(key) is function:
+                home[key] = function.real
 
 
 def _homes(machine: object) -> list[dict[str, Any]]:

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -262,3 +263,17 @@ def test_a_module_that_is_imported_within_a_command_keeps_no_false_clock():
         imported = time.time
         assert imported() == 5.0
     assert time.time() <= imported()
+    assert type("Cache", (), {"clock": imported})().clock() > 5.0
+
+
+def test_other_threads_see_the_real_clock():
+    with WallClock(lambda: 5.0), ThreadPoolExecutor(1) as pool:
+        assert pool.submit(time.time).result() > 5.0
+
+
+def test_the_false_clock_leaves_a_patch_of_the_test_in_place(monkeypatch):
+    clock = WallClock(lambda: 5.0)
+    monkeypatch.setattr(time, "time", lambda: 7.0)
+    with clock:
+        assert (time.time(), time.monotonic()) == (7.0, 5.0)
+    assert time.time() == 7.0
