@@ -67,12 +67,12 @@ def migrations_of(kind: Any) -> dict[int, Any]:
     found: dict[int, Any] = {}
     for name, member in inspect.getmembers_static(kind, _is_marked):
         version, path = getattr(member, _VERSION), f"{kind.__name__}.{name}()"
-        is_plain = inspect.isfunction(member) and not _is_lazy(
-            inspect.unwrap(member, stop=_is_lazy)
-        )
+        inner = inspect.unwrap(member, stop=_is_lazy)
+        is_plain = inspect.isfunction(member) and inspect.isfunction(inner) and not _is_lazy(inner)
         if not is_plain or len(inspect.signature(member).parameters) != 1:
             raise BadConfiguration(
-                f"{path}: a migration is a plain method without arguments, `yield` or `async`"
+                f"{path}: a migration is a plain method without arguments, `yield` or `async`. A "
+                "decorator on it must return a function, with functools.wraps"
             )
         if version > kind._version:
             raise BadConfiguration(f"{path}: write `version={version}` in the class statement")

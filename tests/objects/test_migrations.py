@@ -1873,6 +1873,19 @@ def test_a_migration_whose_body_would_never_run_is_refused_under_a_decorator_too
             Deployment(Lazy, nodes=1)
 
 
+def test_the_refusal_of_a_migration_names_its_decorator():
+    def body(self): ...
+
+    @define
+    class Decorated(Hotel, version=2):
+        @migration(2)
+        @functools.wraps(functools.partial(body))
+        def move(self): ...
+
+    with pytest.raises(BadConfiguration, match="A decorator on it must return a function"):
+        Deployment(Decorated, nodes=1)
+
+
 def test_a_blocking_proxy_refuses_an_asynchronous_client():
     class Remote(BlockingProxy, Hotel): ...
 
