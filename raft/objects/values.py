@@ -458,10 +458,16 @@ def plain_of(value: object, path: str, depth: int) -> Any:
         if (normal := _NORMAL.get(type(value))) is not None:
             value = normal(value, path)
         try:
+            if isinstance(value, int | str):
+                msgspec.msgpack.encode(value)
             return bytes(value) if isinstance(value, _BUFFERS) else to_plain(value)
         except TypeError as error:
             text = f"{path}: a {type(value).__name__} is no plain value, so convert it"
             raise BadValue(text) from error
+        except OverflowError as error:
+            raise BadValue(f"{path}: an int exceeds 64 bits; pass it as a string") from error
+        except UnicodeError as error:
+            raise BadValue(f"{path}: a string has a lone surrogate; pass it as bytes") from error
     if depth < 1:
         raise BadValue(f"{path}: its lists and dicts nest too deeply; pass it as a string")
     if not isinstance(value, dict):

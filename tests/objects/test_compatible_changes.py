@@ -376,6 +376,12 @@ def test_a_job_of_an_unknown_type_is_refused_by_name():
         plain_of([Safe("text")], "a job", 3)
 
 
+@pytest.mark.parametrize(("value", "text"), [(2**64, "64 bits"), ("\ud800", "lone surrogate")])
+def test_a_job_that_cannot_be_encoded_is_refused_with_the_cause(value, text):
+    with pytest.raises(BadValue, match=f"a job: .*{text}"):
+        plain_of({"id": value}, "a job", 3)
+
+
 def test_an_empty_tuple_beside_a_limit_is_refused_like_any_fixed_tuple():
     annotation = "tuple[()] | Annotated[int, Meta(le=1)]"
     with pytest.raises(BadConfiguration, match="msgspec"):
