@@ -130,7 +130,7 @@ def hints_of(of: Any, path: str) -> dict[str, Any]:
     except (NameError, TypeError, AttributeError) as error:
         raise BadConfiguration(
             f"{path}: an annotation cannot be resolved ({error}); define or import its types at "
-            "the top level of the module"
+            "the top level of the module, and give no member of the class the name of one"
         ) from error
 
 
