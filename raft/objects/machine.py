@@ -59,7 +59,6 @@ class _Callable:
     """
 
     operation: Operation
-    function: Any
     arguments: Shape
     strict: Any
     result: Converter
@@ -88,8 +87,7 @@ class _Callable:
         may_change = any(each.kind in ("list", "tuple") for each in operation.result.walk())
         reuses_row = not may_change or is_format_1
         flags = has_hooks, reuses_row, is_format_1
-        run = operation.format_1_function if is_format_1 else operation.function
-        return cls(operation, run, active.arguments, strict, result, *flags, own.builtin_types())
+        return cls(operation, active.arguments, strict, result, *flags, own.builtin_types())
 
     def typed(self, given: Any) -> dict[str, Any]:
         """Convert the plain arguments `given` to their annotated types, and return them by name.
@@ -453,7 +451,7 @@ class ObjectMachine:
         state.last_row, state.failure, state.thread = NO_ROW, None, get_ident()
         try:
             try:
-                result = method.function(self._instance, **method.typed(given))
+                result = method.operation.function(self._instance, **method.typed(given))
             except Exception:
                 if state.failure is None:
                     raise

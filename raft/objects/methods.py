@@ -14,7 +14,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from twisted.internet.defer import Deferred
 
-from raft.errors import Refused
+from raft.errors import BadConfiguration, Refused
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -54,26 +54,24 @@ class Method(Generic[P, R]):
     """A method that `command` or `query` has marked.
 
     Attributes:
-        format_1_function: what a command runs under schema format 1. If the function has an
-            attribute `function`, as a decorator may give it, txraft 0.1 runs that instead.
         repaired_cells: the cells through which `super()` found a class that attrs has replaced,
             each with that class.
     """
 
     def __init__(self, function: Callable[Concatenate[Any, P], R], is_command: bool) -> None:
-        # This copies the function's attributes, which must not replace those below.
-        update_wrapper(self, function)
-        copied = vars(self)
-        self.format_1_function = copied.get("format_1_function", copied.get("function", function))
         self.function: Any = function
         self.is_command = is_command
         self.name = ""
         self.repaired_cells: list[tuple[CellType, type]] = []
         self._owner: type | None = None
         self._first_owner: type | None = None
+        update_wrapper(self, function)
+        # That has copied the function's attributes, possibly over `self.function`.
+        if self.function is not function and not isinstance(function, Method):
+            raise BadConfiguration(_ignored_wrapper_text(self.function))
 
     def __set_name__(self, owner: type, name: str) -> None:
-        if self.name not in ("", name):
+        if self._owner is not None and self.name != name:
             # A call through a second name must use that name, as a later release may separate them.
             setattr(owner, name, alias := Method(self.function, self.is_command))
             # A decorator above this one may have set attributes.
@@ -120,28 +118,33 @@ class Method(Generic[P, R]):
 
     def _call_here(self, instance: Any, /, *args: object, **named: object) -> Any:
         machine = instance._machine
-        function = self.format_1_function if _is_in_format_1_command(machine) else self.function
         if not self.is_command or machine is None:
-            return function(instance, *args, **named)
+            return self.function(instance, *args, **named)
         if machine.context is None:
             raise TypeError(f"{self.name} is a command; call it through a proxy, or from a command")
         # The call is made here, since a further frame would lower the depth that a recursion has.
         undo = machine.begin_nested()
         try:
-            return function(instance, *args, **named)
+            return self.function(instance, *args, **named)
         except BaseException:
             undo()
             raise
 
     def __call__(self, instance: Any, /, *args: P.args, **named: P.kwargs) -> R:
         """Call the method through its class, as in `Base.method(self)`."""
-        if not isinstance(instance, Remote) and _is_in_format_1_command(instance._machine):
+        machine = None if isinstance(instance, Remote) else instance._machine
+        if machine is not None and machine.context is not None and machine.active.format == 1:
             raise TypeError("'Method' object is not callable")
         return self.__get__(instance, type(instance))(*args, **named)  # type: ignore[no-any-return]
 
 
-def _is_in_format_1_command(machine: Any) -> bool:
-    return machine is not None and machine.context is not None and machine.active.format == 1
+def _ignored_wrapper_text(wrapped: object) -> str:
+    return (
+        f"{getattr(wrapped, '__qualname__', 'a method')}(): its wrapper below @command or @query "
+        "would never run, because it has an attribute `function`. Rename that attribute of the "
+        "decorator; instead of applying functools.wraps to a command or query, override it and "
+        "call super(). txraft 0.1 ignored the wrapper, so remove it to open data of that release"
+    )
 
 
 def _function_of(member: object) -> object:

@@ -56,14 +56,12 @@ class Operation:
     Attributes:
         name: in the code.
         stored_name: in the log and on the wire.
-        format_1_function: see `Method`.
     """
 
     name: str
     stored_name: str
     is_command: bool
     function: Any
-    format_1_function: Any
     arguments: Record
     result_type: Any
     result: Shape
@@ -336,7 +334,6 @@ def _operation(kind: Any, name: str, method: Method[..., Any]) -> Operation:
         stored_name=stored_name,
         is_command=method.is_command,
         function=function,
-        format_1_function=method.format_1_function,
         arguments=arguments,
         result_type=hints["return"],
         result=result,

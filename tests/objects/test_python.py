@@ -128,59 +128,36 @@ def test_inner_commands_super_and_del_change_their_outcomes_only_at_the_switch()
 DECORATED = """
 class Doubled:
     def __init__(self, function):
-        self.function, self.name = function, "doubled"
+        self.%s, self.name = function, "doubled"
         functools.update_wrapper(self, function)
     def __call__(self, instance):
-        self.function(instance)
+        self.__wrapped__(instance)
         instance.money *= 2
-def doubled(function):
-    @functools.wraps(function)
-    def wrapper(self):
-        function(self)
-        self.money *= 2
-    return wrapper
 @define
 class Base(Replicated):
     money: int = 0
     @command
     def add(self) -> None: self.money += 1
-    @query
-    def get(self) -> int: return self.money
 @define
 class App(Base):
-    @command
-    def outer(self) -> None: self.add()
-    @query
-    @functools.wraps(Base.get)
-    def get(self) -> int: return -self.money
+    %s
 """
+DOUBLED = "@command\n    @Doubled\n    def add(self) -> None: self.money += 1"
 
 
 @pytest.mark.parametrize(
     "add",
-    [
-        "@command\n    @Doubled\n    def add(self) -> None: self.money += 1",
-        "add = command(doubled(Base.add))",
-        (
-            "@command\n    @functools.wraps(Base.add)\n"
-            "    def add(self): super().add(); self.money *= 2"
-        ),
-    ],
-    ids=["object", "inherited", "override"],
+    [DOUBLED, "@command\n    @functools.wraps(Base.add)\n    def add(self): self.money = 7"],
+    ids=["object", "override"],
 )
-def test_a_wrapper_that_format_1_ignores_runs_from_the_switch_on(add):
-    node = node_of(f"{DECORATED}    {add}\n", format=1)
-    assert outcomes(node, "add", "outer") == [1, 2]
-    assert node.read(["get"]) == -2
-    node.machine.switch_schema(node.machine.schema)
-    assert outcomes(node, "add", "outer") == [6, 14]
+def test_a_wrapper_that_would_never_run_is_refused(add):
+    with pytest.raises(BadConfiguration, match=r"add\(\): its wrapper .* would never run"):
+        node_of(DECORATED % ("function", add))
 
 
-def test_a_command_that_wraps_a_query_is_a_command():
-    reset = (
-        "@command\n    @functools.wraps(Base.get)\n    def reset(self): self.money = 7; return 7"
-    )
-    assert outcomes(node_of(f"{DECORATED}    {reset}\n"), "reset") == [7]
+@pytest.mark.parametrize(("add", "money"), [(DOUBLED, 2), ("add = command(Base.add)", 1)])
+def test_a_decorator_with_a_name_and_a_command_that_is_marked_again_work(add, money):
+    assert outcomes(node_of(DECORATED % ("wrapped", add)), "add") == [money]
 
 
 def test_super_that_attrs_has_repaired_works_under_format_1_too():
