@@ -10,7 +10,6 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable, Iterator
-from threading import get_ident
 from typing import Any, Final
 
 from attrs import Factory, define, frozen
@@ -33,7 +32,7 @@ _NANOSECONDS: Final = 1_000_000_000
 
 @frozen(eq=False)
 class _FalseFunction:
-    """Replaces a function of `time` while the current thread has entered `clock`.
+    """Replaces a function of `time` while `clock` is entered.
 
     A module that is first imported within a command may keep it permanently. It is an object, so
     that it does not become a method as a class attribute.
@@ -44,7 +43,7 @@ class _FalseFunction:
     false: Callable[..., Any]
 
     def __call__(self, *args: object) -> Any:
-        return (self.false if self.clock.thread == get_ident() else self.real)(*args)
+        return (self.false if self.clock.is_entered else self.real)(*args)
 
 
 class WallClock:
@@ -52,10 +51,8 @@ class WallClock:
 
     Functions imported by name from `time` are also patched, in the modules that define the class of
     `machine` and its bases. One that the test has patched itself is left alone. `datetime.now()`
-    cannot be patched, but its microseconds differ between nodes anyway.
-
-    Attributes:
-        thread: the identifier of the thread that has entered it. Other threads see the real time.
+    cannot be patched, but its microseconds differ between nodes anyway. All threads see the false
+    time, because a command may read the clock through one.
     """
 
     def __init__(self, now: Callable[[], float], machine: object = None) -> None:
@@ -67,7 +64,7 @@ class WallClock:
         }
         for name in ("gmtime", "localtime", "ctime"):
             false[name] = self._shifted(_REAL[name], now)
-        self.thread: int | None = None
+        self.is_entered = False
         self._places = [
             (home, key, _FalseFunction(self, real, false[name]))
             for home in [time.__dict__, *_homes(machine)]
@@ -81,13 +78,13 @@ class WallClock:
         return lambda seconds=None: real(now() if seconds is None else seconds)
 
     def __enter__(self) -> None:
-        self.thread = get_ident()
+        self.is_entered = True
         for home, key, function in self._places:
             if home.get(key) is function.real:
                 home[key] = function
 
     def __exit__(self, *_: object) -> None:
-        self.thread = None
+        self.is_entered = False
         for home, key, function in self._places:
             if home.get(key) is function:
                 home[key] = function.real

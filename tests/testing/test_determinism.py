@@ -266,9 +266,9 @@ def test_a_module_that_is_imported_within_a_command_keeps_no_false_clock():
     assert type("Cache", (), {"clock": imported})().clock() > 5.0
 
 
-def test_other_threads_see_the_real_clock():
+def test_a_thread_of_a_command_sees_the_false_clock():
     with WallClock(lambda: 5.0), ThreadPoolExecutor(1) as pool:
-        assert pool.submit(time.time).result() > 5.0
+        assert pool.submit(time.time).result() == 5.0
 
 
 def test_the_false_clock_leaves_a_patch_of_the_test_in_place(monkeypatch):
