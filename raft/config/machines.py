@@ -12,6 +12,7 @@ from importlib.machinery import PathFinder
 from pathlib import Path
 
 from raft.config.readers import as_text, nearest, shown
+from raft.errors import BadConfiguration
 from raft.interfaces import IStateMachine
 
 MACHINES: Mapping[str, str] = {
@@ -73,6 +74,9 @@ def load_machine(name: str, directories: Iterable[Path] = ()) -> Callable[..., o
             sys.path.append(str(directory))
     try:
         module = importlib.import_module(module_name)
+    except BadConfiguration as error:
+        # A decorator of txraft has refused the module's code, and names the remedy itself.
+        raise ValueError(f"cannot import {module_name}: {error}") from error
     except Exception as error:
         reason = f"{type(error).__name__}: {' '.join(str(error).split())}"
         raise ValueError(

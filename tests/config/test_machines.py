@@ -69,6 +69,12 @@ def test_a_built_in_machine_adds_nothing_to_the_path(tmp_path):
     assert sys.path == before
 
 
+def test_a_module_that_txraft_refuses_is_not_called_missing(tmp_path):
+    (tmp_path / "my_machine.py").write_text("from raft.objects import migration\nmigration(1)")
+    with pytest.raises(BadConfiguration, match=r"import my_machine: write @migration.* it runs$"):
+        read_config(file_in(tmp_path, MACHINE))
+
+
 def test_errors_name_the_key_and_the_remedy(tmp_path):
     for lines, said in [
         ([MACHINE], r"node.machine: cannot import my_machine .*node.machine_path"),
