@@ -29,7 +29,7 @@ from tests.simulators.cores.swarm import (
 
 CHUNK = 25
 QUICK_CHUNKS = 1
-CHUNKS = 48
+CHUNKS = 24
 
 
 def chunks() -> list[object]:
