@@ -10,6 +10,7 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable, Iterator
+from types import BuiltinFunctionType
 from typing import Any, Final
 
 from attrs import Factory, define, frozen
@@ -23,10 +24,7 @@ from raft.replica.machine import adapted
 from raft.replica.outcomes import LOCAL_ERRORS, Result, encoded_error, unencodable
 from raft.testing.machine_fault import NOT_DETERMINISTIC, MachineFault, Words, shown, table
 
-_REAL: Final[dict[str, Any]] = {
-    name: getattr(time, name)
-    for name in ("time", "time_ns", "monotonic", "monotonic_ns", "gmtime", "localtime", "ctime")
-}
+_CONVERSIONS: Final = ("gmtime", "localtime", "ctime")
 _NANOSECONDS: Final = 1_000_000_000
 
 
@@ -62,15 +60,13 @@ class WallClock:
             "time_ns": lambda: int(now() * _NANOSECONDS),
             "monotonic_ns": lambda: int(now() * _NANOSECONDS),
         }
-        for name in ("gmtime", "localtime", "ctime"):
-            false[name] = self._shifted(_REAL[name], now)
         self.is_entered = False
         self._places = [
-            (home, key, _FalseFunction(self, real, false[name]))
+            (home, key, _FalseFunction(self, real, false.get(name) or self._shifted(real, now)))
             for home in [time.__dict__, *_homes(machine)]
-            for key, value in home.items()
-            for name, real in _REAL.items()
-            if value is real
+            for key, real in home.items()
+            if type(real) is BuiltinFunctionType and real.__self__ is time
+            if (name := real.__name__) in false or name in _CONVERSIONS
         ]
 
     @staticmethod

@@ -271,6 +271,16 @@ def test_a_thread_of_a_command_sees_the_false_clock():
         assert pool.submit(time.time).result() == 5.0
 
 
+def test_a_patch_during_the_import_of_the_tools_does_not_disable_the_false_clock():
+    program = (
+        "import time, unittest.mock\n"
+        "with unittest.mock.patch('time.time', lambda: 7.0):\n"
+        "    from raft.testing.watched import WallClock\n"
+        "with WallClock(lambda: 5.0): assert (time.time(), time.gmtime().tm_sec) == (5.0, 5)"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
 def test_the_false_clock_leaves_a_patch_of_the_test_in_place(monkeypatch):
     clock = WallClock(lambda: 5.0)
     monkeypatch.setattr(time, "time", lambda: 7.0)
