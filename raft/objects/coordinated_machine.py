@@ -60,7 +60,10 @@ _canonical: Final = canonical_encoder(None)
 
 def _name(word: object) -> str:
     """Return the checked name of a timer or queue, which may be a member of a StrEnum."""
-    return checks.name(str.__str__(word) if isinstance(word, str) else word)
+    try:
+        return checks.name(str.__str__(word) if isinstance(word, str) else word)
+    except UnicodeError:
+        raise CommandError("bad-key", "a name must not have a lone surrogate") from None
 
 
 def _seconds(name: str, given: object) -> float:
@@ -239,7 +242,7 @@ class CoordinatedMachine(ObjectMachine):
         self._check_in_force()
         if self.is_migrating:
             self._state.fail("a migration cannot enqueue a job; let it start a timer that does")
-        options = {"delay": _seconds("delay", delay), "attempts": attempts}
+        options = {"delay": _seconds("delay", delay), "attempts": plain_of(attempts, "attempts", 1)}
         # As for a client's `put`, the command around the value takes one level.
         job = plain_of(value, "a job", DEPTH_LIMIT - 1)
         self._operations.append(["put", _name(queue), job, options])

@@ -158,6 +158,22 @@ def test_a_timer_needs_a_real_wait(theatre, seconds):
     assert theatre.timers() == {}
 
 
+def test_a_name_or_a_count_that_cannot_be_encoded_is_refused_with_the_cause(logged_texts):
+    @define
+    class Sender(Coordinated):
+        @command
+        def send(self, has_bad_name: bool) -> None:
+            queue, attempts = ("\udc80", 1) if has_bad_name else ("mail", 2**64)
+            self.enqueue(queue, 1, attempts=attempts)
+
+    with SimCluster(Sender) as cluster:
+        with pytest.raises(CommandError, match="lone surrogate"):
+            cluster.write(["send", {"has_bad_name": True}])
+        with pytest.raises(CommandFailed, match="BadValue"):
+            cluster.write(["send", {"has_bad_name": False}])
+    assert any("attempts: an int exceeds 64 bits" in each for each in logged_texts)
+
+
 def test_a_failing_timer_is_tried_each_minute_and_blocks_no_other(theatre):
     for seat, name in (("A", "fails"), ("B", "refuses"), ("C", "Ada")):
         theatre.run(theatre.hall.reserve(seat, name, 5))
