@@ -6,7 +6,9 @@ method is a descriptor whose type depends on the instance through which it is re
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable, Coroutine
+from copy import copy
 from functools import cached_property, partial, update_wrapper
 from reprlib import recursive_repr
 from types import CellType, FunctionType
@@ -14,7 +16,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from twisted.internet.defer import Deferred
 
-from raft.errors import BadConfiguration, Refused
+from raft.errors import Refused
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -63,22 +65,21 @@ class Method(Generic[P, R]):
         self.is_command = is_command
         self.name = ""
         self.repaired_cells: list[tuple[CellType, type]] = []
-        self._owner: type | None = None
+        self._raft_owner: type | None = None
         self._first_owner: type | None = None
         update_wrapper(self, function)
-        # That has copied the function's attributes, possibly over `self.function`.
-        if self.function is not function and not isinstance(function, Method):
-            raise BadConfiguration(_ignored_wrapper_text(self.function))
+        # That may have replaced `self.function`, and existing logs depend on the replacement.
+        if self.function is not function and type(function) is not Method:
+            warnings.warn(_ignored_wrapper_text(self.function), RuntimeWarning, stacklevel=3)
 
     def __set_name__(self, owner: type, name: str) -> None:
-        if self._owner is not None and self.name != name:
+        if self._raft_owner is not None and self.name != name:
             # A call through a second name must use that name, as a later release may separate them.
-            setattr(owner, name, alias := Method(self.function, self.is_command))
-            # A decorator above this one may have set attributes.
-            vars(alias).update(vars(self) | vars(alias))
+            setattr(owner, name, alias := copy(self))
+            alias._raft_owner, alias.repaired_cells = None, []
             alias.__set_name__(owner, name)
             return
-        replaced, self._owner, self.name = self._owner, owner, name
+        replaced, self._raft_owner, self.name = self._raft_owner, owner, name
         # From CPython 3.14 on, annotations are evaluated later, in the namespace of this class. The
         # garbage collector would empty that once attrs has replaced the class.
         self._first_owner = self._first_owner or owner
@@ -138,12 +139,13 @@ class Method(Generic[P, R]):
         return self.__get__(instance, type(instance))(*args, **named)  # type: ignore[no-any-return]
 
 
-def _ignored_wrapper_text(wrapped: object) -> str:
+def _ignored_wrapper_text(called: object) -> str:
     return (
-        f"{getattr(wrapped, '__qualname__', 'a method')}(): its wrapper below @command or @query "
-        "would never run, because it has an attribute `function`. Rename that attribute of the "
-        "decorator; instead of applying functools.wraps to a command or query, override it and "
-        "call super(). txraft 0.1 ignored the wrapper, so remove it to open data of that release"
+        f"this command or query calls {getattr(called, '__qualname__', 'an inner function')} "
+        "directly, and never runs the decorators or the override around it. The cause is a "
+        "decorator object with an attribute `function` (rename that), or functools.wraps applied "
+        "to a command or query (write a plain override). If a cluster has data, leave it as it is, "
+        "and put the corrected code into a command with a new name"
     )
 
 

@@ -128,7 +128,7 @@ def test_inner_commands_super_and_del_change_their_outcomes_only_at_the_switch()
 DECORATED = """
 class Doubled:
     def __init__(self, function):
-        self.%s, self.name = function, "doubled"
+        self.%s, self.name, self._owner = function, "doubled", "billing"
         functools.update_wrapper(self, function)
     def __call__(self, instance):
         self.__wrapped__(instance)
@@ -150,9 +150,11 @@ DOUBLED = "@command\n    @Doubled\n    def add(self) -> None: self.money += 1"
     [DOUBLED, "@command\n    @functools.wraps(Base.add)\n    def add(self): self.money = 7"],
     ids=["object", "override"],
 )
-def test_a_wrapper_that_would_never_run_is_refused(add):
-    with pytest.raises(BadConfiguration, match=r"add\(\): its wrapper .* would never run"):
-        node_of(DECORATED % ("function", add))
+def test_a_wrapper_that_never_runs_gets_a_warning_and_keeps_its_result_from_0_1(add):
+    with pytest.warns(RuntimeWarning, match=r"\.add directly, and never runs") as warned:
+        node = node_of(DECORATED % ("function", f"{add}\n    alias = add"))
+    assert ["methods.py" in each.filename for each in warned] == [False]
+    assert outcomes(node, "add", "alias") == [1, 2]
 
 
 @pytest.mark.parametrize(("add", "money"), [(DOUBLED, 2), ("add = command(Base.add)", 1)])
