@@ -109,7 +109,7 @@ KEYS: Final[Mapping[str, str]] = {
     "migration_error": "Why the pending migration of a class failed or is refused, or empty.",
     "timer_count": "The number of timers of a `Coordinated` class; null for other state machines.",
     "failing_timer_count": "How many of them have failed or are paused.",
-    "machine_version": "The version of the state machine in force; always 1 for a replicated class.",
+    "machine_version": "The version of the state machine in force; 1 for any replicated class.",
     "machine_versions": "The oldest and the newest version that this node supports.",
     "switch_waits_for": "Members that do not support the newest version, or are not connected.",
     "upgrade": "`rolling` while the members run different code or one is missing, `ready` if a "
