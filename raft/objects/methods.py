@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Callable, Coroutine
-from copy import copy
 from functools import cached_property, partial, update_wrapper
 from reprlib import recursive_repr
 from types import CellType, FunctionType
@@ -69,14 +68,13 @@ class Method(Generic[P, R]):
         self._first_owner: type | None = None
         update_wrapper(self, function)
         # That may have replaced `self.function`, and existing logs depend on the replacement.
-        if self.function is not function and type(function) is not Method:
+        if self.function is not function and not issubclass(type(function), Method):
             warnings.warn(_ignored_wrapper_text(self.function), RuntimeWarning, stacklevel=3)
 
     def __set_name__(self, owner: type, name: str) -> None:
         if self._raft_owner is not None and self.name != name:
             # A call through a second name must use that name, as a later release may separate them.
-            setattr(owner, name, alias := copy(self))
-            alias._raft_owner, alias.repaired_cells = None, []
+            setattr(owner, name, alias := _SecondName(self))
             alias.__set_name__(owner, name)
             return
         replaced, self._raft_owner, self.name = self._raft_owner, owner, name
@@ -86,7 +84,8 @@ class Method(Generic[P, R]):
         if replaced is None or replaced.__name__ != owner.__name__ or replaced in owner.__mro__:
             return
         # attrs has made the class anew. It repairs `super()` only in the functions that it sees.
-        seen = [cell for each in vars(replaced).values() for cell in _cells(_function_of(each))]
+        members = map(_function_of, vars(replaced).values())
+        seen = [cell for each in members for cell in getattr(each, "__closure__", None) or ()]
         function = self.function
         while function is not None:
             for cell in _cells(function):
@@ -137,6 +136,23 @@ class Method(Generic[P, R]):
         if machine is not None and machine.context is not None and machine.active.format == 1:
             raise TypeError("'Method' object is not callable")
         return self.__get__(instance, type(instance))(*args, **named)  # type: ignore[no-any-return]
+
+
+class _SecondName(Method[P, R]):
+    """A method under a further name. It equals the method, and shares its other attributes."""
+
+    __slots__ = ("_first", "_raft_owner", "name")
+
+    def __init__(self, method: Method[P, R]) -> None:
+        self.__dict__ = method.__dict__
+        self._first: Method[P, R] = method._first if isinstance(method, _SecondName) else method
+        self._raft_owner, self.name = None, ""
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Method) and other.__dict__ is self.__dict__
+
+    def __hash__(self) -> int:
+        return hash(self._first)
 
 
 def _ignored_wrapper_text(called: object) -> str:

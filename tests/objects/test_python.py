@@ -162,6 +162,22 @@ def test_a_decorator_with_a_name_and_a_command_that_is_marked_again_work(add, mo
     assert outcomes(node_of(DECORATED % ("wrapped", add)), "add") == [money]
 
 
+def test_a_second_name_equals_the_method_and_shares_its_attributes():
+    kind = load(f"{IMPORTS}{BANK}    remove = delete\n").App
+    kind.delete.fee = 5
+    assert ({kind.delete: 1}[kind.remove], kind.remove.fee, kind.remove.name) == (1, 5, "remove")
+    assert kind.remove != kind.add
+
+
+def test_super_that_attrs_has_repaired_through_a_decorator_object_works_under_format_1():
+    forwarder = (
+        "class Forward:\n    def __init__(self, inner): self.inner = inner\n"
+        "    def __getattr__(self, name): return getattr(self.inner, name)\n"
+    )
+    source = f"{forwarder}{BANK}    @Forward\n    def helper(self): return super().__repr__()\n"
+    assert outcomes(node_of(source, format=1), "add") == [10]
+
+
 def test_super_that_attrs_has_repaired_works_under_format_1_too():
     source = f"{BANK}    def helper(self):\n        return super().__repr__()\n"
     assert outcomes(node_of(source, format=1), "add") == [10]
