@@ -178,6 +178,13 @@ def test_super_that_attrs_has_repaired_through_a_decorator_object_works_under_fo
     assert outcomes(node_of(source, format=1), "add") == [10]
 
 
+def test_a_node_warns_that_super_fails_until_the_switch(logged_texts):
+    node_of(BANK)
+    assert not logged_texts
+    node_of(BANK, format=1)
+    assert sum("App uses super()" in each for each in logged_texts) == 1
+
+
 def test_super_that_attrs_has_repaired_works_under_format_1_too():
     source = f"{BANK}    def helper(self):\n        return super().__repr__()\n"
     assert outcomes(node_of(source, format=1), "add") == [10]
