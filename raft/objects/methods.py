@@ -73,6 +73,9 @@ class Method(Generic[P, R]):
 
     def __set_name__(self, owner: type, name: str) -> None:
         if self._raft_owner is not None and self.name != name:
+            if issubclass(owner, Remote):
+                # The nodes do not know a proxy's own name for it, or have another method by it.
+                return
             # A call through a second name must use that name, as a later release may separate them.
             setattr(owner, name, alias := _SecondName(self))
             alias.__set_name__(owner, name)

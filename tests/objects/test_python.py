@@ -178,6 +178,14 @@ def test_super_that_attrs_has_repaired_through_a_decorator_object_works_under_fo
     assert outcomes(node_of(source, format=1), "add") == [10]
 
 
+def test_a_second_name_in_a_proxy_class_calls_the_method_that_it_stands_for():
+    node, kind = node_of(BANK), load(IMPORTS + BANK).App
+    proxy = type("Remote", (BlockingProxy, kind), {"pay": kind.add, "more": kind.add})(node)
+    proxy.pay()
+    proxy.more()
+    assert node.instance.money == 20
+
+
 def test_a_node_warns_that_super_fails_until_the_switch(logged_texts):
     node_of(BANK)
     assert not logged_texts
