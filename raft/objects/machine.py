@@ -364,17 +364,21 @@ class ObjectMachine:
         self._run_command: Callable[[_Callable, Any], Value] = self._run
         if active.format == 1 and self.plan.repaired_cells:
             self._run_command = self._run_without_super
-            if self.is_new_message("super()"):
-                _log.warn(
-                    "{name} uses super() in a command or query. Within a command that fails until "
-                    "the switch from the format of txraft 0.1, so nodes with the former code may "
-                    "get other results; see docs/howto/upgrade.md",
-                    name=self.plan.name,
-                )
+            self.warn_of_base_calls()
         if active.format == 1 and self._attributes.has_dict:
             self._run_command = partial(self._attributes.noting, self._run_command)
         elif active.format > 1 and self._attributes.needs_guard:
             self._run_command = partial(self._attributes.guarding, self._run)
+
+    def warn_of_base_calls(self) -> None:
+        """Log once that a command cannot call a method of a base class under format 1."""
+        if self.is_new_message("super()"):
+            _log.warn(
+                "{name} uses super() or Base.method(self) in a command or query. Within a command "
+                "that fails until the switch from the format of txraft 0.1, so nodes with the "
+                "former code may get other results; see docs/howto/upgrade.md",
+                name=self.plan.name,
+            )
 
     # Commands and queries.
 

@@ -73,9 +73,6 @@ class Method(Generic[P, R]):
 
     def __set_name__(self, owner: type, name: str) -> None:
         if self._raft_owner is not None and self.name != name:
-            if issubclass(owner, Remote):
-                # The nodes do not know a proxy's own name for it, or have another method by it.
-                return
             # A call through a second name must use that name, as a later release may separate them.
             setattr(owner, name, alias := _SecondName(self))
             alias.__set_name__(owner, name)
@@ -116,8 +113,12 @@ class Method(Generic[P, R]):
         if instance is None:
             return self
         if isinstance(instance, Remote):
-            return partial(instance._call, self.name)
+            return partial(instance._call, self._name_for(instance))
         return partial(self._call_here, instance)
+
+    def _name_for(self, proxy: Any) -> str:
+        """Return the name under which `proxy` sends a call of this method."""
+        return self.name
 
     def _call_here(self, instance: Any, /, *args: object, **named: object) -> Any:
         machine = instance._machine
@@ -137,6 +138,7 @@ class Method(Generic[P, R]):
         """Call the method through its class, as in `Base.method(self)`."""
         machine = None if isinstance(instance, Remote) else instance._machine
         if machine is not None and machine.context is not None and machine.active.format == 1:
+            machine.warn_of_base_calls()
             raise TypeError("'Method' object is not callable")
         return self.__get__(instance, type(instance))(*args, **named)  # type: ignore[no-any-return]
 
@@ -144,18 +146,24 @@ class Method(Generic[P, R]):
 class _SecondName(Method[P, R]):
     """A method under a further name. It equals the method, and shares its other attributes."""
 
-    __slots__ = ("_first", "_raft_owner", "name")
+    __slots__ = ("_raft_owner", "_source", "name")
 
     def __init__(self, method: Method[P, R]) -> None:
         self.__dict__ = method.__dict__
-        self._first: Method[P, R] = method._first if isinstance(method, _SecondName) else method
-        self._raft_owner, self.name = None, ""
+        self._source, self._raft_owner, self.name = method, None, ""
+
+    def _name_for(self, proxy: Any) -> str:
+        # If the name is from another class, the nodes may lack it, or use it for another method.
+        plan = vars(proxy).get("_plan")
+        operation = plan.operations.get(self.name) if plan else None
+        is_known = operation is not None and operation.function is self.function
+        return self.name if is_known else self._source._name_for(proxy)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Method) and other.__dict__ is self.__dict__
 
     def __hash__(self) -> int:
-        return hash(self._first)
+        return hash(self._source)
 
 
 def _ignored_wrapper_text(called: object) -> str:

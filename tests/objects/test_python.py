@@ -186,11 +186,26 @@ def test_a_second_name_in_a_proxy_class_calls_the_method_that_it_stands_for():
     assert node.instance.money == 20
 
 
+def test_a_second_name_in_an_unrelated_class_calls_the_method_that_it_stands_for():
+    node, kind = node_of(BANK), load(IMPORTS + BANK).App
+    actions = type("Actions", (), {"pay": kind.add, "more": kind.add})
+    proxy = type("Remote", (actions, BlockingProxy, kind), {})(node)
+    proxy.pay()
+    actions.more(proxy)
+    assert node.instance.money == 20
+
+
 def test_a_node_warns_that_super_fails_until_the_switch(logged_texts):
     node_of(BANK)
     assert not logged_texts
     node_of(BANK, format=1)
     assert sum("App uses super()" in each for each in logged_texts) == 1
+
+
+def test_a_node_warns_when_a_call_through_a_base_class_fails_before_the_switch(logged_texts):
+    node = node_of(BANK.replace("super().add()", "Base.add(self)"), format=1)
+    assert outcomes(node, "add", "add") == ["TypeError", "TypeError"]
+    assert sum("Base.method(self)" in each for each in logged_texts) == 1
 
 
 def test_super_that_attrs_has_repaired_works_under_format_1_too():
