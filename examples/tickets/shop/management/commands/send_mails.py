@@ -21,5 +21,5 @@ class Command(BaseCommand):
                 try:
                     mail_one(tickets, coordination, send)
                 except Exception:
-                    logging.getLogger(__name__).exception("No mail was sent; trying again")
+                    logging.getLogger(__name__).exception("A mail job failed; trying again")
                     time.sleep(10)
