@@ -491,6 +491,7 @@ def _no_majority(status: Facts) -> Problem:
         remedy = [
             (f"Start {which} again, with the data directory as it is:", start),
             (f"If they are running, check the network: they may be serving without {id}.", ""),
+            ("If their logs report a call that does not return, see docs/howto/skip.md.", ""),
             (f"Only if their disks are permanently lost: {recovery}", dry_run),
         ]
     effect = (
