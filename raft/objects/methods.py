@@ -154,7 +154,7 @@ class _SecondName(Method[P, R]):
 
     def _name_for(self, proxy: Any) -> str:
         # If the name is from another class, the nodes may lack it, or use it for another method.
-        plan = vars(proxy).get("_plan")
+        plan = getattr(proxy, "_plan", None)
         operation = plan.operations.get(self.name) if plan else None
         is_known = operation is not None and operation.function is self.function
         return self.name if is_known else self._source._name_for(proxy)

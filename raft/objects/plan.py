@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import os
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from types import CellType
 from typing import Annotated, Any, Final, get_args, get_origin
 
@@ -16,6 +16,7 @@ from msgspec import inspect as types
 
 from raft.errors import BadConfiguration, CommandError
 from raft.objects.calls import CallEncoder, result_decoder
+from raft.objects.lossy_types import warn_of_lossy_types
 from raft.objects.methods import Method, Refusal
 from raft.objects.migrations import migrations_of
 from raft.objects.refusals import RefusalType, refusals_of, subclasses
@@ -159,6 +160,7 @@ def _plan(kind: Any) -> Plan:
     stored |= {each.name: each.stored_name for each in fields}
     stored |= {each.name: each.stored_name for each in operations.values()}
     _check_names(kind, stored)
+    warn_of_lossy_types(kind, _annotations(name, fields, operations.values()))
     migrations = migrations_of(kind)
     abilities = Schema(
         FORMAT,
@@ -177,6 +179,16 @@ def _plan(kind: Any) -> Plan:
     inherited = (each for base in kind.__mro__ for each in vars(base).values())
     cells = [cell for each in inherited if isinstance(each, Method) for cell in each.repaired_cells]
     return Plan(name, fields, operations, by_name, abilities, schema, tuple(cells), migrations)
+
+
+def _annotations(
+    name: str, fields: Iterable[StateField], operations: Iterable[Operation]
+) -> Iterator[tuple[str, Any]]:
+    """Yield the path and the type of each field, argument and result of the class `name`."""
+    yield from ((f"{name}.{each.name}", part) for each in fields for part in each.types)
+    for each in operations:
+        hints = *each.arguments.struct.__annotations__.values(), each.result_type
+        yield from ((f"{name}.{each.name}()", hint) for hint in hints)
 
 
 def _check_names(kind: Any, stored: Mapping[str, str]) -> None:

@@ -227,6 +227,10 @@ def _shape(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> Sh
             return Shape("enum", values=tuple(sorted(info.values, key=repr)))
         case types.EnumType() if not issubclass(info.cls, enum.Flag):
             return _enum(info.cls)
+        case types.EnumType():
+            raise BadConfiguration(
+                f"{path}: {info.cls.__name__} is a Flag, which is not supported; use an int"
+            )
         case types.ListType() | types.VarTupleType():
             return holding("list", info.item_type)
         case types.TupleType():

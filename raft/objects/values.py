@@ -65,7 +65,7 @@ DECIMALS: Final = decimal.Context(
 )
 """Python's default context. The application may change that of its thread, on one node only."""
 HOOKS: Final = ("__post_init__", "__attrs_post_init__")
-_RECORD_MARKS: Final = ("__attrs_attrs__", "__dataclass_fields__", "__struct_fields__")
+RECORD_MARKS: Final = ("__attrs_attrs__", "__dataclass_fields__", "__struct_fields__")
 _FROZENDICT: Final[Any] = getattr(builtins, "frozendict", ())
 """From CPython 3.15 on. msgspec would encode one without any check of its content."""
 _BUFFERS: Final = (bytearray, memoryview)
@@ -201,6 +201,8 @@ class _Builder:
                 # As in JSON, a number stands for a Decimal, and a UUID and its text for each other.
                 if kind is not Decimal and to_plain(converted) != to_plain(value):
                     return self._unexpected(value, kind.__name__, path)
+                if self._use is Use.STORED and isinstance(converted, enum.Enum):
+                    _check_member(value, converted, path)
                 value = converted
             return value if normal is None else normal(value, path)
 
@@ -398,7 +400,7 @@ def _class_of(info: Any) -> type:
 
 
 def _is_record(value: object) -> bool:
-    return any(hasattr(value, each) for each in _RECORD_MARKS)
+    return any(hasattr(value, each) for each in RECORD_MARKS)
 
 
 def holds_record(value: object) -> bool:
@@ -537,6 +539,16 @@ def _same_keys(path: str) -> BadValue:
 def content_of(flat: object) -> bytes:
     """Encode a value for exact comparison, in which 0.0 and -0.0 differ, and NaN equals NaN."""
     return encode_as_given(to_plain(flat))
+
+
+def _check_member(given: object, converted: enum.Enum, path: str) -> None:
+    """Raise `BadValue` if `given` is from another enum, which has its name for another value."""
+    kind = type(converted)
+    if isinstance(given, enum.Enum) and kind.__members__.get(given._name_) not in (None, converted):
+        raise BadValue(
+            f"{path}: a {type(given).__name__} would come back as a {kind.__name__} of another "
+            f"name; convert it with {kind.__name__}[member.name]"
+        )
 
 
 def _normal_float(value: float, _: str) -> float:

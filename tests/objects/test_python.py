@@ -54,6 +54,9 @@ TAXED = (
     "@dataclasses.dataclass(frozen=True)\nclass Price:\n    cents: int\n"
     "    def __post_init__(self): object.__setattr__(self, 'cents', self.cents * 2)\n"
 )
+STATES = (
+    "import enum\nOld = enum.Enum('Old', 'OPEN PAID')\nNew = enum.Enum('New', 'OPEN LOST PAID')\n"
+)
 
 
 @pytest.mark.parametrize(
@@ -64,8 +67,10 @@ TAXED = (
         (storing("Price", "Price(1)", TAXED), "__post_init__ changes the value"),
         (storing("UUID", "'0' * 32"), "expected UUID, got str"),
         (storing("float", "2**53 + 1"), "expected float, got int"),
+        (storing("New", "Old.PAID", STATES), r"convert it with New\[member.name\]"),
+        (storing("New | None", "Old.PAID", STATES), "expected New or NoneType, got Old"),
     ],
-    ids=["set", "subclass", "hook", "str", "float"],
+    ids=["set", "subclass", "hook", "str", "float", "enum", "optional enum"],
 )
 def test_a_value_that_would_come_back_changed_is_refused_from_the_switch_on(
     source, text, logged_texts

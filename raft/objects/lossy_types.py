@@ -1,0 +1,63 @@
+"""Warnings about annotations under which a value would come back changed.
+
+txraft 0.1 accepted them, and its logs must replay, so they can be neither refused nor read in
+another way.
+"""
+
+from __future__ import annotations
+
+import inspect
+import warnings
+from collections.abc import Iterable, Iterator
+from typing import Any, TypeVar, get_origin
+
+from raft.objects.values import RECORD_MARKS, parts_of
+
+
+def warn_of_lossy_types(kind: type, annotations: Iterable[tuple[str, Any]]) -> None:
+    """Warn about the replicated class `kind`. `annotations` has the types that it uses, by path."""
+    for path, annotation in annotations:
+        for text in (*_type_variables(kind, annotation), *_attributes_without_field(annotation)):
+            warnings.warn(f"{path}: {text}", RuntimeWarning, stacklevel=2)
+
+
+def _type_variables(kind: type, annotation: Any) -> Iterator[str]:
+    used = getattr(annotation, "__parameters__", ()) if get_origin(annotation) else (annotation,)
+    declared = [each for base in kind.__mro__ for each in vars(base).get("__parameters__", ())]
+    for each in used:
+        if isinstance(each, TypeVar) and each in declared:
+            yield (
+                f"values of the type variable {each.__name__} are converted to its bound, whatever "
+                "type a subclass gives it; annotate the actual type. If a cluster has data, add a "
+                "new field or command for that"
+            )
+
+
+def _attributes_without_field(annotation: Any) -> Iterator[str]:
+    for info in parts_of(annotation):
+        if not hasattr(info, "fields"):
+            continue
+        record, fields = get_origin(info.cls) or info.cls, {each.name for each in info.fields}
+        for base in filter(lambda each: vars(each).keys().isdisjoint(RECORD_MARKS), record.__mro__):
+            for name in _instance_attributes(base):
+                is_computed = hasattr(inspect.getattr_static(record, name, None), "__get__")
+                if name not in fields and not is_computed:
+                    yield (
+                        f"{record.__name__}.{name} is not a field, so its value is lost; give "
+                        f"{base.__name__} the decorator of attrs or dataclasses, or annotate a "
+                        "constant with ClassVar"
+                    )
+
+
+def _instance_attributes(base: type) -> list[str]:
+    """Return the public names that a class annotates, except those of class variables."""
+    try:
+        hints = inspect.get_annotations(base)
+    except NameError:
+        # From CPython 3.14 on this evaluates them, and a name may exist only for type checkers.
+        return []
+    return [
+        name
+        for name, hint in hints.items()
+        if not name.startswith("_") and "ClassVar" not in str(hint) and "Final" not in str(hint)
+    ]
