@@ -7,11 +7,14 @@ another way.
 from __future__ import annotations
 
 import inspect
+import re
 import warnings
 from collections.abc import Iterable, Iterator
-from typing import Any, TypeVar, get_origin
+from typing import Any, Final, TypeVar, get_origin
 
 from raft.objects.values import RECORD_MARKS, parts_of
+
+_CONSTANT: Final = re.compile(r"(\w+\.)?(ClassVar|Final)\b")
 
 
 def warn_of_lossy_types(kind: type, annotations: Iterable[tuple[str, Any]]) -> None:
@@ -34,30 +37,31 @@ def _type_variables(kind: type, annotation: Any) -> Iterator[str]:
 
 
 def _attributes_without_field(annotation: Any) -> Iterator[str]:
+    """Find what a subclass of a record annotates, if it has no decorator that makes fields."""
     for info in parts_of(annotation):
         if not hasattr(info, "fields"):
             continue
         record, fields = get_origin(info.cls) or info.cls, {each.name for each in info.fields}
-        for base in filter(lambda each: vars(each).keys().isdisjoint(RECORD_MARKS), record.__mro__):
-            for name in _instance_attributes(base):
-                is_computed = hasattr(inspect.getattr_static(record, name, None), "__get__")
-                if name not in fields and not is_computed:
-                    yield (
-                        f"{record.__name__}.{name} is not a field, so its value is lost; give "
-                        f"{base.__name__} the decorator of attrs or dataclasses, or annotate a "
-                        "constant with ClassVar"
-                    )
+        if not vars(record).keys().isdisjoint(RECORD_MARKS):
+            continue
+        for name in _instance_attributes(record):
+            member = vars(record).get(name)
+            is_computed = hasattr(member, "__get__") and not inspect.ismemberdescriptor(member)
+            if name not in fields and not is_computed:
+                yield (
+                    f"{record.__name__}.{name} is not a field, and is not stored. If it is a "
+                    "constant, annotate it with ClassVar. Otherwise give the class the decorator "
+                    "of its base class; if a cluster has data, do that in a new class, for a new "
+                    "field or command"
+                )
 
 
-def _instance_attributes(base: type) -> list[str]:
-    """Return the public names that a class annotates, except those of class variables."""
+def _instance_attributes(record: type) -> list[str]:
+    """Return the public names that a class annotates, except those of constants."""
     try:
-        hints = inspect.get_annotations(base)
+        hints = inspect.get_annotations(record)
     except NameError:
         # From CPython 3.14 on this evaluates them, and a name may exist only for type checkers.
         return []
-    return [
-        name
-        for name, hint in hints.items()
-        if not name.startswith("_") and "ClassVar" not in str(hint) and "Final" not in str(hint)
-    ]
+    public = (name for name in hints if not name.startswith("_"))
+    return [name for name in public if not _CONSTANT.match(str(hints[name]))]

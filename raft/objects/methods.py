@@ -84,7 +84,12 @@ class Method(Generic[P, R]):
         if replaced is None or replaced.__name__ != owner.__name__ or replaced in owner.__mro__:
             return
         # attrs has made the class anew. It repairs `super()` only in the functions that it sees.
-        members = map(_function_of, vars(replaced).values())
+        removed = (
+            each
+            for at, each in vars(replaced).items()
+            if isinstance(each, cached_property) or at == "__getattr__"
+        )
+        members = map(_function_of, (*vars(owner).values(), *removed))
         seen = [cell for each in members for cell in getattr(each, "__closure__", None) or ()]
         function = self.function
         while function is not None:

@@ -102,7 +102,7 @@ class SimulatedCluster(Protocol):
 
 
 def _client_of(via: Any, is_async: bool) -> Any:
-    return via._proxy_client(is_async) if hasattr(via, "_proxy_client") else via
+    return via._proxy_client(is_async) if hasattr(type(via), "_proxy_client") else via
 
 
 def _is_limit(name: str) -> bool:
@@ -117,8 +117,8 @@ def _is_limit(name: str) -> bool:
 class _Proxy(Remote):
     """What the three proxies share."""
 
-    _holding: Held | None = None
-    _finishing: Delivered | None = None
+    _using_hold: Held | None = None
+    _using_item: Delivered | None = None
     _is_conditional = False
 
     def _connect(self, via: Any, timeout: float | None) -> None:
@@ -144,6 +144,8 @@ class _Proxy(Remote):
 
     if not TYPE_CHECKING:
         __eq__, __ne__, __hash__ = object.__eq__, object.__ne__, object.__hash__
+        # The inherited property raises TypeError, which would break `inspect` and `mock`.
+        context = property()
 
         def __getattr__(self, name: str) -> object:
             hint = (
@@ -194,12 +196,12 @@ class _Proxy(Remote):
         other: Any = Replicated.__new__(type(self))  # type: ignore[type-var]
         other.__dict__.update(self.__dict__)
         other._connect(self._via, self._timeout if timeout is _UNCHANGED else timeout)
-        other._holding = self._holding if holding is _UNCHANGED else holding
-        other._finishing = self._finishing if finishing is _UNCHANGED else finishing
-        other._is_conditional = (other._holding, other._finishing) != (None, None)
+        other._using_hold = self._using_hold if holding is _UNCHANGED else holding
+        other._using_item = self._using_item if finishing is _UNCHANGED else finishing
+        other._is_conditional = (other._using_hold, other._using_item) != (None, None)
         return cast("Self", other)
 
-    def _operation(self, name: str) -> Operation:
+    def _operation_named(self, name: str) -> Operation:
         if (operation := self._plan.operations.get(name)) is None:
             raise BadConfiguration(
                 f"{self._plan.name}.{name} overrides a command or query without being one; write "
@@ -212,13 +214,16 @@ class _Proxy(Remote):
             return self._read(call.request, *self._options)
         if not self._is_conditional:
             return self._write(call.request, *self._options)
-        proofs = [each.proof for each in (self._holding, self._finishing) if each is not None]
-        terms = {"if": proofs, "then": [] if self._finishing is None else [self._finishing.finish]}
+        proofs = [each.proof for each in (self._using_hold, self._using_item) if each is not None]
+        terms = {
+            "if": proofs,
+            "then": [] if self._using_item is None else [self._using_item.finish],
+        }
         return self._write([*call.request, terms], *self._options)
 
-    def _result(self, result: object, operation: Operation) -> Any:
-        if self._finishing is not None and operation.is_command:
-            self._finishing._settle()  # type: ignore[attr-defined]
+    def _decode_result(self, result: object, operation: Operation) -> Any:
+        if self._using_item is not None and operation.is_command:
+            self._using_item._settle()  # type: ignore[attr-defined]
         try:
             return operation.decode_result(result)
         except PLAIN_ERRORS as error:
@@ -226,7 +231,7 @@ class _Proxy(Remote):
             text = f"the result of {operation.name}() does not fit this code: {error}"
             raise kind(text) from error
 
-    def _rewrite(self, error: CommandError, call: Call) -> None:
+    def _rewrite_call(self, error: CommandError, call: Call) -> None:
         """Prepare a refused call to be sent in another form, or raise its typed error."""
         if call.try_another_form(error):
             return
@@ -300,23 +305,23 @@ class DeferredProxy(_Proxy, ReturnsDeferreds):
         self._connect(via, None)
 
     def _call(self, name: str, /, *args: object, **named: object) -> Deferred[Any]:
-        operation = self._operation(name)
+        operation = self._operation_named(name)
         try:
-            return self._sent(operation, operation.encoder.call(args, named, may_repeat=False))
+            return self._send_call(operation, operation.encoder.call(args, named, may_repeat=False))
         except BadCommand as error:
             return fail(error)
 
-    def _sent(self, operation: Operation, call: Call) -> Deferred[Any]:
+    def _send_call(self, operation: Operation, call: Call) -> Deferred[Any]:
         sent: Deferred[Any] = self._send(operation, call)
         return sent.addCallbacks(
-            self._result, self._failed, (operation,), errbackArgs=(operation, call)
+            self._decode_result, self._failed, (operation,), errbackArgs=(operation, call)
         )
 
     def _failed(self, failure: Failure, operation: Operation, call: Call) -> Any:
         if not isinstance(error := failure.value, CommandError):
             return failure
-        self._rewrite(error, call)
-        return self._sent(operation, call)
+        self._rewrite_call(error, call)
+        return self._send_call(operation, call)
 
     def next_change(self, after: Change | None = None) -> Deferred[Change]:
         """Fire with the changes since `after`, or at once with the current revision if it is None.
@@ -337,24 +342,24 @@ class AsyncProxy(_Proxy, ReturnsCoroutines):
     def __init__(self, via: AsyncCluster | SimulatedCluster) -> None:
         """Call through an `AsyncClient`, a node in this program, or a cluster of a test."""
         self._connect(_client_of(via, is_async=True), None)
-        self._sleep = getattr(self._via, "_sleep", asyncio.sleep)
+        self._sleep_function = getattr(self._via, "_sleep", asyncio.sleep)
 
     async def _call(self, name: str, /, *args: object, **named: object) -> Any:
-        operation = self._operation(name)
+        operation = self._operation_named(name)
         call = operation.encoder.call(args, named, may_repeat=False)
         while True:
             try:
                 sent: Awaitable[Any] = self._send(operation, call)
-                return self._result(await sent, operation)
+                return self._decode_result(await sent, operation)
             except CommandError as error:
-                self._rewrite(error, call)
+                self._rewrite_call(error, call)
 
     async def next_change(self, after: Change | None = None) -> Change:
         """Return the changes since `after`, or at once the current revision if it is None.
 
         It waits through elections and outages, until it is cancelled.
         """
-        return await self._next_change(after, self._sleep)
+        return await self._next_change(after, self._sleep_function)
 
     def changes(self) -> AsyncIterator[Change]:
         """Yield a first change without keys for the current revision, then every later change."""
@@ -373,16 +378,16 @@ class BlockingProxy(_Proxy):
                 "DeferredProxy with Twisted"
             )
         self._connect(_client_of(via, is_async=False), None)
-        self._sleep = getattr(self._via, "_sleep", time.sleep)
+        self._sleep_function = getattr(self._via, "_sleep", time.sleep)
 
     def _call(self, name: str, /, *args: object, **named: object) -> Any:
-        operation = self._operation(name)
+        operation = self._operation_named(name)
         call = operation.encoder.call(args, named, not getattr(self._via, "_may_resume", False))
         while True:
             try:
-                return self._result(self._send(operation, call), operation)
+                return self._decode_result(self._send(operation, call), operation)
             except CommandError as error:
-                self._rewrite(error, call)
+                self._rewrite_call(error, call)
 
     def next_change(self, after: Change | None = None) -> Change:
         """Return the changes since `after`, or at once the current revision if it is None.
@@ -396,7 +401,7 @@ class BlockingProxy(_Proxy):
             except RaftError as error:
                 if not self._is_passing(error, after):
                     raise
-                self._sleep(PAUSE_SECONDS)
+                self._sleep_function(PAUSE_SECONDS)
 
     def changes(self) -> Iterator[Change]:
         """Yield a first change without keys for the current revision, then every later change."""

@@ -23,6 +23,7 @@ import msgspec
 from msgspec import UNSET
 from msgspec import inspect as types
 from msgspec.structs import replace
+from twisted.logger import Logger
 
 from raft.canonical import NAN
 from raft.errors import CommandError
@@ -39,6 +40,8 @@ from raft.objects.shapes import (
     type_info,
     with_plain_keys,
 )
+
+_log = Logger()
 
 Flatten = Callable[[Any], Any]
 """Turns the records in a value into dicts, and its scalars into their annotated types."""
@@ -150,6 +153,7 @@ class _Builder:
 
     def __init__(self, use: Use, drops_defaults: bool) -> None:
         self._use, self._drops_defaults = use, drops_defaults
+        self._has_warned = False
 
     def of(self, info: Any, path: str) -> tuple[tuple[type, ...], Flatten]:
         info = _bare(info)
@@ -201,12 +205,24 @@ class _Builder:
                 # As in JSON, a number stands for a Decimal, and a UUID and its text for each other.
                 if kind is not Decimal and to_plain(converted) != to_plain(value):
                     return self._unexpected(value, kind.__name__, path)
-                if self._use is Use.STORED and isinstance(converted, enum.Enum):
-                    _check_member(value, converted, path)
+                if isinstance(value, enum.Enum) and isinstance(converted, enum.Enum):
+                    self._warn_of_other_member(value, converted, path)
                 value = converted
             return value if normal is None else normal(value, path)
 
         return flatten
+
+    def _warn_of_other_member(self, given: enum.Enum, converted: enum.Enum, path: str) -> None:
+        # This cannot be an error, because nodes with other releases may have other names.
+        if given._name_ != converted._name_ and not self._has_warned:
+            self._has_warned = True
+            _log.warn(
+                "{path}: a member of {given} is taken for the member of {kind} that has its value, "
+                "but another name; convert it with {kind}[member.name]",
+                path=path,
+                given=type(given).__name__,
+                kind=type(converted).__name__,
+            )
 
     def _literal(self, kinds: tuple[type, ...], path: str) -> Flatten:
         def flatten(value: Any) -> Any:
@@ -539,16 +555,6 @@ def _same_keys(path: str) -> BadValue:
 def content_of(flat: object) -> bytes:
     """Encode a value for exact comparison, in which 0.0 and -0.0 differ, and NaN equals NaN."""
     return encode_as_given(to_plain(flat))
-
-
-def _check_member(given: object, converted: enum.Enum, path: str) -> None:
-    """Raise `BadValue` if `given` is from another enum, which has its name for another value."""
-    kind = type(converted)
-    if isinstance(given, enum.Enum) and kind.__members__.get(given._name_) not in (None, converted):
-        raise BadValue(
-            f"{path}: a {type(given).__name__} would come back as a {kind.__name__} of another "
-            f"name; convert it with {kind.__name__}[member.name]"
-        )
 
 
 def _normal_float(value: float, _: str) -> float:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from tests.objects.test_python import STATES, node_of, storing
+from tests.objects.test_python import node_of, storing
 
 ENTITY = "@dataclasses.dataclass(frozen=True)\nclass Entity:\n    id: int\n"
+STATES = "from enum import Enum\nOld, New = Enum('Old', 'OPEN PAID'), Enum('New', 'OPEN LOST PAID')"
 GENERIC = """
 from typing import Generic, TypeVar
 N = TypeVar("N", bound=float)
@@ -22,9 +23,10 @@ class App(Ledger[int]): ...
     "classes",
     [
         "class Order(Entity):\n    total: int = 0",
-        "class Priced:\n    total: int\nclass Order(Priced, Entity): ...",
+        "class Order(Entity):\n    __slots__ = ('total',)\n    total: int",
+        "FinalPrice = int\nclass Order(Entity):\n    total: 'FinalPrice' = 0",
     ],
-    ids=["subclass", "mixin"],
+    ids=["attribute", "slot", "name like Final"],
 )
 def test_an_attribute_of_a_record_that_is_not_a_field_gets_a_warning(classes):
     with pytest.warns(RuntimeWarning, match="App.rows: Order.total is not a field"):
@@ -64,7 +66,18 @@ def test_a_generic_class_that_stores_no_type_variable_gets_no_warning(recwarn):
     assert not recwarn.list
 
 
-def test_a_member_of_another_enum_is_stored_if_its_name_and_value_agree():
-    node = node_of(storing("New", "Old.OPEN", STATES))
+@pytest.mark.parametrize("annotation", ["New", "New | None"])
+def test_a_member_of_another_enum_gets_a_warning_if_its_name_changes(annotation, logged_texts):
+    node_of(storing(annotation, "Old.OPEN", STATES)).write(["put"])
+    assert not logged_texts
+    node = node_of(storing(annotation, "Old.PAID", STATES))
     node.write(["put"])
-    assert repr(node.instance.rows[1]) == "<New.OPEN: 1>"
+    node.write(["put"])
+    assert node.instance.rows[1].name == "LOST"
+    assert sum("convert it with New[member.name]" in each for each in logged_texts) == 1
+
+
+def test_a_constant_that_a_plain_base_class_declares_gets_no_warning(recwarn):
+    classes = "class Event:\n    kind: str\n@frozen\nclass Paid(Event):\n    kind = 'paid'"
+    node_of(storing("Paid", "Paid()", classes))
+    assert not recwarn.list

@@ -10,6 +10,7 @@ import types
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from decimal import Decimal
+from unittest.mock import Mock, create_autospec
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -18,6 +19,7 @@ from raft.errors import BadCommand, BadConfiguration, CommandError
 from raft.interfaces import IStateMachine
 from raft.objects import BlockingProxy
 from raft.objects.values import BadValue, plain_of
+from raft.testing import SimCluster
 from tests.objects.loading import load
 from tests.objects.shop import Direct
 
@@ -54,9 +56,6 @@ TAXED = (
     "@dataclasses.dataclass(frozen=True)\nclass Price:\n    cents: int\n"
     "    def __post_init__(self): object.__setattr__(self, 'cents', self.cents * 2)\n"
 )
-STATES = (
-    "import enum\nOld = enum.Enum('Old', 'OPEN PAID')\nNew = enum.Enum('New', 'OPEN LOST PAID')\n"
-)
 
 
 @pytest.mark.parametrize(
@@ -67,10 +66,8 @@ STATES = (
         (storing("Price", "Price(1)", TAXED), "__post_init__ changes the value"),
         (storing("UUID", "'0' * 32"), "expected UUID, got str"),
         (storing("float", "2**53 + 1"), "expected float, got int"),
-        (storing("New", "Old.PAID", STATES), r"convert it with New\[member.name\]"),
-        (storing("New | None", "Old.PAID", STATES), "expected New or NoneType, got Old"),
     ],
-    ids=["set", "subclass", "hook", "str", "float", "enum", "optional enum"],
+    ids=["set", "subclass", "hook", "str", "float"],
 )
 def test_a_value_that_would_come_back_changed_is_refused_from_the_switch_on(
     source, text, logged_texts
@@ -198,6 +195,38 @@ def test_a_second_name_in_an_unrelated_class_calls_the_method_that_it_stands_for
     proxy.pay()
     actions.more(proxy)
     assert node.instance.money == 20
+
+
+def test_super_in_a_method_that_attrs_has_replaced_repairs_no_command_under_format_1():
+    source = BANK.replace(
+        "@define\nclass App(Base):\n",
+        "@define(auto_detect=False)\nclass App(Base):\n"
+        "    def __repr__(self): return super().__repr__()\n",
+    )
+    assert outcomes(node_of(source, format=1), "add") == ["TypeError"]
+
+
+def test_a_proxy_can_be_the_spec_of_a_mock():
+    proxy, _ = proxy_of(BANK, node_of(BANK))
+    mock = create_autospec(proxy)
+    mock.add()
+    assert mock.add.call_count == 1
+
+
+def test_a_subclass_of_a_proxy_may_have_attributes_with_ordinary_names():
+    node = node_of(BANK)
+    proxy, _ = proxy_of(BANK, node)
+    proxy._result = proxy._operation = proxy._finishing = "its own"
+    proxy.add()
+    assert node.instance.money == 10
+
+
+def test_a_proxy_calls_the_wrapper_of_a_simulated_cluster():
+    kind = load(IMPORTS + BANK).App
+    with SimCluster(kind) as cluster:
+        wrapper = Mock(wraps=cluster)
+        type("Remote", (BlockingProxy, kind), {})(wrapper).add()
+    assert wrapper.write.call_count == 1
 
 
 def test_a_node_warns_that_super_fails_until_the_switch(logged_texts):

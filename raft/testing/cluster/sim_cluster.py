@@ -56,8 +56,8 @@ M = TypeVar("M")
 class SimCluster(Generic[M]):
     """A cluster in simulated time that checks the state machines which it runs.
 
-    All times are simulated seconds, which pass only within the cluster's methods and cost almost no
-    real time. Nodes are named n1, n2, ... Faults of the state machine are detected while entries
+    All times are simulated seconds, which pass only within the cluster's methods, and much faster
+    than real ones. Nodes are named n1, n2, ... Faults of the state machine are found while entries
     are applied. They are raised by `check`, by `storm`, and at the end of a `with` block.
     """
 
