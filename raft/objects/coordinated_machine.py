@@ -39,7 +39,7 @@ from raft.objects.timer_arguments import TimerArguments
 from raft.objects.timer_batches import TimerBatches
 from raft.objects.timers import Timers
 from raft.objects.values import BadValue, plain_of, safe_detail
-from raft.replica.error_facts import class_name
+from raft.replica.error_facts import class_name, reason_of
 from raft.replica.outcomes import LOCAL_ERRORS, OWN_FILES, where
 
 _log = Logger()
@@ -325,9 +325,7 @@ class CoordinatedMachine(ObjectMachine):
         Returns the error's reason or class name, which becomes the entry's result.
         """
         self._operations = []
-        reason = str(error.reason) if type(error) is CommandError else class_name(error)
-        # The application's text may have a lone surrogate, which cannot be stored.
-        reason = reason.encode(errors="replace").decode()
+        reason = reason_of(error) if type(error) is CommandError else class_name(error)
         if self.is_refusal(error):
             self._atomically(context, self.timers.cancel, name)
         else:

@@ -44,7 +44,7 @@ def encoded_error(error: RaftError) -> tuple[str, bytes]:
 def digest_text(error: RaftError) -> bytes:
     """Return the bytes that represent `error` in the digest: its code and any reason."""
     text = _read(lambda: _declared_text(error))
-    return f"{CommandError.code}:{_reason(error)}".encode() if text is None else text
+    return f"{CommandError.code}:{reason_of(error)}".encode() if text is None else text
 
 
 def _read(read: Callable[[], Read]) -> Read | None:
@@ -91,10 +91,11 @@ def _readable_facts(error: Any) -> bytes:
     if detail is None:
         # An attrs class or a dataclass has no detail, so its fields are used instead.
         detail = _text(lambda: ": ".join(map(str, error.args or vars(error).values())))
-    return _encode({"reason": _reason(error), "detail": detail or ""})
+    return _encode({"reason": reason_of(error), "detail": detail or ""})
 
 
-def _reason(error: Any) -> str:
+def reason_of(error: Any) -> str:
+    """Return the reason of a `CommandError` as text that is the same on every node."""
     return _text(lambda: error.reason) or class_name(error)
 
 

@@ -498,18 +498,30 @@ def test_a_record_that_would_not_come_back_is_refused(row, cause):
         IStateMachine(kind())
 
 
-def test_a_timer_may_fail_with_a_reason_that_cannot_be_encoded():
+class Unprintable:
+    def __str__(self):
+        raise ValueError
+
+
+@pytest.mark.parametrize(
+    ("make_reason", "stored"),
+    [(lambda: "\ud83d", "\\ud83d"), (object, "<object object>"), (Unprintable, "CommandError")],
+    ids=["surrogate", "address", "unprintable"],
+)
+def test_a_timer_may_fail_with_a_reason_that_is_no_ordinary_text(make_reason, stored):
     @define
     class Garbled(Relay):
         @command
         def fail(self) -> None:
-            raise CommandError("\ud83d", "")
+            raise CommandError(make_reason(), "")
 
     with Deployment(Garbled) as cluster:
         cluster.write(["start"])
         cluster.advance(3)
         status = cluster.nodes[cluster.leader].status()
         assert (status["timer_count"], status["failing_timer_count"]) == (1, 1)
+        (timer,) = cluster.read(["$timers", True, 9])
+        assert timer[-1] == stored
 
 
 def test_a_proxy_refuses_a_condition_that_an_attribute_would_bypass():
