@@ -277,7 +277,8 @@ class NodeSearch(Generic[L]):
             except RaftError as error:
                 if not may_retry(error):
                     raise
-                last, has_reason, refused[address] = error, True, error
+                last = last if last and _was_cut_short(seconds, remaining) else error
+                has_reason, refused[address] = True, error
                 if isinstance(error, NotApplied | NodeFailed) and not isinstance(error, OF_ITSELF):
                     self.links.leave(link)
                 if isinstance(error, NotLeader) and error.address:
@@ -303,6 +304,11 @@ class NodeSearch(Generic[L]):
     def _random_route(self) -> Route:
         addresses, kept = self._rng.sample(self.addresses, len(self.addresses)), self.links.kept
         return self._route(addresses if kept is None else [*addresses, kept.address])
+
+
+def _was_cut_short(seconds: float, remaining: Remaining) -> bool:
+    """Return whether an attempt that began with `seconds` left has only run out of time."""
+    return seconds <= LAST_ATTEMPT_SECONDS and remaining() <= 0
 
 
 def _obstacle_at(
