@@ -144,8 +144,6 @@ class _Proxy(Remote):
 
     if not TYPE_CHECKING:
         __eq__, __ne__, __hash__ = object.__eq__, object.__ne__, object.__hash__
-        # The inherited property raises TypeError, which would break `inspect` and `mock`.
-        context = property()
 
         def __getattr__(self, name: str) -> object:
             hint = (

@@ -8,6 +8,7 @@ from typing import Any, ClassVar, Self
 from raft.interfaces import Context, IStateMachine
 from raft.objects.changes import Change
 from raft.objects.machine import ObjectMachine
+from raft.objects.methods import Remote
 
 
 class Replicated:
@@ -79,7 +80,9 @@ class Replicated:
     def context(self) -> Context:
         """The index, the time and the random values of the running command."""
         if self._machine is None or self._machine.context is None:
-            raise TypeError("self.context exists only in a command that a node or SimCluster runs")
+            # For a proxy, any other error would break `inspect` and `mock`.
+            kind = AttributeError if isinstance(self, Remote) else TypeError
+            raise kind("self.context exists only in a command that a node or SimCluster runs")
         return self._machine.context
 
     @property
