@@ -1288,3 +1288,9 @@ class App(Replicated):
 """
     with pytest.raises(BadValue, match="expected a dict"):
         node_of(source).write(["put"])
+
+
+def test_a_flag_is_refused_by_that_name():
+    classes = "import enum\nRights = enum.Flag('Rights', 'READ WRITE')"
+    with pytest.raises(BadConfiguration, match="Rights is a Flag, which is not supported"):
+        node_of(storing("Rights", "Rights.READ", classes))
