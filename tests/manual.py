@@ -32,8 +32,8 @@ from raft.cli.main import raft as command_line
 from raft.config.readers import default_as_toml
 from raft.core import messages
 from raft.machines.sqlite import rules as sqlite_rules
+from raft.node import status
 from raft.node.bounds import Bounds
-from raft.node.health import status
 from raft.node.log import entries
 from raft.ops.api.routes import STATUSES
 from raft.ops.http import ROUTES

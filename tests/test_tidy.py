@@ -50,40 +50,43 @@ transport           codec core errors formats interfaces internal_interfaces num
 transport           security
 batching            core errors interfaces numbering transport
 machines            codec errors interfaces replica scanning
-objects             canonical codec errors interfaces internal_interfaces machines replica
-objects             scanning
+objects             canonical codec errors interfaces internal_interfaces machines replica scanning
 ops                 codec core errors numbering objects release scanning security transport
 storage             codec core errors formats interfaces runtime security
 node.bounds
 node.settings       codec core errors formats node.bounds runtime security transport
 node.watchdog       interfaces replica
 node.context        core errors interfaces node.settings node.watchdog replica runtime transport
-node.requests       codec core errors formats interfaces node.bounds node.context replica
-node.requests       transport
+node.requests       codec core errors formats interfaces node.bounds node.context replica transport
 node.log            codec core errors formats interfaces node.context replica
 node.snapshots      codec core errors formats interfaces node.bounds node.context node.log
 node.snapshots      node.requests replica transport
 node.turn           core errors formats interfaces internal_interfaces node.context node.log
 node.turn           node.requests node.snapshots replica transport
-node.members        codec core errors formats node.context node.requests replica storage transport
-node.recovery       codec core errors formats interfaces node.context node.log node.members
-node.recovery       node.requests node.snapshots replica
+node.members        core errors formats node.context node.requests storage transport
+node.upgrades       codec core errors formats node.context node.log node.requests replica transport
+node.recovery       codec core errors formats interfaces node.context node.log node.requests
+node.recovery       node.snapshots node.upgrades replica
 node.frontend       batching codec core errors formats interfaces internal_interfaces node.context
-node.frontend       node.recovery node.requests node.turn node.watchdog numbering security
-node.frontend       transport
-node.health         codec core errors formats interfaces internal_interfaces node.context
-node.health         node.frontend node.log node.members node.requests node.turn node.watchdog ops
-node.health         release replica runtime storage transport
-node.components     core errors interfaces node.context node.frontend node.health node.members
-node.components     node.recovery node.requests node.settings node.snapshots node.turn
-node.components     node.watchdog replica runtime storage transport
+node.frontend       node.recovery node.requests node.turn node.watchdog numbering security transport
+node.integrity      core errors formats interfaces node.context node.log node.watchdog replica
+node.integrity      storage transport
+node.health         codec core errors formats interfaces node.context node.integrity node.log
+node.health         node.requests node.turn node.watchdog ops replica runtime storage transport
+node.status         core errors formats internal_interfaces node.context node.frontend node.health
+node.status         node.integrity node.members node.turn node.upgrades ops release replica
+node.status         transport
+node.components     core errors interfaces node.context node.frontend node.health node.integrity
+node.components     node.members node.recovery node.requests node.settings node.snapshots
+node.components     node.status node.turn node.upgrades node.watchdog replica runtime storage
+node.components     transport
 node.assembly       core errors interfaces node.components node.context node.frontend node.health
-node.assembly       node.log node.members node.recovery node.settings node.turn release replica
-node.assembly       storage transport
+node.assembly       node.integrity node.log node.members node.recovery node.settings node.status
+node.assembly       node.turn node.upgrades release replica storage transport
 node.service        batching codec core errors formats interfaces node.assembly node.components
-node.service        node.context node.frontend node.health node.log node.members node.recovery
-node.service        node.requests node.settings node.turn numbering ops replica runtime storage
-node.service        transport
+node.service        node.context node.frontend node.health node.integrity node.log node.members
+node.service        node.recovery node.requests node.settings node.status node.turn numbering ops
+node.service        replica runtime storage transport
 service             node.service
 config              codec core errors formats interfaces node.bounds runtime security transport
 tap                 codec config core errors formats node.bounds node.service node.settings ops
@@ -101,12 +104,12 @@ blocking            numbering runtime security transport
 tools.replay        codec errors formats interfaces internal_interfaces machines objects replica
 tools.replay        runtime security storage
 testing             aio blocking bridge client codec config coordination core errors formats
-testing             interfaces node.bounds node.context node.frontend node.health node.requests
-testing             node.service node.settings node.turn numbering replica runtime security
-testing             storage transport
+testing             interfaces node.bounds node.context node.frontend node.integrity node.requests
+testing             node.service node.settings node.turn numbering replica runtime security storage
+testing             transport
 tools.chaos         aio blocking client codec config errors interfaces replica testing transport
-tools.bench         client codec config errors node.service ops runtime security storage tap
-tools.bench         testing transport
+tools.bench         client codec config errors node.service ops runtime security storage tap testing
+tools.bench         transport
 cli                 blocking client codec config coordination errors formats interfaces
 cli                 internal_interfaces machines node.log ops release replica runtime security
 cli                 storage testing tools.bench tools.chaos tools.replay transport

@@ -24,10 +24,7 @@ from raft.node.frontend.local_calls import LocalReads, LocalWrites
 from raft.node.frontend.session_entries import SessionEntries
 from raft.node.frontend.waiting_queries import WaitingQueries
 from raft.node.frontend.write_once import WriteOnce
-from raft.node.health.checkpoints import CheckpointWriter, checkpoint_index, replay_to_checkpoint
 from raft.node.health.client_port import ClientPortCheck
-from raft.node.health.copied_state import CopiedState
-from raft.node.health.divergence import DivergenceFound, DivergenceWatch
 from raft.node.health.log_repair import LogRepair
 from raft.node.health.outages import Outages
 from raft.node.health.row_checks import RowChecks
@@ -35,22 +32,25 @@ from raft.node.health.self_check import SelfCheck
 from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slowness import SlownessWatch
 from raft.node.health.start_report import log_start
-from raft.node.health.status import Parts
 from raft.node.health.unfit_leader import UnfitLeader
+from raft.node.integrity.checkpoints import CheckpointWriter, checkpoint_index, replay_to_checkpoint
+from raft.node.integrity.copied_state import CopiedState
+from raft.node.integrity.divergence import DivergenceFound, DivergenceWatch
 from raft.node.log.entries import stored_records
 from raft.node.members.bootstrap import BootstrapWatch, has_committed
 from raft.node.members.changes import Changes
 from raft.node.members.connections import Connections
 from raft.node.members.directory_checks import ClonedDirectories, KnownStarts, durable_term
 from raft.node.members.known_members import KnownMembers
-from raft.node.members.machine_versions import MachineVersions
-from raft.node.members.upgrades import Upgrades
 from raft.node.recovery.backups import Backups
 from raft.node.recovery.restorations import Restorations
-from raft.node.recovery.skipping import Skipping
 from raft.node.settings import NodeSettings, client_limits, peer_limits
+from raft.node.status import Parts
 from raft.node.turn.ticks import Ticks
 from raft.node.turn.turn import Turn
+from raft.node.upgrades.machine_versions import MachineVersions
+from raft.node.upgrades.policy import Upgrades
+from raft.node.upgrades.skipping import Skipping
 from raft.release import VERSION
 from raft.replica import digest, schemas
 from raft.replica.checksums import IChecksummedStateMachine

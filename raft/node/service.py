@@ -38,15 +38,15 @@ from raft.node.assembly import Assembly, StorageFactory
 from raft.node.components import Components
 from raft.node.context import NodeContext
 from raft.node.frontend.http_calls import HttpCalls
-from raft.node.health.divergence import DivergenceFound
 from raft.node.health.observers import Observer, ServingEnded
-from raft.node.health.status import status_of, stopped_status
+from raft.node.integrity.divergence import DivergenceFound
 from raft.node.log.entries import entry_at
 from raft.node.members.changes import Edit
 from raft.node.recovery.restorations import restore_file
 from raft.node.requests.reads import ReadBatch
 from raft.node.requests.waiters import following
 from raft.node.settings import NodeSettings, check_settings
+from raft.node.status import status_of, stopped_status
 from raft.node.turn.turn import Turn
 from raft.numbering import OpenedSession, SessionCall
 from raft.ops.histogram import Histogram

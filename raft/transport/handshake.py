@@ -73,7 +73,7 @@ class Identity:
     engine: str = ""
     """The name and version of the library that executes the state machine's commands."""
     withheld: tuple[str, ...] = ()
-    """The entries that the node asks leaders not to append; see `raft.node.members.upgrades`."""
+    """The entries that the node asks leaders not to append; see `raft.node.upgrades.policy`."""
     abilities: str = ""
     """A fingerprint of the stored data that the code of a replicated class can read."""
     skipped: tuple[tuple[int, int], ...] = ()

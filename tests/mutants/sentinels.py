@@ -844,7 +844,7 @@ SENTINELS = (
     Sentinel(
         "who has diverged goes on",
         "I20",
-        "raft.node.health.divergence",
+        "raft.node.integrity.divergence",
         "        else:\n            self._begin_narrowing(index, mine, right, sides[right])\n",
         "",
         "tests/node/health/test_divergence.py::test_a_minority_of_two_is_set_aside",
@@ -852,7 +852,7 @@ SENTINELS = (
     Sentinel(
         "a copied state counts as a voice of its own",
         "I20",
-        "raft.node.health.divergence",
+        "raft.node.integrity.divergence",
         "[id for id in sides[each] if not self._is_copy(id)] for each in sides}",
         "sides[each] for each in sides}",
         "tests/node/health/test_divergence.py::test_who_took_a_snapshot_is_no_second_voice_of_who_sent_it",
@@ -860,7 +860,7 @@ SENTINELS = (
     Sentinel(
         "an earlier incarnation's digest counts",
         "M7",
-        "raft.node.health.divergence",
+        "raft.node.integrity.divergence",
         "            if (member, origin) == (incarnation, begun) and (",
         "            if origin == begun and (",
         "tests/node/health/test_divergence.py::test_what_an_earlier_incarnation_said_does_not_count",
@@ -868,7 +868,7 @@ SENTINELS = (
     Sentinel(
         "who has diverged is let in",
         "I20",
-        "raft.node.health.divergence",
+        "raft.node.integrity.divergence",
         (
             "        if known is None or known.incarnation != handshake.incarnation:\n"
             "            return None\n"

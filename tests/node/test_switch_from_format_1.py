@@ -20,7 +20,7 @@ from raft.cli.all_nodes import Row
 from raft.cli.status import problems_in
 from raft.errors import Diverged, OutcomeUnknown
 from raft.formats import records
-from raft.node.members.upgrades import Upgrades
+from raft.node.upgrades.policy import Upgrades
 from raft.objects import Replicated, Table, command, migration, query
 from raft.objects.equal_forms import canonical_form
 from raft.objects.shapes import shape_of, to_plain

@@ -16,7 +16,7 @@ from raft.machines.coordination import CoordinationMachine
 from raft.machines.sqlite import SQLiteDatabase
 from raft.node.bounds import Bounds
 from raft.node.health import row_checks
-from raft.node.members.upgrades import Upgrades
+from raft.node.upgrades.policy import Upgrades
 from raft.objects import Table, command
 from raft.storage.directory.checkpoint import decode_checkpoint, encode_checkpoint
 from tests.node.deployment import SELL, Adder, Deployment, Till

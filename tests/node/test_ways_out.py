@@ -10,10 +10,10 @@ import raft
 from raft.core.configuration import Member
 from raft.errors import BadBackup, BadConfiguration, CommandError, Timeout
 from raft.formats.records import Kind
-from raft.node.members.machine_versions import MachineVersions
-from raft.node.members.upgrades import Upgrades
 from raft.node.requests.answers import nobody
 from raft.node.requests.batches import Batch
+from raft.node.upgrades.machine_versions import MachineVersions
+from raft.node.upgrades.policy import Upgrades
 from raft.objects import Replicated, command
 from raft.replica.schemas import switch_payload
 from raft.storage.memory import MemoryStorage

@@ -19,7 +19,7 @@ from raft.errors import (
     Timeout,
 )
 from raft.interfaces import IStateMachine
-from raft.node.members.upgrades import Upgrades
+from raft.node.upgrades.policy import Upgrades
 from raft.objects import Coordinated, DeferredProxy, Replicated, Table, command, query
 from raft.objects import timers as timers_module
 from raft.objects.coordinated_machine import CoordinatedMachine

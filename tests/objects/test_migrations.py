@@ -34,7 +34,7 @@ from raft.formats import records
 from raft.interfaces import IStateMachine
 from raft.internal_interfaces import MigrationFailed, NewerState
 from raft.node.bounds import Bounds
-from raft.node.health.divergence import MOST_COMPARED
+from raft.node.integrity.divergence import MOST_COMPARED
 from raft.node.requests.waiters import Waiters
 from raft.objects import BlockingProxy, Coordinated, Replicated, Table, command, migration, query
 from raft.objects.machine import ObjectMachine
@@ -1048,8 +1048,8 @@ def test_a_new_field_cannot_have_the_name_of_a_migrated_one_in_the_log(hotel):
 
 
 def test_new_code_starts_after_a_crash_right_behind_a_migration(monkeypatch):
-    monkeypatch.setattr("raft.node.health.checkpoints.PERIOD_SECONDS", 1e6)
-    monkeypatch.setattr("raft.node.health.checkpoints.BURST", 0)
+    monkeypatch.setattr("raft.node.integrity.checkpoints.PERIOD_SECONDS", 1e6)
+    monkeypatch.setattr("raft.node.integrity.checkpoints.BURST", 0)
 
     @define
     class Crashing(Renamed):

@@ -19,11 +19,11 @@ from twisted.internet.protocol import Protocol
 from raft.core.configuration import Member
 from raft.errors import BadConfiguration, StorageFailed
 from raft.machines.kv import KeyValueStore
-from raft.node.health.divergence import DivergenceFound
-from raft.node.health.status import KEYS as STATUS_KEYS
+from raft.node.integrity.divergence import DivergenceFound
 from raft.node.log.entries import KEYS as ENTRY_KEYS
 from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
+from raft.node.status import KEYS as STATUS_KEYS
 from raft.ops import http
 from raft.ops.metrics import DERIVED, GAUGES, HISTOGRAMS
 from raft.ops.process_usage import own_usage

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 import pytest
 
-from raft.node.members.machine_versions import MachineVersions, Span
+from raft.node.upgrades.machine_versions import MachineVersions, Span
 from raft.replica.versions import Versions
 from tests.simulation.planted import Patch
 from tests.simulation.planted_nodes import planted

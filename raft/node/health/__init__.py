@@ -1,6 +1,5 @@
-"""Monitoring of a node: its status, slowness, outages and divergence from the cluster.
+"""Monitoring of a node: its slowness, its outages, and the health reports of the members.
 
-This package observes the other components and produces the status and warnings. It transfers
-leadership away from an unhealthy leader, and stops a node whose state has diverged. It never
-changes the application's replicated data.
+This package observes the other components and produces warnings. It transfers leadership away from
+an unhealthy leader. It never changes the application's replicated data.
 """

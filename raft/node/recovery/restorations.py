@@ -35,12 +35,12 @@ from raft.formats.backup_file import BackupMeta, BackupReader, chunks, decode_me
 from raft.formats.records import Kind, decode
 from raft.node.context import NodeContext, Serving
 from raft.node.log.node_log import NodeLog
-from raft.node.members.machine_versions import MachineVersions
 from raft.node.recovery.backups import Backups
 from raft.node.requests.answers import Outcome, error_of
 from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.refusals import refusal
+from raft.node.upgrades.machine_versions import MachineVersions
 from raft.replica.backups import IBackupCheckingStateMachine, machine_chunks
 from raft.replica.restoration import CHUNK_BYTES, ID_BYTES, End, GiveUp, Piece, Step, encode_step
 

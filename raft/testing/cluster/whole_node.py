@@ -21,7 +21,7 @@ from raft.interfaces import ReadTerms, Recovered
 from raft.node.bounds import Bounds
 from raft.node.context import NodeContext, TurnQueue
 from raft.node.frontend.local_calls import LocalReads, LocalWrites
-from raft.node.health.divergence import DivergenceFound, DivergenceWatch
+from raft.node.integrity.divergence import DivergenceFound, DivergenceWatch
 from raft.node.settings import NodeSettings
 from raft.node.turn.ticks import Ticks
 from raft.node.turn.turn import Turn

@@ -10,7 +10,7 @@ from attrs import evolve
 from raft.core import events as ev
 from raft.core import messages as ms
 from raft.node.context import NodeContext
-from raft.node.health.divergence import DivergenceWatch
+from raft.node.integrity.divergence import DivergenceWatch
 from raft.node.turn.turn import Turn
 from raft.testing.cluster.links import Links
 from raft.testing.cluster.world import World
@@ -122,7 +122,7 @@ class Port:
         return self.wire.carry(self.id, peer, message, records, chunk)
 
     def send_digest(self, peer: str, digest: StateDigest) -> bool:
-        """Send a digest; see `raft.node.health.divergence.DigestNetwork`."""
+        """Send a digest; see `raft.node.integrity.divergence.DigestNetwork`."""
         return self.wire.carry(self.id, peer, digest)
 
     def flush(self) -> None:

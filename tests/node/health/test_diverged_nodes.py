@@ -17,7 +17,7 @@ from raft.errors import Diverged, NodeFailed, NotApplied, StorageDamaged, Storag
 from raft.interfaces import Context, Value
 from raft.machines.kv import KeyValueStore
 from raft.machines.sqlite import SQLiteDatabase
-from raft.node.health.divergence import DivergenceFound
+from raft.node.integrity.divergence import DivergenceFound
 from raft.node.service import RaftService
 from raft.storage.directory.data_directory import DataDirectory
 from raft.transport.client.dialling import dial

@@ -12,7 +12,7 @@ from twisted.logger import LogLevel, globalLogPublisher
 
 from raft.core.configuration import Configuration, Member
 from raft.errors import Diverged, NodeStopped, OutcomeUnknown
-from raft.node.health.divergence import (
+from raft.node.integrity.divergence import (
     FAREWELL_SECONDS,
     MOST_COMPARED,
     NARROWING_SECONDS,

@@ -23,8 +23,8 @@ from raft.core.server import Options
 from raft.machines.kv import KeyValueStore
 from raft.node.context import Serving
 from raft.node.health.slowness import BEATS, QUIET_SECONDS, SlownessWatch, better_timeout
-from raft.node.health.status import leaderless_reason
 from raft.node.service import RaftService
+from raft.node.status import leaderless_reason
 from raft.node.turn.alarm import Alarm
 from raft.storage.files import RealFiles
 from raft.storage.wal.log import WriteAheadLog

@@ -14,8 +14,8 @@ from raft.errors import NotLeader, StateMachineFailed
 from raft.formats.records import Kind, decode, encode, encode_skip
 from raft.node.context import Serving
 from raft.node.log.record_encoding import RecordEncoding
-from raft.node.recovery.skipping import Skipping
 from raft.node.requests.batches import Batch
+from raft.node.upgrades.skipping import Skipping
 from raft.replica.skips import SKIPS_LIMIT
 from raft.storage.memory import MemoryStorage
 from tests.node.world import Node, Outcome, Wire, World, cluster, leader_of, others

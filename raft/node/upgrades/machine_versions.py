@@ -30,10 +30,10 @@ from raft.errors import (
 from raft.formats.backup_file import BackupMeta
 from raft.formats.records import Kind, encode_skip, encode_version
 from raft.node.context import NodeContext
-from raft.node.members.upgrades import Upgrades
 from raft.node.requests.answers import Outcome, nobody
 from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
+from raft.node.upgrades.policy import Upgrades
 from raft.replica.backups import machine_chunks
 from raft.replica.schemas import fingerprint, switch_payload
 from raft.replica.skips import NEVER

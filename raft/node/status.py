@@ -19,17 +19,17 @@ from raft.internal_interfaces import ITimerMachine
 from raft.node.context import NodeContext
 from raft.node.frontend.forwarding import Forwarder
 from raft.node.frontend.session_entries import SessionEntries
-from raft.node.health.divergence import DivergenceWatch
 from raft.node.health.log_repair import LogRepair
 from raft.node.health.measurements import Load
 from raft.node.health.self_check import SelfCheck
 from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slowness import SlownessWatch
+from raft.node.integrity.divergence import DivergenceWatch
 from raft.node.members.bootstrap import BootstrapWatch
 from raft.node.members.known_members import KnownMembers
-from raft.node.members.machine_versions import MachineVersions
 from raft.node.turn.ticks import Ticks
 from raft.node.turn.turn import Turn
+from raft.node.upgrades.machine_versions import MachineVersions
 from raft.ops.problems import GONE, problems
 from raft.release import VERSION
 from raft.replica import Replica
