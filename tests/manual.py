@@ -32,12 +32,12 @@ from raft.cli.main import raft as command_line
 from raft.config.readers import default_as_toml
 from raft.core import messages
 from raft.machines.sqlite import rules as sqlite_rules
-from raft.node import status
 from raft.node.bounds import Bounds
 from raft.node.log import entries
 from raft.ops.api.routes import STATUSES
 from raft.ops.http import ROUTES
 from raft.ops.metrics import COUNTERS, DERIVED, GAUGES, HISTOGRAMS
+from raft.ops.status_keys import KEYS as STATUS_KEYS
 from raft.tap import Options
 from raft.tools.bench.rows import KEYS as BENCH_KEYS
 from raft.tools.bench.workloads import WORKLOADS
@@ -274,9 +274,9 @@ def error_with_attributes(error: type[errors.RaftError]) -> str:
 
 def status_keys() -> str:
     """Return the keys of the status, each with the metric that has its value."""
-    exported = {key: f"`raft_{name}`" for name, key, _ in GAUGES}
-    exported |= {key: f"`raft_{name}_total`" for name, key, _ in COUNTERS}
-    rows = [(f"`{key}`", help, exported.pop(key, "")) for key, help in status.KEYS.items()]
+    exported = {key: f"`raft_{name}`" for name, key in GAUGES.items()}
+    exported |= {key: f"`raft_{name}_total`" for name, key in COUNTERS.items()}
+    rows = [(f"`{key}`", help, exported.pop(key, "")) for key, help in STATUS_KEYS.items()]
     assert not exported
     return table(("key", "meaning", "metric"), rows)
 
@@ -417,7 +417,7 @@ def rules() -> str:
     for path in Path(raft.__file__).parent.rglob("*.py"):
         text = ast.get_docstring(ast.parse(path.read_text(encoding="utf-8"))) or ""
         found |= dict(RULE.findall(text))
-    in_order = sorted(found, key=lambda name: ("ELRSMNDO".index(name[0]), int(name[1:])))
+    in_order = sorted(found, key=lambda name: ("ELRSMNDOVU".index(name[0]), int(name[1:])))
     return table(("rule", "it says"), ((name, found[name]) for name in in_order))
 
 

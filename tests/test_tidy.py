@@ -59,30 +59,31 @@ node.watchdog       interfaces replica
 node.context        core errors interfaces node.settings node.watchdog replica runtime transport
 node.requests       codec core errors formats interfaces node.bounds node.context replica transport
 node.log            codec core errors formats interfaces node.context replica
-node.snapshots      codec core errors formats interfaces node.bounds node.context node.log
-node.snapshots      node.requests replica transport
+node.integrity      core errors formats interfaces node.context node.log node.watchdog replica
+node.integrity      storage transport
+node.snapshots      codec core errors formats interfaces node.bounds node.context node.integrity
+node.snapshots      node.log node.requests replica transport
+node.upgrades       codec core errors formats node.context node.integrity node.log node.requests
+node.upgrades       replica transport
 node.turn           core errors formats interfaces internal_interfaces node.context node.log
-node.turn           node.requests node.snapshots replica transport
+node.turn           node.requests node.snapshots node.upgrades replica transport
 node.members        core errors formats node.context node.requests storage transport
-node.upgrades       codec core errors formats node.context node.log node.requests replica transport
 node.recovery       codec core errors formats interfaces node.context node.log node.requests
 node.recovery       node.snapshots node.upgrades replica
 node.frontend       batching codec core errors formats interfaces internal_interfaces node.context
-node.frontend       node.recovery node.requests node.turn node.watchdog numbering security transport
-node.integrity      core errors formats interfaces node.context node.log node.watchdog replica
-node.integrity      storage transport
+node.frontend       node.recovery node.requests node.snapshots node.watchdog numbering security
+node.frontend       transport
 node.health         codec core errors formats interfaces node.context node.integrity node.log
-node.health         node.requests node.turn node.watchdog ops replica runtime storage transport
-node.status         core errors formats internal_interfaces node.context node.frontend node.health
-node.status         node.integrity node.members node.turn node.upgrades ops release replica
-node.status         transport
+node.health         node.requests node.turn node.upgrades node.watchdog ops replica runtime storage
+node.health         transport
 node.components     core errors interfaces node.context node.frontend node.health node.integrity
-node.components     node.members node.recovery node.requests node.settings node.snapshots
-node.components     node.status node.turn node.upgrades node.watchdog replica runtime storage
-node.components     transport
+node.components     node.log node.members node.recovery node.requests node.settings node.snapshots
+node.components     node.turn node.upgrades node.watchdog replica runtime storage transport
+node.status         core errors formats internal_interfaces node.components node.context node.health
+node.status         node.turn ops release replica
 node.assembly       core errors interfaces node.components node.context node.frontend node.health
-node.assembly       node.integrity node.log node.members node.recovery node.settings node.status
-node.assembly       node.turn node.upgrades release replica storage transport
+node.assembly       node.integrity node.log node.members node.recovery node.requests node.settings
+node.assembly       node.snapshots node.turn node.upgrades release replica storage transport
 node.service        batching codec core errors formats interfaces node.assembly node.components
 node.service        node.context node.frontend node.health node.integrity node.log node.members
 node.service        node.recovery node.requests node.settings node.status node.turn numbering ops
@@ -104,9 +105,9 @@ blocking            numbering runtime security transport
 tools.replay        codec errors formats interfaces internal_interfaces machines objects replica
 tools.replay        runtime security storage
 testing             aio blocking bridge client codec config coordination core errors formats
-testing             interfaces node.bounds node.context node.frontend node.integrity node.requests
-testing             node.service node.settings node.turn numbering replica runtime security storage
-testing             transport
+testing             interfaces node.bounds node.context node.frontend node.integrity node.log
+testing             node.requests node.service node.settings node.snapshots node.turn node.upgrades
+testing             node.watchdog numbering replica runtime security storage transport
 tools.chaos         aio blocking client codec config errors interfaces replica testing transport
 tools.bench         client codec config errors node.service ops runtime security storage tap testing
 tools.bench         transport

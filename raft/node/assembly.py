@@ -27,6 +27,7 @@ from raft.node.frontend.write_once import WriteOnce
 from raft.node.health.client_port import ClientPortCheck
 from raft.node.health.log_repair import LogRepair
 from raft.node.health.outages import Outages
+from raft.node.health.reports import Reports
 from raft.node.health.row_checks import RowChecks
 from raft.node.health.self_check import SelfCheck
 from raft.node.health.slow_calls import SlowCalls
@@ -37,6 +38,7 @@ from raft.node.integrity.checkpoints import CheckpointWriter, checkpoint_index, 
 from raft.node.integrity.copied_state import CopiedState
 from raft.node.integrity.divergence import DivergenceFound, DivergenceWatch
 from raft.node.log.entries import stored_records
+from raft.node.log.node_log import NodeLog
 from raft.node.members.bootstrap import BootstrapWatch, has_committed
 from raft.node.members.changes import Changes
 from raft.node.members.connections import Connections
@@ -44,11 +46,17 @@ from raft.node.members.directory_checks import ClonedDirectories, KnownStarts, d
 from raft.node.members.known_members import KnownMembers
 from raft.node.recovery.backups import Backups
 from raft.node.recovery.restorations import Restorations
+from raft.node.requests.pending import PendingRequests
+from raft.node.requests.staleness import Staleness
 from raft.node.settings import NodeSettings, client_limits, peer_limits
-from raft.node.status import Parts
+from raft.node.snapshots.policy import SnapshotPolicy
+from raft.node.snapshots.snapshots import Snapshots
+from raft.node.turn.applying import Applying
 from raft.node.turn.ticks import Ticks
 from raft.node.turn.turn import Turn
+from raft.node.upgrades.apply_limit import ApplyLimit
 from raft.node.upgrades.machine_versions import MachineVersions
+from raft.node.upgrades.migration_outcome import MigrationOutcome
 from raft.node.upgrades.policy import Upgrades
 from raft.node.upgrades.skipping import Skipping
 from raft.release import VERSION
@@ -112,17 +120,14 @@ class Assembly:
             node.replica,
             node.network,
             node.turns,
+            node.machine_calls,
         )
-        node.context.calls = node.machine_calls
-        node.turn = Turn.recovered(node.context, recovered, node.changed, node.turned, self.failed)
-        node.pending, node.snapshots = node.turn.pending, node.turn.snapshots
-        node.turn.log.encoding.date = self.date
-        node.checkpoints = CheckpointWriter(node.context, directory, node.snapshots.threads.call)
-        # Without it, `check_unfinished_switch` would refuse new code after an early crash.
-        node.turn.applying.migrated = node.checkpoints.write_now
-        _build_membership(node, noted, self.diverged)
-        _remember_copied_state(node, directory)
-        _build_frontend(node, self.api, self.date)
+        _build_agreement(node, self.diverged)
+        _build_log(node, recovered, self.date)
+        _build_state_checks(node, directory)
+        _build_turn(node, self.failed)
+        _build_membership(node, noted)
+        _build_frontend(node, self.api)
         _build_health_checks(node)
         node.network.attach(handshakes=HandshakePolicy(node), events=PeerEvents(node))
         return recovered
@@ -133,37 +138,17 @@ class Assembly:
         If the data directory is marked as diverged, the node fails with `Diverged` instead.
         """
         node = self.node
-        started_at = node.clock()
+        node.started_at = node.clock()
         node.slow_calls.start()
         node.turn.begin()
         if (found := self.directory.divergence()) is not None:
             node.turn.fail(Diverged(found.index, found.is_exact))
             return
         node.members.update()
-        log_start(node.context, recovered, started_at - built_from)
+        log_start(node.context, recovered, node.started_at - built_from)
         node.founding.begin()
         _bootstrap(node, recovered)
         node.listener.follow(node.turns)
-        node.turn.alarm.stalled = node.slowness.stalled
-        node.status_parts = Parts(
-            context=node.context,
-            turn=node.turn,
-            network=node.network,
-            listener=node.listener,
-            forwarder=node.forwarder,
-            sessions=node.session_entries,
-            members=node.members,
-            founding=node.founding,
-            versions=node.versions,
-            divergence=node.divergence,
-            slowness=node.slowness,
-            log_repair=node.log_repair,
-            started_at=started_at,
-            self_check=node.self_check,
-            changed_replay=node.changed_replay,
-            checkpoint_index=node.checkpoint_index,
-            ticks=node.ticks,
-        )
         node.self_check.start()
 
 
@@ -230,25 +215,84 @@ def _recover(node: Components, directory: DataDirectory) -> Recovered:
     return recovered
 
 
-def _build_membership(
-    node: Components, noted: PeerStartHistories, diverged: Callable[[DivergenceFound], None]
-) -> None:
+def _build_agreement(node: Components, diverged: Callable[[DivergenceFound], None]) -> None:
+    """Create the components that know whether the members agree on their states and their code."""
+    context, network = node.context, node.network
+    node.divergence = DivergenceWatch(context, network, diverged)
+    migration = MigrationOutcome(node.replica, node.divergence)
+    node.upgrades = Upgrades(context, network, node.waiters, node.divergence, migration)
+
+
+def _build_log(node: Components, recovered: Recovered, date: Callable[[], float]) -> None:
+    """Create the log, the requests that wait for it, and the snapshots that replace it."""
+    context = node.context
+    node.log = NodeLog.recovered(context, recovered, date)
+    node.pending = PendingRequests(context, node.upgrades.first_schema)
+    policy = SnapshotPolicy(node.settings.bounds, recovered.snapshot_bytes)
+    node.snapshots = Snapshots(context, node.log, node.pending, policy, node.divergence)
+
+
+def _build_state_checks(node: Components, directory: DataDirectory) -> None:
+    """Create the components that record digests and checksums of the state."""
+    context, divergence, in_thread = node.context, node.divergence, node.snapshots.threads.call
+    node.checkpoints = CheckpointWriter(context, directory, in_thread)
+    node.reports = Reports(context, node.network)
+    rows = None
+    machine = IChecksummedStateMachine(node.replica.machine, None)
+    if machine is not None and context.settings.reports:
+        rows = RowChecks(context, node.pending, in_thread, machine, node.reports, divergence)
+    node.row_checks = rows
+
+    def is_copied() -> bool:
+        return divergence.is_copied or (rows is not None and rows.is_copied)
+
+    if was_copied := directory.is_copied():
+        node.replica.copied_index = 1
+    node.copied_state = CopiedState(directory, in_thread, is_copied, was_copied)
+
+
+def _build_turn(node: Components, failed: Callable[[BaseException], None]) -> None:
+    """Create the main loop, and the components that it calls."""
+    context, log, pending, snapshots = node.context, node.log, node.pending, node.snapshots
+    staleness, rows = Staleness(), node.row_checks
+    node.parked = WaitingQueries.of(context, snapshots.installing, staleness)
+    node.clones = ClonedDirectories(node.clock, node.network)
+    node.slowness = SlownessWatch(context, node.serving, log.saves.waiting)
+    applying = Applying(
+        context,
+        log,
+        pending,
+        snapshots,
+        staleness,
+        ApplyLimit(context, log.encoding.skips, pending, node.upgrades.migration),
+        checksum_requested=(lambda: None) if rows is None else rows.marked,
+        # Without it, `check_unfinished_switch` would refuse new code after an early crash.
+        migrated=node.checkpoints.write_now,
+        waiting_queries=() if node.parked is None else node.parked.unanswered,
+    )
+    node.turn = Turn(
+        context,
+        log,
+        pending,
+        snapshots,
+        staleness,
+        applying,
+        changed=node.changed,
+        turned=node.turned,
+        failed=failed,
+        heard=node.clones.heard,
+        stalled=node.slowness.stalled,
+    )
+    node.ticks = Ticks.of(node.turn, node.upgrades.withheld)
+
+
+def _build_membership(node: Components, noted: PeerStartHistories) -> None:
     """Create the components that track the other nodes."""
     context, network = node.context, node.network
     node.founding = BootstrapWatch(context)
-    node.clones = ClonedDirectories(node.clock, network)
-    node.turn.heard = node.clones.heard
-    node.divergence = DivergenceWatch(context, network, diverged)
-    applying, divergence = node.turn.applying, node.divergence
-    applying.is_incomparable, applying.is_agreed = divergence.is_incomparable, divergence.is_agreed
-    node.snapshots.is_settled = divergence.is_settled
-    node.upgrades = Upgrades(
-        context, network, node.waiters, lambda: bool(divergence.dispute), applying.is_undecided
-    )
     node.versions = MachineVersions(
-        context, node.pending, network, node.upgrades, divergence, applying.awaits_majority
+        context, node.pending, network, node.upgrades, node.divergence, node.turn.applying.limit
     )
-    node.pending.first_schema = node.versions.first_schema
     said = {each.id: each.peer_address for each in node.settings.first_members}
     node.connections = Connections(context, network, said)
     node.members = KnownMembers(
@@ -262,35 +306,13 @@ def _build_membership(
         node.take_cluster_id,
     )
     node.changes = Changes(context, node.pending.core, node.waiters, node.members.found)
-    node.slowness = SlownessWatch(context, node.serving, node.turn.log.saves.waiting)
-    node.slow_calls = SlowCalls(context, network, node.slowness)
-    node.self_check = SelfCheck(node.turn, network, node.slow_calls, node.transfer_leadership)
-    machine = IChecksummedStateMachine(node.replica.machine, None)
-    if machine is not None and context.settings.reports:
-        rows = RowChecks(context, node.turn, machine, node.self_check.reports, node.divergence)
-        node.self_check.rows, node.turn.applying.marked = rows, rows.marked
 
 
-def _remember_copied_state(node: Components, directory: DataDirectory) -> None:
-    def is_copied() -> bool:
-        rows = node.self_check.rows
-        return node.divergence.is_copied or (rows is not None and rows.is_copied)
-
-    if was_copied := directory.is_copied():
-        node.replica.copied_index = 1
-    node.copied_state = CopiedState(directory, node.snapshots.threads.call, is_copied, was_copied)
-
-
-def _build_frontend(node: Components, api: NodeApi, date: Callable[[], float]) -> None:
+def _build_frontend(node: Components, api: NodeApi) -> None:
     """Create the components that accept requests."""
-    context, serving, pending, log = node.context, node.serving, node.pending, node.turn.log
+    context, serving, pending, log = node.context, node.serving, node.pending, node.log
     node.writes = LocalWrites(context, pending, node.replica.codec)
     node.reads = LocalReads(context)
-    node.ticks, node.parked = Ticks.of(node.turn, date), WaitingQueries.of(node.turn)
-    if (waiting := node.parked) is not None:
-        node.turn.applying.is_watched = lambda: waiting.waiting_count
-    if node.ticks is not None:
-        node.ticks.withheld = node.upgrades.withheld
     node.forwarder = Forwarder(context, node.connections.client_address, node.tls)
     node.session_entries = SessionEntries(context, pending, node.forwarder, log.encoding.now_us)
     write_batch = partial(node.writes.write_numbered, node.forwarder)
@@ -302,10 +324,10 @@ def _build_frontend(node: Components, api: NodeApi, date: Callable[[], float]) -
         context, serving, log, pending, node.replica.codec, node.versions
     )
     node.skipping = Skipping(context, serving, log, pending)
+    only_queues = None if node.parked is None else node.parked.only_queues
     requests = ClientRequests(
-        context, serving, pending, node.forwarder, node.replica.codec, node.read_batch
+        context, serving, pending, node.forwarder, node.replica.codec, node.read_batch, only_queues
     )
-    requests.only_queues = None if node.parked is None else node.parked.only_queues
     node.client_service = ClientService(
         requests,
         api,
@@ -313,7 +335,7 @@ def _build_frontend(node: Components, api: NodeApi, date: Callable[[], float]) -
         node.backups,
         node.restorations,
         node.park,
-        node.self_check.reports.querying,
+        node.reports.querying,
     )
     node.listener = ClientListener(
         node.reactor,
@@ -335,18 +357,15 @@ def _build_health_checks(node: Components) -> None:
         lambda: node.forwarder.leader_address,
         tls,
     )
-    has_expired = bool if tls is None else tls.has_expired
-    reports = node.self_check.reports
+    has_expired = (lambda: False) if tls is None else tls.has_expired
+    limit = node.turn.applying.limit
     outages = Outages(
-        context,
-        node.pending,
-        reports,
-        client_port,
-        has_expired,
-        node.turn.log,
-        node.turn.applying.awaits_majority,
+        context, node.pending, node.reports, client_port, has_expired, node.log, limit
     )
-    node.self_check.outages = outages
+    node.slow_calls = SlowCalls(context, node.network, node.slowness, node.reports)
+    node.self_check = SelfCheck(
+        node.turn, node.slow_calls, outages, node.row_checks, node.transfer_leadership
+    )
     node.unfit_leader = UnfitLeader(
         context, outages.own_fault, outages.can_lead, node.transfer_leadership
     )

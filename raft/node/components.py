@@ -25,6 +25,8 @@ from raft.node.frontend.waiting_queries import WaitingQueries
 from raft.node.frontend.write_once import WriteOnce
 from raft.node.health.log_repair import LogRepair
 from raft.node.health.observers import Observers
+from raft.node.health.reports import Reports
+from raft.node.health.row_checks import RowChecks
 from raft.node.health.self_check import SelfCheck
 from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slowness import SlownessWatch
@@ -32,6 +34,7 @@ from raft.node.health.unfit_leader import UnfitLeader
 from raft.node.integrity.checkpoints import CheckpointWriter
 from raft.node.integrity.copied_state import CopiedState
 from raft.node.integrity.divergence import DivergenceWatch
+from raft.node.log.node_log import NodeLog
 from raft.node.members.bootstrap import BootstrapWatch
 from raft.node.members.changes import Changes
 from raft.node.members.connections import Connections
@@ -46,7 +49,6 @@ from raft.node.requests.refusals import refusal
 from raft.node.requests.waiters import Waiters
 from raft.node.settings import NodeSettings
 from raft.node.snapshots.snapshots import Snapshots
-from raft.node.status import Parts
 from raft.node.turn.ticks import Ticks
 from raft.node.turn.turn import Turn
 from raft.node.upgrades.machine_versions import MachineVersions
@@ -80,6 +82,7 @@ class Components:
     storage: IStorage
     log_repair: LogRepair
     context: NodeContext
+    log: NodeLog
     turn: Turn
     pending: PendingRequests
     snapshots: Snapshots
@@ -104,7 +107,9 @@ class Components:
     slowness: SlownessWatch
     slow_calls: SlowCalls
     self_check: SelfCheck
-    status_parts: Parts
+    reports: Reports
+    row_checks: RowChecks | None
+    started_at: float
 
     # Requests.
     listener: ClientListener

@@ -229,11 +229,9 @@ class NodeContext:
     replica: Replica
     network: Network
     turns: TurnQueue
+    calls: MachineCalls
     complaints: RateLimitedLog = Factory(
         lambda self: RateLimitedLog(_log, self.clock), takes_self=True
-    )
-    calls: MachineCalls = Factory(
-        lambda self: MachineCalls(self.replica, self.clock), takes_self=True
     )
     id: str = field(init=False, default=Factory(lambda self: self.settings.id, takes_self=True))
     """The node's id."""
@@ -250,6 +248,7 @@ class NodeContext:
         replica: Replica,
         network: Network,
         turns: TurnQueue,
+        calls: MachineCalls,
     ) -> NodeContext:
         """Resume from `found`, the recovered storage. `replica` has restored the snapshot."""
         snapshot = None
@@ -270,7 +269,7 @@ class NodeContext:
             incarnation=network.identity.incarnation,
             lost=found.lost,
         )
-        return cls(settings, reactor, clock, server, storage, replica, network, turns)
+        return cls(settings, reactor, clock, server, storage, replica, network, turns, calls)
 
     @property
     def identity(self) -> Identity:

@@ -689,7 +689,7 @@ class RaftService(Service):
         A node that is not serving reports little more than its id, its role and its failure.
         """
         if self.serves:
-            return status_of(self.components.status_parts, self.usage())
+            return status_of(self.components, self.usage())
         return stopped_status(self.id, self.replica, self.failure)
 
     def unready(self) -> str:

@@ -25,140 +25,55 @@ from prometheus_client.registry import Collector
 from raft.core.outputs import Change, Role, RoleChanged
 from raft.ops.problems import KINDS
 from raft.ops.shown import ShownNode
+from raft.ops.status_keys import KEYS
 from raft.release import VERSION
 
 CONTENT_TYPE = CONTENT_TYPE_LATEST
 
-GAUGES = (
-    ("writes_work", "writes_work", "1 while writes succeed, as far as this node knows."),
-    ("reads_work", "reads_work", "1 while linearizable reads succeed."),
-    ("term", "term", "The current term."),
-    ("commit_index", "commit_index", "The index of the last committed entry."),
-    ("last_applied_index", "last_applied", "The index of the last applied entry."),
-    ("last_index", "last_index", "The index of the log's last entry."),
-    ("first_index", "first_index", "The index of the log's first entry."),
-    ("saved_index", "saved_index", "The index of the last entry on this node's disk."),
-    (
-        "snapshot_index",
-        "snapshot_index",
-        "The index of the last entry that the newest snapshot covers.",
-    ),
-    ("snapshot_bytes", "snapshot_bytes", "The approximate size of the newest snapshot."),
-    ("snapshot_running", "snapshot_running", "1 while a snapshot is being taken."),
-    ("snapshots_sending", "snapshots_sending", "How many peers are being sent a snapshot."),
-    ("log_bytes", "log_bytes", "The size of the log since its last compaction."),
-    ("oldest_log_age_seconds", "oldest_log_age_seconds", "The age of the log's oldest entry."),
-    (
-        "configuration_index",
-        "configuration_index",
-        "The index of the current membership configuration.",
-    ),
-    ("machine_version", "machine_version", "The active version of the state machine."),
-    ("uptime_seconds", "uptime_seconds", "The time since the node started."),
-    ("uncommitted_bytes", "uncommitted_bytes", "The size of entries not yet committed."),
-    ("cache_bytes", "cache_bytes", "The size of the log entries cached in memory."),
-    ("state_bytes", "state_bytes", "The size of the state, as its quota counts it."),
-    ("quota_bytes", "quota_bytes", "The quota of the state."),
-    ("memory_limit_bytes", "memory_limit_bytes", "The memory limit of the process."),
-    ("timers", "timer_count", "The number of timers of a Coordinated class."),
-    ("failing_timers", "failing_timer_count", "The number of timers that are failing or paused."),
-    ("sessions", "session_count", "The number of open client sessions."),
-    ("client_connections", "client_count", "The number of connected clients."),
-    ("stall_longest_seconds", "stall_longest_seconds", "The longest stall of the process."),
-    (
-        "slow_call_longest_seconds",
-        "slow_call_longest_seconds",
-        "The duration of the longest slow call into the state machine.",
-    ),
-    (
-        "slow_save_longest_seconds",
-        "slow_save_longest_seconds",
-        "The longest time that a log write was found pending.",
-    ),
-    (
-        "silence_longest_seconds",
-        "silence_longest_seconds",
-        "The longest time that a connected member did not answer the leader.",
-    ),
-    (
-        "slow_answer_longest_seconds",
-        "slow_answer_longest_seconds",
-        "The longest round trip to a member that answered slowly.",
-    ),
-    (
-        "compared_index",
-        "compared_index",
-        "The last index at which a majority was found to have the same digest.",
-    ),
-    (
-        "disputed_index",
-        "disputed_index",
-        "The index at which digests differ and no majority agrees; otherwise 0.",
-    ),
-    ("storage_full", "storage_full", "1 while the disk has no space for new entries."),
-    (
-        "queued_write_bytes",
-        "queued_write_bytes",
-        "The size of the commands waiting to be appended to the log.",
-    ),
-    ("queued_read_bytes", "queued_read_bytes", "The size of the queries waiting to be answered."),
-    ("voters", "voters", "The number of voters."),
-    ("voters_up", "voters_up", "The number of voters that are up."),
-    ("voters_needed", "voters_needed", "The number of voters that form a quorum."),
-)
-COUNTERS = (
-    ("elections", "election_count", "Elections that this node started."),
-    ("entries", "entry_count", "Entries written to the log."),
-    ("saves", "save_count", "Writes to the log, each of which may hold many entries."),
-    ("syncs", "sync_count", "Fsyncs of the log's files."),
-    ("snapshots", "snapshot_count", "Snapshots that this node took."),
-    ("snapshot_sent_bytes", "snapshot_sent_bytes", "Bytes of snapshots sent to other nodes."),
-    ("snapshots_failed", "snapshot_failed_count", "Snapshots that could not be taken."),
-    (
-        "sessions_evicted",
-        "session_evicted_count",
-        "Sessions evicted because the session limit was reached.",
-    ),
-    ("sessions_expired", "session_expired_count", "Sessions that expired because they were idle."),
-    ("sessions_refused", "session_refused_count", "Sessions that could not be opened."),
-    (
-        "copies_joined",
-        "copies_joined_count",
-        "Resent session requests that were answered together with the original.",
-    ),
-    (
-        "stalls",
-        "stall_count",
-        "Times that the process stalled for half an election timeout or more.",
-    ),
-    (
-        "slow_calls",
-        "slow_call_count",
-        "Calls into the state machine that took more than half an election timeout.",
-    ),
-    (
-        "slow_saves",
-        "slow_save_count",
-        "Times that a log write was found pending for half an election timeout.",
-    ),
-    ("silences", "silence_count", "Times that the leader found a connected member not answering."),
-    (
-        "slow_answers",
-        "slow_answer_count",
-        "Responses of members that took half an election timeout or more.",
-    ),
-    ("proposals_refused", "refused_count", "Commands refused before they reached the log."),
-    ("bad_records", "bad_record_count", "Messages from peers that contained damaged entries."),
-    ("malformed", "malformed_count", "Connections closed because they sent a malformed message."),
-    ("stalled", "stalled_count", "Connections closed because they made no progress for too long."),
-    ("connections_refused", "connection_refused_count", "Incoming connections that were refused."),
-    (
-        "log_lines_left_out",
-        "log_left_out_count",
-        "Log lines suppressed because peers or clients triggered them too often.",
-    ),
-)
-"""For each metric: its name, its key in `status()`, and its help text."""
+GAUGES = {
+    "last_applied_index": "last_applied",
+    "timers": "timer_count",
+    "failing_timers": "failing_timer_count",
+    "sessions": "session_count",
+    "client_connections": "client_count",
+    **{
+        key: key
+        for key in """
+        writes_work reads_work term commit_index last_index first_index saved_index snapshot_index
+        snapshot_bytes snapshot_running snapshots_sending log_bytes oldest_log_age_seconds
+        configuration_index machine_version uptime_seconds uncommitted_bytes cache_bytes state_bytes
+        quota_bytes memory_limit_bytes stall_longest_seconds slow_call_longest_seconds
+        slow_save_longest_seconds silence_longest_seconds slow_answer_longest_seconds compared_index
+        disputed_index storage_full queued_write_bytes queued_read_bytes voters voters_up
+        voters_needed
+        """.split()
+    },
+}
+COUNTERS = {
+    "elections": "election_count",
+    "entries": "entry_count",
+    "saves": "save_count",
+    "syncs": "sync_count",
+    "snapshots": "snapshot_count",
+    "snapshot_sent_bytes": "snapshot_sent_bytes",
+    "snapshots_failed": "snapshot_failed_count",
+    "sessions_evicted": "session_evicted_count",
+    "sessions_expired": "session_expired_count",
+    "sessions_refused": "session_refused_count",
+    "copies_joined": "copies_joined_count",
+    "stalls": "stall_count",
+    "slow_calls": "slow_call_count",
+    "slow_saves": "slow_save_count",
+    "silences": "silence_count",
+    "slow_answers": "slow_answer_count",
+    "proposals_refused": "refused_count",
+    "bad_records": "bad_record_count",
+    "malformed": "malformed_count",
+    "stalled": "stalled_count",
+    "connections_refused": "connection_refused_count",
+    "log_lines_left_out": "log_left_out_count",
+}
+"""By the name of each metric, its key in `status()`, whose documentation is its help text."""
 
 HISTOGRAMS = {
     "commit_seconds": (
@@ -366,9 +281,9 @@ class Metrics(Collector):
         """Yield all metrics from a single reading of the node's status."""
         status: dict[str, Any] = {**self._node.status(), "changes": self.leader_changes}
         for kind, table in ((GaugeMetricFamily, GAUGES), (CounterMetricFamily, COUNTERS)):
-            for name, key, text in table:
+            for name, key in table.items():
                 if status.get(key) is not None:
-                    yield kind(f"raft_{name}", text, value=float(status[key]))
+                    yield kind(f"raft_{name}", KEYS[key], value=float(status[key]))
         yield from _derived(status)
         for name, found in self._node.histograms.items():
             bounds = [*(str(float(bound)) for bound in found.bounds), "+Inf"]

@@ -4,7 +4,8 @@ A state machine may raise an exception for a command on every node, and its poli
 the exception may stop the node. After a restart, each node stops again. The remedy goes through the
 log, like everything that all nodes must do alike: a later *skip entry* names the entry that must
 not be executed. A node therefore looks ahead, and `expected` holds the upcoming entries that it
-knows to be skipped. Two things ensure that the same log still gives the same state:
+knows to be skipped. Two things ensure that the same log still gives the same state
+[RULES U2]:
 
 - A skipped command has an outcome, `CommandFailed` with the exception "Skipped". It is the same on
   every node, is cached by its session, and is part of the digest.
@@ -19,9 +20,9 @@ other code.
 A switch whose migration raises counts as skipped, and the leader appends a skip entry for it once a
 majority has its digest. Otherwise corrected code would replay the switch successfully, and reach a
 different state. Until that entry is committed, the outcome of the switch can still change, so no
-write behind it is acknowledged. A leader on which alone the migration has failed is set aside.
-Corrected code may have the same schema, so the leader cannot tell when all members run it. It
-therefore tries again only for `raft upgrade finalize`, also after restarts.
+write behind it is acknowledged [RULES U5]. A leader on which alone the migration has failed is set
+aside. Corrected code may have the same schema, so the leader cannot tell when all members run it.
+It therefore tries again only for `raft upgrade finalize`, also after restarts [RULES U6].
 """
 
 from __future__ import annotations

@@ -188,7 +188,7 @@ def test_requests_that_nobody_waits_for_are_given_back() -> None:
 class Rung:
     def __init__(self) -> None:
         self.clock, self.late, self.rang = Clock(), 0.0, 0
-        self.alarm = Alarm(self.clock, lambda: self.clock.seconds() + self.late, self.ring)
+        self.alarm = Alarm(self.clock, lambda: self.clock.seconds() + self.late, self.ring, float)
 
     def ring(self) -> None:
         self.rang += 1
@@ -263,7 +263,7 @@ def test_what_follows_a_deferred_cannot_change_it() -> None:
 def test_cluster_time_runs_by_the_leaders_clock_and_stands_still_without_one() -> None:
     """sc-P5, sc-K13."""
     clock = Clock()
-    wrote = RecordEncoding(clock.seconds, lambda: b"s" * 16, 5_000_000)
+    wrote = RecordEncoding(clock.seconds, lambda: b"s" * 16, float, 5_000_000)
 
     def time_us() -> int:
         return next(decode(wrote.records_of(out.NoOp(1, 1), []))).time_us
@@ -281,7 +281,7 @@ def test_cluster_time_runs_by_the_leaders_clock_and_stands_still_without_one() -
 
 
 def test_records_are_cut_out_of_what_arrived() -> None:
-    wrote = RecordEncoding(lambda: 0.0, lambda: b"s" * 16)
+    wrote = RecordEncoding(lambda: 0.0, lambda: b"s" * 16, float)
     records = encode_commands(5, 2, 0, [b"a", b"bb", b"ccc"])
     message = ms.AppendEntries(2, 4, 1, ms.Entries(5), 0, 1)
     entries = wrote.arrived(message, records).entries
@@ -295,7 +295,7 @@ def test_records_are_cut_out_of_what_arrived() -> None:
 
 
 def test_records_that_do_not_fit_their_message_are_refused() -> None:
-    wrote = RecordEncoding(lambda: 0.0, lambda: b"s" * 16)
+    wrote = RecordEncoding(lambda: 0.0, lambda: b"s" * 16, float)
     message = ms.AppendEntries(2, 4, 1, ms.Entries(5), 0, 1)
     for records in (
         encode_commands(6, 2, 0, [b"gap"]),
@@ -336,7 +336,7 @@ def test_followers_that_are_sent_the_same_entries_share_one_copy_within_a_turn()
         return end, b"%d-%d of %d" % (start, end, len(asked))
 
     context = a_context(leader(), Clock())
-    log = NodeLog.recovered(context, Recovered())
+    log = NodeLog.recovered(context, Recovered(), float)
     log.cache.read = cut
     log.cache.restart_after(100)
     sending, sent, term = Sending(context, log, lambda _: 0), context.network.sent, 2

@@ -163,7 +163,7 @@ def test_the_backup_of_another_class_is_refused_or_can_be_skipped(
         monkeypatch.setattr(Upgrades, "may_switch", False)
     backup = backup_of(Flags, ["flip"], tmp_path)
     if not is_checked:
-        monkeypatch.setattr(MachineVersions, "first_schema", lambda _: former)
+        monkeypatch.setattr(Upgrades, "first_schema", lambda _: former)
     with Deployment(Till) as cluster:
         cluster.write(SELL)
         restoring = cluster.caller.restore(backup, replace=True)

@@ -18,6 +18,7 @@ from raft.node.frontend.client_requests import ClientRequests
 from raft.node.frontend.forwarding import Forwarder
 from raft.node.requests.batches import Batch
 from raft.node.settings import NodeSettings
+from raft.node.watchdog.calls import MachineCalls
 from raft.replica import Replica
 from raft.storage.memory import MemoryStorage
 from raft.testing.cluster.whole_node import WholeNode, leader_of
@@ -101,7 +102,7 @@ class Node(WholeNode):
         context, pending = self.context, self.pending
         serving = Serving(context.turns, context.settings.timeout_seconds, is_begun=True)
         forwarder = Forwarder(context, lambda _: "")
-        return ClientRequests(context, serving, pending, forwarder, PLAIN, pending.read)
+        return ClientRequests(context, serving, pending, forwarder, PLAIN, pending.read, None)
 
     def hold(self, is_held: bool) -> None:
         """Let the machine apply nothing, or go on."""
@@ -171,6 +172,7 @@ def a_context(server: Any, clock: Clock, **settings: Any) -> NodeContext:
         replica=replica,
         network=Recording(),
         turns=turns,
+        calls=MachineCalls(replica, clock.seconds),
     )
 
 

@@ -34,7 +34,7 @@ from raft.formats import records
 from raft.interfaces import IStateMachine
 from raft.internal_interfaces import MigrationFailed, NewerState
 from raft.node.bounds import Bounds
-from raft.node.integrity.divergence import MOST_COMPARED
+from raft.node.integrity.divergence import MOST_COMPARED, DivergenceWatch
 from raft.node.requests.waiters import Waiters
 from raft.objects import BlockingProxy, Coordinated, Replicated, Table, command, migration, query
 from raft.objects.machine import ObjectMachine
@@ -1422,7 +1422,7 @@ def test_a_leader_in_a_dispute_is_not_set_aside_before_its_removal_is_done():
         assert watch.narrowing is None
 
 
-def test_finalize_reports_a_switch_without_a_migration_in_a_dispute():
+def test_finalize_reports_a_switch_without_a_migration_in_a_dispute(monkeypatch):
     @define
     class Next(Corrected, version=3): ...
 
@@ -1430,7 +1430,7 @@ def test_finalize_reports_a_switch_without_a_migration_in_a_dispute():
         migrate_under_writes(hotel, Corrected, Corrected)
         hotel.advance(3)
         roll_out(hotel, Next)
-        hotel.nodes[hotel.leader].components.upgrades.is_disputed = lambda: True
+        monkeypatch.setattr(DivergenceWatch, "is_disputed", True)
         assert hotel.run(hotel.caller.finalize_upgrade())
 
 

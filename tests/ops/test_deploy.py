@@ -21,8 +21,9 @@ from raft.ops.metrics import COUNTERS, DERIVED, GAUGES, HISTOGRAMS
 
 DEPLOY = Path(__file__).parents[2] / "examples" / "deploy"
 NAMES = {
-    *(f"raft_{row[0]}" for row in (*GAUGES, *DERIVED)),
-    *(f"raft_{row[0]}_total" for row in COUNTERS),
+    *(f"raft_{name}" for name in GAUGES),
+    *(f"raft_{row[0]}" for row in DERIVED),
+    *(f"raft_{name}_total" for name in COUNTERS),
     *(f"raft_{name}_{part}" for name in HISTOGRAMS for part in ("bucket", "sum", "count")),
 }
 

@@ -23,10 +23,10 @@ from raft.node.integrity.divergence import DivergenceFound
 from raft.node.log.entries import KEYS as ENTRY_KEYS
 from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
-from raft.node.status import KEYS as STATUS_KEYS
 from raft.ops import http
 from raft.ops.metrics import DERIVED, GAUGES, HISTOGRAMS
 from raft.ops.process_usage import own_usage
+from raft.ops.status_keys import KEYS as STATUS_KEYS
 from tests.node.running import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(60)]
@@ -477,7 +477,7 @@ async def test_every_metric_of_the_tables_is_served_with_what_was_measured(
 ) -> None:
     await until(lambda: all(each.count for each in node.histograms.values()))
     text = (await fetch(node, "/metrics")).body.decode()
-    for name in (*HISTOGRAMS, *(row[0] for row in (*GAUGES, *DERIVED))):
+    for name in (*HISTOGRAMS, *GAUGES, *(row[0] for row in DERIVED)):
         is_optional = name.startswith(("tls_", "unauthorized")) or name.endswith("timers")
         assert (f"# TYPE raft_{name} " in text) != is_optional, name
     assert 0 < node.histograms["commit_seconds"].total <= node.status()["uptime_seconds"]

@@ -99,7 +99,7 @@ class ClientRequests:
     forwarder: Forwarder
     codec: Codec
     take: Callable[[ReadBatch], None]
-    only_queues: Callable[[bytes], bool] | None = None
+    only_queues: Callable[[bytes], bool] | None
     _writes: JoinedWrites = field(init=False)
     _reads: JoinedReads = field(init=False)
     _withheld: WithheldResults = field(init=False)

@@ -19,7 +19,8 @@ from raft.interfaces import LONGEST_WAIT_SECONDS, IQueueingStateMachine, IWaitin
 from raft.node.context import NodeContext
 from raft.node.requests.answers import Outcome
 from raft.node.requests.reads import ReadBatch
-from raft.node.turn.turn import Turn
+from raft.node.requests.staleness import Staleness
+from raft.node.snapshots.installing import Installing
 
 SERVE_SECONDS: Final = 0.005
 """How long queries are answered before the reactor gets a turn."""
@@ -44,7 +45,8 @@ class WaitingQueries:
     """The waiting queries of one node; each is a batch of one."""
 
     context: NodeContext
-    turn: Turn
+    installing: Installing
+    staleness: Staleness
     machine: IWaitingStateMachine
     _topics: dict[ReadBatch, Topics] = Factory(dict)
     _by_topic: dict[str | None, dict[ReadBatch, None]] = Factory(dict)
@@ -60,12 +62,19 @@ class WaitingQueries:
     _check_call: Any = None
 
     @classmethod
-    def of(cls, turn: Turn) -> WaitingQueries | None:
+    def of(
+        cls, context: NodeContext, installing: Installing, staleness: Staleness
+    ) -> WaitingQueries | None:
         """Return a node's `WaitingQueries`, or None unless it has an `IWaitingStateMachine`."""
-        machine = turn.context.replica.machine
+        machine = context.replica.machine
         if not IWaitingStateMachine.providedBy(machine):
             return None
-        return cls(turn.context, turn, IWaitingStateMachine(machine))
+        return cls(context, installing, staleness, IWaitingStateMachine(machine))
+
+    @property
+    def unanswered(self) -> Collection[ReadBatch]:
+        """A live view of the queries without an answer."""
+        return self._sizes.keys()
 
     @property
     def waiting_count(self) -> int:
@@ -100,10 +109,7 @@ class WaitingQueries:
         if not self._topics or len(payload) > QUEUEING_BYTES:
             return False
         machine, replica = self.machine, self.context.replica
-        if (
-            not IQueueingStateMachine.providedBy(machine)
-            or self.turn.snapshots.installing.is_active
-        ):
+        if not IQueueingStateMachine.providedBy(machine) or self.installing.is_active:
             return False
         try:
             command = replica.codec.decode(payload)
@@ -115,7 +121,7 @@ class WaitingQueries:
     def wake_changed(self) -> None:
         """Answer the queries whose topics have changed. Call it after each apply."""
         replica = self.context.replica
-        if replica.last_applied == self._applied or self.turn.snapshots.installing.is_active:
+        if replica.last_applied == self._applied or self.installing.is_active:
             return
         self._applied = replica.last_applied
         changed = self.context.calls.run("changed", self.machine.changed)
@@ -163,19 +169,23 @@ class WaitingQueries:
             batch = heapq.heappop(deadlines)[2]
             if batch in self._topics:
                 self._wake([batch])
-        if self._is_stale(self.turn.applying.age_seconds()):
+        if self._is_stale(self._age_seconds()):
             self._wake(list(self._topics))
         self._plan()
+
+    def _age_seconds(self) -> float:
+        context = self.context
+        return self.staleness.age_seconds(context.server, context.replica, context.clock())
 
     def _is_stale(self, age_seconds: float) -> bool:
         return age_seconds > STALE_TIMEOUTS * self.context.server.options.election_timeout_seconds
 
     def _serve(self) -> None:
         self._serving = None
-        context, age_seconds = self.context, self.turn.applying.age_seconds()
+        context, age_seconds = self.context, self._age_seconds()
         applied, now = context.replica.last_applied, context.clock()
         is_stale = self._is_stale(age_seconds) or context.replica.is_diverged
-        is_whole = not self.turn.snapshots.installing.is_active
+        is_whole = not self.installing.is_active
         # Many callers send the same query, so the state machine answers it only once.
         known: dict[bytes, Outcome] = {}
         awaited: dict[bytes, Topics] = {}

@@ -21,6 +21,7 @@ from raft.node.log.node_log import NodeLog
 from raft.node.requests.answers import nobody
 from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
+from raft.node.upgrades.apply_limit import ApplyLimit
 
 
 @define(eq=False)
@@ -29,7 +30,6 @@ class Outages:
 
     Attributes:
         has_expired: returns whether this node's certificate has expired.
-        awaits_majority: returns whether applying waits for the outcome of a migration.
     """
 
     context: NodeContext
@@ -38,7 +38,7 @@ class Outages:
     client_port: ClientPortCheck
     has_expired: Callable[[], bool]
     log: NodeLog
-    awaits_majority: Callable[[], bool]
+    limit: ApplyLimit
     _write_seconds: float = 0.0
     """How long this leader's most recent writes took."""
 
@@ -145,7 +145,7 @@ class Outages:
             kind, cause = "slow", "has not applied the committed entries"
             if context.replica.restorations.is_waiting:
                 cause = "is finishing a snapshot before it restores a backup"
-            elif self.awaits_majority():
+            elif self.limit.awaits_majority():
                 kind = "migration"
                 cause = "waits until a majority has the same result of a migration"
             return Outage(kind, f"the leader, {id}, {cause}")

@@ -6,16 +6,18 @@ started. Each node opens a read view at that entry, computes a checksum in a thr
 in its reports.
 
 A node whose checksum differs from the majority's has diverged, provided that a node of that
-majority runs the same SQLite version. Two versions can read the same file differently: a row does
-not store the default of a column that was added later, so each version computes it.
+majority runs the same SQLite version [RULES V6]. Two versions can read the same file differently: a
+row does not store the default of a column that was added later, so each version computes it.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Callable
 from typing import Final
 
 from attrs import define
+from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -26,7 +28,7 @@ from raft.node.health.reports import Reports, RowsReport
 from raft.node.integrity.divergence import Dispute, DivergenceFound, DivergenceWatch
 from raft.node.requests.answers import nobody
 from raft.node.requests.batches import Batch
-from raft.node.turn.turn import Turn
+from raft.node.requests.pending import PendingRequests
 from raft.replica.checksums import (
     MARKER,
     ChecksumAbandoned,
@@ -61,7 +63,8 @@ class RowChecks:
     """
 
     context: NodeContext
-    turn: Turn
+    pending: PendingRequests
+    in_thread: Callable[..., Deferred[object]]
     machine: IChecksummedStateMachine
     reports: Reports
     divergence: DivergenceWatch
@@ -93,7 +96,7 @@ class RowChecks:
             self._computed(Failure(), None, index)
             return
         if view is not None:
-            self.turn.snapshots.threads.call(view.checksum).addBoth(self._computed, view, index)
+            self.in_thread(view.checksum).addBoth(self._computed, view, index)
 
     def _computed(self, result: object, view: IChecksumView | None, index: int) -> None:
         if view is not self._view:
@@ -146,7 +149,7 @@ class RowChecks:
         if now >= self._marked_at + (PERIOD_SECONDS if is_complete else self._retry_seconds):
             self._marked_at, self._retry_seconds = now, min(2 * self._retry_seconds, PERIOD_SECONDS)
             deadline = now + self.context.settings.timeout_seconds
-            self.turn.pending.write(Batch([MARKER], deadline, nobody, Kind.KEEP_ALIVE))
+            self.pending.write(Batch([MARKER], deadline, nobody, Kind.KEEP_ALIVE))
 
     def _compare(self, found: dict[str, RowsReport]) -> None:
         configuration, index, own = self.context.server.configuration, self.own.index, self.own

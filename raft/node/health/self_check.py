@@ -18,13 +18,12 @@ from raft.core.outputs import Role, RoleChanged
 from raft.node.health.measurements import Measurements, usual
 from raft.node.health.memory import Memory
 from raft.node.health.outages import Outages
-from raft.node.health.reports import Condition, NodeReport, Reports
+from raft.node.health.reports import Condition, NodeReport
 from raft.node.health.row_checks import RowChecks
 from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slow_leader import SlowLeader
 from raft.node.turn.alarm import LATE_SECONDS
 from raft.node.turn.turn import Turn
-from raft.transport.peer.network import PeerNetwork
 
 CHECK_SECONDS: Final = 1.0
 IDLE_CHECKS: Final = 30
@@ -42,16 +41,15 @@ class SelfCheck:
         due: the time of the next `run`.
         has_news: called when the status may have changed.
         rows: compares the rows of a SQLite database; None for other state machines.
-        outages: determines whether writes and reads work. It is set before the node starts.
+        outages: determines whether writes and reads work.
     """
-
-    outages: Outages
 
     def __init__(
         self,
         turn: Turn,
-        network: PeerNetwork,
         slow_calls: SlowCalls,
+        outages: Outages,
+        rows: RowChecks | None,
         transfer_leadership: Callable[[str, float], Deferred[str]],
     ) -> None:
         """Create the checks without starting them."""
@@ -62,11 +60,9 @@ class SelfCheck:
         self.measurements = Measurements(
             turn.pending.writes.commit_seconds, syncs, turn.log.saves.sizes
         )
-        self.reports = Reports(context, network)
+        self.reports, self.outages, self.rows = outages.reports, outages, rows
         self.memory = Memory(context, turn.pending, self.reports.quotas)
-        slow_calls.own_report = lambda: self.reports.newest.get(context.id)
         self.slow_leader = SlowLeader(context, self.measurements, self.reports, transfer_leadership)
-        self.rows: RowChecks | None = None
         self.election_count = 0
         self.due = math.inf
         self.has_news: Callable[[], object] = bool

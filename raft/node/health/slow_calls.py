@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -13,7 +12,7 @@ from twisted.logger import Logger
 from raft.core import keepalives
 from raft.core.events import Resumed
 from raft.node.context import NodeContext
-from raft.node.health.reports import BUSY_REPORT_SECONDS, NodeReport, SlowCall
+from raft.node.health.reports import BUSY_REPORT_SECONDS, Reports, SlowCall
 from raft.node.health.slowness import SLOW, SlownessWatch
 from raft.node.watchdog.calls import Call
 from raft.runtime.rate_limited_log import RateLimitedLog
@@ -35,7 +34,6 @@ class SlowCalls:
     the calls of every machine on its reactor, and records those of its own machine.
 
     Attributes:
-        own_report: returns the node's newest report, if it has sent one.
         count: the number of slow calls.
         longest_seconds: the duration of the longest.
         last: the most recent slow call, or None.
@@ -44,7 +42,7 @@ class SlowCalls:
     context: NodeContext
     network: PeerNetwork
     slowness: SlownessWatch
-    own_report: Callable[[], NodeReport | None] = lambda: None
+    reports: Reports
     count: int = 0
     longest_seconds: float = 0.0
     last: SlowCall | None = None
@@ -92,7 +90,8 @@ class SlowCalls:
     def _report_running(self, call: Call) -> None:
         limit_seconds = self.context.settings.options.busy_timeout_seconds
         if call.stuck_seconds < limit_seconds:
-            if call.seconds >= self._report_after and (report := self.own_report()) is not None:
+            report = self.reports.newest.get(self.context.id)
+            if call.seconds >= self._report_after and report is not None:
                 self._report_after = call.seconds + BUSY_REPORT_SECONDS
                 running = SlowCall(call.method, call.index, round(call.seconds, 3), True)
                 condition = msgspec.structs.replace(report.condition, slow_call=running)

@@ -36,7 +36,7 @@ def replay_to_checkpoint(
     recovered: Recovered,
     stored: Checkpoint | None,
 ) -> tuple[int, int] | None:
-    """Apply the log up to the checkpoint, before the node takes part in its cluster.
+    """Apply the log up to the checkpoint, before the node takes part in its cluster [RULES V5].
 
     Returns:
         The first and last index of the replay if its digest differs but the node may start anyway,

@@ -1,7 +1,7 @@
 """A node remembers across restarts that its state is an unconfirmed copy of another node's.
 
 Such a node is not an independent witness when digests or rows are compared. Together with the node
-from which it copied a wrong state, it could outvote the node that is right.
+from which it copied a wrong state, it could outvote the node that is right [RULES V3].
 """
 
 from __future__ import annotations

@@ -5,19 +5,19 @@
     all:     once they have applied the entry         ── StateDigest(index, digest) ─▶ all
 
 Every node thus has all members' digests for one entry, and decides for itself. The digest of a
-majority of the voters is right [sc-SM3]. A node with a different digest is set aside [sc-SM4]. It
+majority of the voters is right [RULES V1]. A node with a different digest is set aside. It
 first bisects the earlier entries, asking the majority for their digests, to find the first one that
 differs. That takes a few round trips, and half a second at most. It then notifies the others, marks
 its data directory and stops permanently, keeping its data. The others name it in their logs and
 status, and refuse its connections in case it does not stop by itself.
 
 If no digest has a majority, as when two voters disagree, the right one is unknown. No node is then
-set aside, and all report the dispute until more voters have answered. A node that sends no digests,
-or digests of another format or origin, is ignored.
+set aside, and all report the dispute until more voters have answered [RULES V2]. A node that sends
+no digests, or digests of another format or origin, is ignored [RULES V4].
 
 A node that got its state from another node's snapshot only repeats that node's digest, so it does
 not count when digests differ. It flags its state as copied until either a majority without copies
-or all voters have confirmed its digest.
+or all voters have confirmed its digest [RULES V3].
 """
 
 from __future__ import annotations
@@ -210,6 +210,11 @@ class DivergenceWatch:
         It does nothing if this node does not have that digest.
         """
         self._send_digest(index, asks=True)
+
+    @property
+    def is_disputed(self) -> bool:
+        """Whether digests differ, and none has a majority."""
+        return self.dispute is not None
 
     def is_agreed(self, index: int) -> bool:
         """Return whether a majority has had this node's digest at or after entry `index`."""

@@ -49,13 +49,15 @@ class NodeLog:
     """The index of the log's first entry, and that entry's cluster time in microseconds."""
 
     @classmethod
-    def recovered(cls, context: NodeContext, found: Recovered) -> NodeLog:
-        """Return the log of a node that resumes from `found`, its recovered storage."""
+    def recovered(
+        cls, context: NodeContext, found: Recovered, date: Callable[[], float]
+    ) -> NodeLog:
+        """Return the log of a node that resumes from `found`. `date` returns the wall clock."""
         cache = RecordCache(context.settings.bounds.cache_bytes, context.storage.read)
         cache.restart_after(context.server.log.last_index)
         context.replica.restorations.read = cache.slice
         time_us = max(found.last_time_us, found.snapshot.time_us if found.snapshot else 0)
-        encoding = RecordEncoding(context.clock, partial(secrets.token_bytes, 16), time_us)
+        encoding = RecordEncoding(context.clock, partial(secrets.token_bytes, 16), date, time_us)
         encoding.skips.named.update(found.skips)
         return cls(context, cache, encoding, Saves(context))
 

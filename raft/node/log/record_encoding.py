@@ -7,7 +7,6 @@ are kept here until it has decided which of them to append.
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Callable
 from typing import Final, assert_never
 
@@ -39,16 +38,16 @@ class RecordEncoding:
     Attributes:
         seed: returns the 16 random bytes for a leader's no-op. Together with the index they seed
             the state machine's random numbers, which are thus equal on all nodes but unpredictable.
+        date: returns the wall clock, in seconds since 1970.
         log_time_us: the cluster time of the last entry that this node encoded.
         skips: the skip entries in the log.
-        date: returns the wall clock, in seconds since 1970.
     """
 
     clock: Callable[[], float]
     seed: Callable[[], bytes]
+    date: Callable[[], float]
     log_time_us: int = 0
     skips: SkipEntries = Factory(SkipEntries)
-    date: Callable[[], float] = time.time
     _date_ahead_seconds: float = math.inf
     """How far `date` was ahead of `clock` at this leader's last no-op."""
     _led_since: tuple[int, float] | None = None

@@ -169,7 +169,7 @@ class Restorations:
         machine = replica.class_machine
         if machine is None or machine.schema_in(machine_chunks(content)):
             return b""
-        return machine.active_schema or self.versions.first_schema() or machine.schema
+        return machine.active_schema or self.pending.first_schema() or machine.schema
 
     async def _check_members(self, current: Current, timeout_seconds: float) -> None:
         """Abort the restore and raise `BadBackup` if a member may be unable to complete it."""

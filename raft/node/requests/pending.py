@@ -48,6 +48,8 @@ class PendingRequests:
     """Turns callers' requests into events for the core, and routes the core's answers back."""
 
     context: NodeContext
+    first_schema: Callable[[], bytes]
+    """Returns a new cluster's schema, or b"" for the state machine's own. May raise NotAppended."""
     core: CoreRequests = field(init=False)
     answers: Answers = Factory(Answers)
     writes: Writes = field(init=False)
@@ -55,8 +57,6 @@ class PendingRequests:
     long_queries: LongQueries = field(init=False)
     order: SessionOrder = field(init=False)
     backlog: Backlog = field(init=False)
-    first_schema: Callable[[], bytes] = bytes
-    """Returns a new cluster's schema, or b"" for the state machine's own. May raise NotAppended."""
     _schema_term: int = field(default=0, init=False)
     """The term in which a first schema is in flight, or 0."""
     _is_schema_refused: bool = field(default=False, init=False)

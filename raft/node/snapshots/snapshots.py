@@ -23,6 +23,7 @@ from raft.core import outputs as out
 from raft.errors import NodeStopped, NotFound, Overloaded, RestoreInProgress
 from raft.formats.records import Kind, encode_sessions
 from raft.node.context import NodeContext
+from raft.node.integrity.agreement import Agreement
 from raft.node.log.node_log import NodeLog
 from raft.node.requests.answers import nobody
 from raft.node.requests.batches import Batch
@@ -91,12 +92,11 @@ class Snapshots:
     log: NodeLog
     pending: PendingRequests
     policy: SnapshotPolicy
+    agreement: Agreement
     taken_count: int = 0
     failed_count: int = 0
     last_error: str = ""
     """The error of the last attempt to take a snapshot, or "" if it succeeded."""
-    is_settled: Callable[[int], bool] = bool
-    """Returns whether a comparison of digests has ruled out a dispute about an entry."""
     sending: SendingSnapshots = field(init=False)
     receiving: Receiving = field(init=False)
     installing: Installing = field(init=False)
@@ -134,7 +134,7 @@ class Snapshots:
         replica = self.context.replica
         if replica.class_machine is not None:
             index = replica.class_machine.format_switch_index
-            return bool(index) and self.is_settled(index)
+            return bool(index) and self.agreement.is_settled(index)
         return replica.restorations.has_ended and not replica.is_durable
 
     def consider(self, last_applied: int) -> None:

@@ -24,10 +24,10 @@ class Alarm:
     reactor: Any
     clock: Callable[[], float]
     ring: Callable[[], None]
+    stalled: Callable[[float], object]
+    """Called with the timer's delay in seconds whenever the process has stalled."""
     deadline: float = math.inf
     """The monotonic time at which to call `ring`, or infinity if no deadline is set."""
-    stalled: Callable[[float], object] = float
-    """Called with the timer's delay in seconds whenever the process has stalled."""
     most_late: float = 0.0
     """The timer's longest delay in seconds since the reader of this value last reset it to 0."""
     _call: Any = None

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final
 
 from attrs import define
 
-from raft.core.roles import Follower, Leader
+from raft.core.roles import Follower
 from raft.errors import InvariantViolated
 from raft.node.context import NodeContext
 from raft.node.log.node_log import NodeLog
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.staleness import Staleness
 from raft.node.snapshots.snapshots import Snapshots
+from raft.node.upgrades.apply_limit import ApplyLimit
 from raft.replica.replica import LONG
 
 APPLY_SECONDS: Final = 0.005
@@ -27,8 +27,6 @@ POSTPONED_ENTRIES: Final = 16
 """How many committed entries a follower collects during sequential writes before applying them."""
 
 APPLY_BYTES: Final = 256 * 1024
-LOOK_AHEAD_BYTES: Final = 4 << 20
-"""How many unapplied bytes a node that is catching up collects while it looks for skip entries."""
 NOTHING_BEGUN: Final = (0, 0, b"", 0)
 
 
@@ -40,12 +38,9 @@ class Applying:
     entry that skips a command.
 
     Attributes:
-        leader_commit: the highest commit index that a leader has announced.
-        marked: called when the last applied entry requests a checksum of the state.
+        checksum_requested: called when the last applied entry requests a checksum of the state.
         migrated: called when the last applied entry has run a migration.
-        is_watched: returns whether a query is waiting for the state to change.
-        is_incomparable: returns whether the digests of an entry may never give a majority.
-        is_agreed: returns whether a majority is known to have this node's digest of an entry.
+        waiting_queries: the queries that are waiting for the state to change.
     """
 
     context: NodeContext
@@ -53,14 +48,10 @@ class Applying:
     pending: PendingRequests
     snapshots: Snapshots
     staleness: Staleness
-    leader_commit: int = 0
-    marked: Callable[[], object] = bool
-    migrated: Callable[[], object] = bool
-    is_watched: Callable[[], object] = bool
-    is_incomparable: Callable[[int], bool] = bool
-    is_agreed: Callable[[int], bool] = bool
-    _migrated_index: int = 0
-    """The last migration that has succeeded since this node began to serve."""
+    limit: ApplyLimit
+    checksum_requested: Callable[[], object]
+    migrated: Callable[[], object]
+    waiting_queries: Collection[object]
     _begun: tuple[int, int, bytes, int] = NOTHING_BEGUN
     """(next index, end index, records, byte offset) of partly applied committed records."""
 
@@ -77,7 +68,7 @@ class Applying:
         return (
             type(server.state) is Follower
             and server.apply_end - self.context.replica.last_applied <= POSTPONED_ENTRIES
-            and not (reads.confirmed or reads.local or self.is_watched())
+            and not (reads.confirmed or reads.local or self.waiting_queries)
         )
 
     def turn(self) -> None:
@@ -109,7 +100,7 @@ class Applying:
         if context.settings.hold:
             self._answer_committed()
             return
-        end = self._before_possible_skips(end)
+        end = self.limit.before_possible_skips(end)
         self._apply(end, deadline)
         if not context.turns.is_open:
             # The state machine has stopped the node from within `apply`.
@@ -129,96 +120,13 @@ class Applying:
         self.snapshots.consider(last_applied)
         released = pending.order.early_bytes and pending.order.release()
         may_go_on = last_applied + 1 < end and not replica.restorations.is_waiting
-        if (may_go_on and not self.awaits_majority()) or reads.queued or released or is_working:
+        if (
+            (may_go_on and not self.limit.awaits_majority())
+            or reads.queued
+            or released
+            or is_working
+        ):
             context.turns.schedule()
-
-    def _before_possible_skips(self, end: int) -> int:
-        """Prepare the known skips, and return `end` or the first entry that may yet be skipped."""
-        replica, skips = self.context.replica, self.log.encoding.skips
-        if skips.named or replica.stops_on_error:
-            end = skips.prepare_apply(replica, self._safe_end())
-        if skips.announced:
-            end = self._before_announced_skip(end)
-        if replica.class_machine is not None:
-            end = self._before_doubtful_switch(end)
-        return end
-
-    def _safe_end(self) -> int:
-        """Return the exclusive end of the entries that are safe to apply now.
-
-        If a failing command stops the node, a later committed entry may skip that command, and may
-        not have arrived yet. A node that is catching up therefore applies nothing until it has the
-        whole committed log, or has run out of space to buffer it.
-        """
-        replica = self.context.replica
-        waits = replica.stops_on_error and self._awaits_entries(LOOK_AHEAD_BYTES)
-        return replica.last_applied + 1 if waits else self.context.server.apply_end
-
-    def _before_announced_skip(self, end: int) -> int:
-        """Return `end`, or the index of an entry that peers skip, until the skip entry arrives."""
-        server = self.context.server
-        term = 0 if self._is_behind() else server.log.term_at(server.commit_index)
-        awaited = self.log.encoding.skips.first_awaited(self.context.replica.last_applied, term)
-        return awaited if awaited < end and self._has_room(math.inf) else end
-
-    def _before_doubtful_switch(self, end: int) -> int:
-        """Return `end`, or the index of a schema switch for which a skip entry may yet arrive.
-
-        Its migration may have failed, and this node may run the former or the corrected code.
-        """
-        replica = self.context.replica
-        replica.delays_switch = self._awaits_entries(math.inf)
-        is_next = replica.delayed_index == replica.last_applied + 1 != replica.skips.next
-        return min(end, replica.delayed_index) if replica.delays_switch and is_next else end
-
-    def _unconfirmed_index(self) -> int:
-        """Return the index of a migration whose outcome is not known to be final, or 0.
-
-        A success is final once a majority has the same digest, and a failure once it is skipped.
-        """
-        if unconfirmed := self.context.replica.skips.unconfirmed:
-            return min(unconfirmed)
-        return 0 if self.is_agreed(self._migrated_index) else self._migrated_index
-
-    def is_undecided(self) -> bool:
-        """Return whether the outcome of a migration is not final, and may yet become so."""
-        index = self._unconfirmed_index()
-        return bool(index) and not self.is_incomparable(index)
-
-    def awaits_majority(self) -> bool:
-        """Return whether applying waits until the outcome of a migration is final.
-
-        Another outcome would change the results of the writes behind the switch, so a node that
-        would answer them waits.
-        """
-        if not self.is_undecided():
-            return False
-        context, server = self.context, self.context.server
-        if 0 < self.log.encoding.skips.at(self._unconfirmed_index()) < server.apply_end:
-            return False
-        appended = self.pending.writes.appended
-        answers = type(server.state) is Leader or not all(each.answered for each in appended)
-        # In these cases the outcome may be final only after this node applies more entries.
-        return answers and not (context.storage.full or self.pending.is_behind)
-
-    def _awaits_entries(self, most_bytes: float) -> bool:
-        """Return whether committed entries are missing, and fewer bytes than that are unapplied."""
-        # A node with a full disk must go on applying, since only a snapshot frees space.
-        return self._is_behind() and not self.context.storage.full and self._has_room(most_bytes)
-
-    def _is_behind(self) -> bool:
-        # The length of the log says nothing, because a leader may yet replace its last entries.
-        return self.leader_commit > self.context.server.commit_index
-
-    def _has_room(self, most_bytes: float) -> bool:
-        """Return whether fewer bytes than that are unapplied, and the node would accept more."""
-        context, log = self.context, self.context.server.log
-        following = context.replica.last_applied + 1
-        # The node accepts no entries beyond `unapplied_bytes`, so waiting for more would deadlock.
-        most_bytes = min(most_bytes, context.settings.bounds.unapplied_bytes)
-        return (
-            following > log.last_index or log.size_bytes(following, log.last_index + 1) < most_bytes
-        )
 
     def _answer_committed(self) -> None:
         """Answer the committed writes on a node that the setting `hold` keeps from applying."""
@@ -234,7 +142,7 @@ class Applying:
         context, writes = self.context, self.pending.writes
         replica, restorations = context.replica, context.replica.restorations
         while context.turns.is_open and replica.last_applied + 1 < end:
-            if replica.class_machine is not None and self.awaits_majority():
+            if replica.class_machine is not None and self.limit.awaits_majority():
                 break
             # The cleanup of a snapshot could undo a restore, and a backup may need that snapshot.
             restorations.is_held, restorations.is_waiting = self.snapshots.is_taking, False
@@ -250,9 +158,9 @@ class Applying:
             if applied.results:
                 writes.applied(applied.first_result, applied.results, context.clock())
             if replica.marked_index == replica.last_applied >= following:
-                self.marked()
+                self.checksum_requested()
             if replica.migrated_index == replica.last_applied >= following:
-                self._migrated_index = replica.migrated_index
+                self.limit.migration.succeeded_index = replica.migrated_index
                 self.migrated()
             if replica.last_applied + 1 < reached:
                 # Keep the records, since rereading them from disk could use up every turn.

@@ -61,15 +61,15 @@ class Ticks:
     """A tick that took long to create. It is delayed so that the clients it stalled come first."""
 
     @classmethod
-    def of(cls, turn: Turn, date: Callable[[], float]) -> Ticks | None:
+    def of(cls, turn: Turn, withheld: Callable[[], Collection[str]]) -> Ticks | None:
         """Return the `Ticks` for a node, or None if its state machine does not use ticks."""
-        machine, skips = turn.context.replica.machine, turn.context.replica.skips
+        machine = turn.context.replica.machine
         if not ITimedStateMachine.providedBy(machine):
             return None
         found = ITimerMachine(machine, None)
         timers = None if found is None else DueTimers(turn, found)
         timed = ITimedStateMachine(machine)
-        return cls(turn.context, turn, timed, date, lambda: skips.withheld, timers)
+        return cls(turn.context, turn, timed, turn.log.encoding.date, withheld, timers)
 
     def append_due(self) -> None:
         """On the leader, append a tick and the entries of timers if they are due.

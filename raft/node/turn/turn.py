@@ -19,7 +19,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, assert_never
 
-from attrs import Factory, define, evolve, field
+from attrs import define, evolve, field
 from twisted.logger import Logger
 
 from raft.core import events as ev
@@ -28,12 +28,10 @@ from raft.core import ordinary
 from raft.core import outputs as out
 from raft.errors import RaftError, StorageDamaged
 from raft.formats.records import BadRecord
-from raft.interfaces import Recovered
 from raft.node.context import NodeContext
 from raft.node.log.node_log import NodeLog
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.staleness import Staleness
-from raft.node.snapshots.policy import SnapshotPolicy
 from raft.node.snapshots.snapshots import Snapshots
 from raft.node.turn.alarm import LATE_SECONDS, Alarm
 from raft.node.turn.applying import Applying
@@ -55,6 +53,7 @@ class Turn:
         turned: called at the end of each turn, to flush answers.
         heard: called with each message from a peer, before the message is processed.
         failed: called once, with the error that stopped the node.
+        stalled: called with the length of each stall of the process, in seconds.
         took_fast_path: whether the last turn took the fast path.
         alarm: the timer for the node's next deadline.
     """
@@ -63,41 +62,25 @@ class Turn:
     log: NodeLog
     pending: PendingRequests
     snapshots: Snapshots
+    staleness: Staleness
+    applying: Applying
     changed: Callable[[out.Change], None]
     turned: Callable[[], None]
     failed: Callable[[BaseException], None]
-    staleness: Staleness = Factory(Staleness)
-    heard: Callable[[str, ms.Message], None] = lambda _sender, _message: None
+    heard: Callable[[str, ms.Message], None]
+    stalled: Callable[[float], object]
     bad_record_count: int = 0
     took_fast_path: bool = False
-    applying: Applying = field(init=False)
     _sending: Sending = field(init=False)
     alarm: Alarm = field(init=False)
-
-    @classmethod
-    def recovered(
-        cls,
-        context: NodeContext,
-        found: Recovered,
-        changed: Callable[[out.Change], None],
-        turned: Callable[[], None],
-        failed: Callable[[BaseException], None],
-    ) -> Turn:
-        """Return the `Turn` of a node that resumes from `found`, its recovered storage."""
-        log, pending = NodeLog.recovered(context, found), PendingRequests(context)
-        policy = SnapshotPolicy(context.settings.bounds, found.snapshot_bytes)
-        snapshots = Snapshots(context, log, pending, policy)
-        return cls(context, log, pending, snapshots, changed, turned, failed)
 
     def __attrs_post_init__(self) -> None:
         """Create the components, and attach this object to the context's turn queue."""
         context = self.context
         context.turns.take, context.turns.fail = self._turn, self.fail
         context.turns.may_go = self._may_go
-        parts = context, self.log, self.pending, self.snapshots
-        self.applying = Applying(*parts, self.staleness)
         self._sending = Sending(context, self.log, self.snapshots.receiving.received_bytes)
-        self.alarm = Alarm(context.reactor, context.clock, self._ring)
+        self.alarm = Alarm(context.reactor, context.clock, self._ring, self.stalled)
 
     # Starting and stopping.
 
@@ -165,8 +148,8 @@ class Turn:
                 return
             self.staleness.heard(sender, message)
             if message.term >= context.server.current_term:
-                leader_commit = max(self.applying.leader_commit, message.leader_commit)
-                self.applying.leader_commit = leader_commit
+                limit = self.applying.limit
+                limit.leader_commit = max(limit.leader_commit, message.leader_commit)
         elif type(message) is ms.InstallSnapshot and chunk is not None:
             message = self.snapshots.receiving.receive(sender, message, chunk)
         elif type(message) is ms.InstallSnapshotResult:

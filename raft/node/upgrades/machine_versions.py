@@ -3,14 +3,13 @@
 Safety does not depend on this module: a node that does not support a version stops at the entry
 that switches to it (`raft.replica.versions`). The leader only tries to avoid such stops. It appends
 the switch once every member is connected and supports the version, and refuses new nodes that do
-not.
+not [RULES U1].
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
-from typing import Protocol
+from collections.abc import Iterator
 
 from attrs import Factory, define
 from twisted.logger import Logger
@@ -22,7 +21,6 @@ from raft.core.roles import Leader
 from raft.errors import (
     BadBackup,
     BadConfiguration,
-    NotAppended,
     RaftError,
     StateMachineFailed,
     cause_of,
@@ -30,9 +28,11 @@ from raft.errors import (
 from raft.formats.backup_file import BackupMeta
 from raft.formats.records import Kind, encode_skip, encode_version
 from raft.node.context import NodeContext
+from raft.node.integrity.agreement import Agreement
 from raft.node.requests.answers import Outcome, nobody
 from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
+from raft.node.upgrades.apply_limit import ApplyLimit
 from raft.node.upgrades.policy import Upgrades
 from raft.replica.backups import machine_chunks
 from raft.replica.schemas import fingerprint, switch_payload
@@ -56,18 +56,6 @@ Span = tuple[int, int]
 """The oldest and the newest version that a node's state machine supports."""
 
 
-class Digests(Protocol):
-    """The part of `DivergenceWatch` by which a leader learns that a majority has its outcomes."""
-
-    agreed_index: int
-
-    def ask(self, index: int) -> None:
-        """Compare the digests of all members at entry `index`."""
-
-    def is_settled(self, index: int) -> bool:
-        """Return whether a comparison at or after entry `index` has ruled out a dispute."""
-
-
 def _numbers(engine: str) -> list[int]:
     return [int(each) for each in re.findall("[0-9]+", engine)]
 
@@ -80,9 +68,8 @@ class MachineVersions:
     pending: PendingRequests
     network: PeerNetwork
     upgrades: Upgrades
-    divergence: Digests
-    awaits_majority: Callable[[], bool]
-    """Returns whether this node applies nothing until the outcome of a migration is final."""
+    agreement: Agreement
+    limit: ApplyLimit
     engines: dict[str, str] = Factory(dict)
     """The `engine` in the last handshake of each peer, also while it is not connected."""
     _asked: tuple[int, int] = (0, 0)
@@ -132,24 +119,6 @@ class MachineVersions:
         own = self.network.identity.schema
         others = sorted(self.context.server.configuration.ids - {self.context.id})
         return [id for id in others if getattr(self.network.handshake_of(id), "schema", "") != own]
-
-    def first_schema(self) -> bytes:
-        """Return the schema with which a new cluster starts, or b"" for this node's own schema.
-
-        The result is the schema that the previous release can read if a member runs with that one,
-        or if upgrades are manual. Raises `NotAppended` if a member has any other schema.
-        """
-        replica, own = self.context.replica, self.network.identity.schema
-        compatible = replica.class_machine.compatible_schema if replica.class_machine else b""
-        found = {
-            id: each.schema for id, each in self.upgrades.handshakes().items() if each.schema != own
-        }
-        if others := [id for id in found if not compatible or found[id] != fingerprint(compatible)]:
-            raise NotAppended(
-                f"{self.context.id} and {', '.join(others)} run code with different schemas; a new "
-                "cluster takes its first command once all nodes run the same code"
-            )
-        return compatible if found or self.upgrades.is_manual else b""
 
     def rejection_reason(self, handshake: Handshake) -> str | None:
         """Return the reason to refuse a peer whose state machine is too old, or None.
@@ -288,7 +257,7 @@ class MachineVersions:
         server = self.context.server
         due_index, self._due_index = self._due_index, 0
         replica, versions = self.context.replica, self.context.replica.versions
-        if not replica.skips.unconfirmed and self.awaits_majority():
+        if not replica.skips.unconfirmed and self.limit.awaits_majority():
             self._await_digests(replica.last_applied)
         if not isinstance(server.state, Leader) or self.context.settings.hold:
             return
@@ -310,9 +279,9 @@ class MachineVersions:
             self._append_schema(due_index or replica.last_applied)
 
     def _confirm_failed_switch(self) -> None:
-        """Append a skip for a switch whose migration has failed; see `raft.replica.skips`."""
+        """Append a skip for a switch whose migration has failed [RULES U6]."""
         now, index = self.context.clock(), min(self.context.replica.skips.unconfirmed)
-        if self.divergence.agreed_index < index:
+        if not self.agreement.is_agreed(index):
             # The migration may have succeeded on a majority, which a skip entry would stop.
             self._await_digests(index)
         elif self._confirming[0] != index or now >= self._confirming[1]:
@@ -323,7 +292,7 @@ class MachineVersions:
         """Ask the members once for their digests at entry `index`, and check again soon."""
         if self._compared_index != index:
             self._compared_index = index
-            self.divergence.ask(index)
+            self.agreement.ask(index)
         self.context.turns.review_by(self.context.clock() + AGREEMENT_SECONDS)
 
     def _check_newcomers(self, newcomers: tuple[str, ...]) -> None:
@@ -342,16 +311,15 @@ class MachineVersions:
         """Append the switch to this node's schema, once the earlier terms are applied.
 
         One with a migration also waits until the members' states are compared at `due_index`,
-        because the nodes may not know yet that they are in dispute. A restore makes them equal.
+        because the nodes may not know yet that they are in dispute. A restore makes them equal
+        [RULES U6].
         """
         context, machine, now = self.context, self.context.replica.schemas, self.context.clock()
         is_current = context.replica.last_applied_term == context.server.current_term
         if machine is None or not is_current or now < self._not_before:
             return
         is_settled = due_index == context.replica.revived_index
-        if self.upgrades.has_migration and not (
-            is_settled or self.divergence.is_settled(due_index)
-        ):
+        if self.upgrades.has_migration and not (is_settled or self.agreement.is_settled(due_index)):
             self._due_index = due_index
             self._await_digests(due_index)
             return

@@ -6,16 +6,18 @@ upgrades announces that in its handshake, and one such member is enough to hold 
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 from attrs import Factory, define
 
 from raft.core.outputs import Refusal, Role
-from raft.errors import MachineHeld, OutcomeUnknown, Refused
+from raft.errors import MachineHeld, NotAppended, OutcomeUnknown, Refused
 from raft.node.context import NodeContext
+from raft.node.integrity.agreement import Agreement
 from raft.node.requests.refusals import refusal
 from raft.node.requests.waiters import Waiters
+from raft.node.upgrades.migration_outcome import MigrationOutcome
+from raft.replica.schemas import fingerprint
 from raft.replica.skips import SWITCH
 from raft.transport.handshake import Handshake
 from raft.transport.peer.network import PeerNetwork
@@ -37,10 +39,8 @@ class Upgrades:
     context: NodeContext
     network: PeerNetwork
     waiters: Waiters
-    is_disputed: Callable[[], bool]
-    """Returns whether the states of the nodes differ, and none has a majority."""
-    is_undecided: Callable[[], bool]
-    """Returns whether the outcome of a migration is not final, and may yet become so."""
+    agreement: Agreement
+    migration: MigrationOutcome
     _finalizing: list[int] = Factory(list)
     """For each waiting call of `finalize`, the number of skipped entries when it began."""
 
@@ -84,6 +84,22 @@ class Upgrades:
         is_own_state = not (context.replica.revived_index or context.replica.copied_index)
         return is_own_state and counts == {1} and first_ids == context.server.configuration.ids
 
+    def first_schema(self) -> bytes:
+        """Return the schema with which a new cluster starts, or b"" for this node's own schema.
+
+        The result is the schema that the previous release can read if a member runs with that one,
+        or if upgrades are manual. Raises `NotAppended` if a member has any other schema.
+        """
+        replica, own = self.context.replica, self.network.identity.schema
+        compatible = replica.class_machine.compatible_schema if replica.class_machine else b""
+        found = {id: each.schema for id, each in self.handshakes().items() if each.schema != own}
+        if others := [id for id in found if not compatible or found[id] != fingerprint(compatible)]:
+            raise NotAppended(
+                f"{self.context.id} and {', '.join(others)} run code with different schemas; a new "
+                "cluster takes its first command once all nodes run the same code"
+            )
+        return compatible if found or self.is_manual else b""
+
     @property
     def switch_obstacle(self) -> str:
         """Why the switch to this node's schema would lose data and is refused, or ""."""
@@ -91,7 +107,7 @@ class Upgrades:
         if (machine := replica.class_machine) is None or not self.has_new_schema:
             return ""
         # No majority could confirm a failure, so the writes behind it would not be safe.
-        if self.is_disputed() and not replica.skips.unconfirmed and self.has_migration:
+        if self.agreement.is_disputed and not replica.skips.unconfirmed and self.has_migration:
             return _DISPUTED
         return machine.switch_obstacle()
 
@@ -103,7 +119,10 @@ class Upgrades:
 
     @property
     def may_switch(self) -> bool:
-        """Whether the leader may now switch to a version or schema that all members support."""
+        """Whether the leader may now switch to a version or schema that all members support.
+
+        See [RULES U1, U6].
+        """
         if self.context.replica.is_restoring or self.switch_obstacle:
             return False
         # A failed switch counts as skipped, so each call allows one attempt.
@@ -160,11 +179,14 @@ class Upgrades:
             raise MachineHeld()
         if self.state == "rolling":
             raise Refused(f"the upgrade cannot be finalized: {self._obstacle()}")
-        if not (self.has_switch or self.is_undecided()):
+        if not (self.has_switch or self.migration.is_undecided()):
             return False
 
         skips = context.replica.skips
-        failed_count, migrates = len(skips.done), self.has_migration or self.is_undecided()
+        failed_count, migrates = (
+            len(skips.done),
+            self.has_migration or self.migration.is_undecided(),
+        )
 
         def outcome() -> object:
             if self.switch_obstacle:
@@ -172,9 +194,9 @@ class Upgrades:
             if len(skips.done) > failed_count and not skips.unconfirmed:
                 return Refused(f"the switch did not happen: {skips.migration_error}")
             was_tried = migrates and (skips.unconfirmed or not self.has_switch)
-            if was_tried and self.is_disputed() and not self.is_undecided():
+            if was_tried and self.agreement.is_disputed and not self.migration.is_undecided():
                 return OutcomeUnknown("the states of the nodes differ; see raft status")
-            if not self.has_switch and not self.is_undecided():
+            if not self.has_switch and not self.migration.is_undecided():
                 return True
             if context.id not in server.configuration.ids and not self.has_switch:
                 return OutcomeUnknown("this leader was removed during the switch; see raft status")
@@ -195,7 +217,7 @@ class Upgrades:
 
     def _obstacle(self) -> str:
         found, id = self.handshakes(), self.context.id
-        if self.is_disputed():
+        if self.agreement.is_disputed:
             return "the states of the nodes differ; remove no member, and see raft status"
         if others := self._with_other_code(found):
             return f"{', '.join(others)} and {id} run different code; upgrade all members first"

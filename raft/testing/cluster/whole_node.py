@@ -21,10 +21,20 @@ from raft.interfaces import ReadTerms, Recovered
 from raft.node.bounds import Bounds
 from raft.node.context import NodeContext, TurnQueue
 from raft.node.frontend.local_calls import LocalReads, LocalWrites
+from raft.node.integrity.agreement import Agreement, NoComparison
 from raft.node.integrity.divergence import DivergenceFound, DivergenceWatch
+from raft.node.log.node_log import NodeLog
+from raft.node.requests.pending import PendingRequests
+from raft.node.requests.staleness import Staleness
 from raft.node.settings import NodeSettings
+from raft.node.snapshots.policy import SnapshotPolicy
+from raft.node.snapshots.snapshots import Snapshots
+from raft.node.turn.applying import Applying
 from raft.node.turn.ticks import Ticks
 from raft.node.turn.turn import Turn
+from raft.node.upgrades.apply_limit import ApplyLimit
+from raft.node.upgrades.migration_outcome import MigrationOutcome
+from raft.node.watchdog.calls import MachineCalls
 from raft.replica import Replica
 from raft.storage.memory import MemoryStorage
 from raft.testing.cluster.wire import Port
@@ -87,14 +97,16 @@ class WholeNode:
         self.replica = Replica(machine, codec, clock=self.clock)
         self.port = Port(wire, id)
         found = self._recover(NodeSettings(id, "", "", options=options, bounds=bounds), rng)
-        self.pending, self.snapshots = self.turn.pending, self.turn.snapshots
-        self.writes = LocalWrites(self.context, self.pending, codec)
-        self.reads = LocalReads(self.context)
         self.divergence = (
             DivergenceWatch(self.context, self.port, self._set_aside) if guarded else None
         )
-        self._simulate_sources(rng)
-        self.ticks = Ticks.of(self.turn, self.turn.log.encoding.date)
+        self.turn = self._new_turn(found, self.divergence or NoComparison())
+        self.pending, self.snapshots = self.turn.pending, self.turn.snapshots
+        self.writes = LocalWrites(self.context, self.pending, codec)
+        self.reads = LocalReads(self.context)
+        if rng is not None:
+            self.turn.log.encoding.seed = lambda: rng.randbytes(16)
+        self.ticks = Ticks.of(self.turn, lambda: self.replica.skips.withheld)
         wire.nodes[id] = self
         self.turn.begin()
         if not found.hard_state.current_term:
@@ -114,17 +126,42 @@ class WholeNode:
             replica=self.replica,
             network=self.port,
             turns=TurnQueue(self.world),
-        )
-        self.turn = Turn.recovered(
-            self.context, found, self._changed, self.turned, self.failures.append
+            calls=MachineCalls(self.replica, self.clock),
         )
         return found
 
-    def _simulate_sources(self, rng: random.Random | None) -> None:
-        encoding = self.turn.log.encoding
-        encoding.date = lambda: EPOCH + self.clock()
-        if rng is not None:
-            encoding.seed = lambda: rng.randbytes(16)
+    def _new_turn(self, found: Recovered, agreement: Agreement) -> Turn:
+        """Return the main loop, with nothing in place of the components that this node lacks."""
+        context, staleness = self.context, Staleness()
+        log = NodeLog.recovered(context, found, lambda: EPOCH + self.clock())
+        pending = PendingRequests(context, first_schema=lambda: b"")
+        policy = SnapshotPolicy(context.settings.bounds, found.snapshot_bytes)
+        snapshots = Snapshots(context, log, pending, policy, agreement)
+        migration = MigrationOutcome(self.replica, agreement)
+        applying = Applying(
+            context,
+            log,
+            pending,
+            snapshots,
+            staleness,
+            ApplyLimit(context, log.encoding.skips, pending, migration),
+            checksum_requested=lambda: None,
+            migrated=lambda: None,
+            waiting_queries=(),
+        )
+        return Turn(
+            context,
+            log,
+            pending,
+            snapshots,
+            staleness,
+            applying,
+            changed=self._changed,
+            turned=self.turned,
+            failed=self.failures.append,
+            heard=lambda _sender, _message: None,
+            stalled=lambda _seconds: None,
+        )
 
     def _bootstrap(self, founders: Iterable[str]) -> None:
         members = tuple(Member(each, incarnation="1") for each in founders)

@@ -192,7 +192,7 @@ def test_skips_of_entries_that_a_snapshot_covers_are_forgotten() -> None:
 
 def test_an_entry_that_was_cut_off_within_its_step_skips_nothing() -> None:
     """sc-P14: its place may be another entry's, and then another command's would be passed by."""
-    scribe = RecordEncoding(lambda: 0.0, bytes)
+    scribe = RecordEncoding(lambda: 0.0, bytes, float)
     payloads = [encode_skip(3), encode_skip(4)]
     records = scribe.records_of(Proposed(7, 8, 1, 1), payloads, Kind.SKIP)
     assert [record.index for record in decode(records)] == [7]
@@ -286,7 +286,7 @@ def test_skips_of_a_log_that_a_snapshot_replaced_are_forgotten() -> None:
 
 def test_skips_that_arrived_and_were_cut_off_within_the_step_are_not_noted() -> None:
     """sc-P14: two leaders' messages may come in one turn."""
-    scribe = RecordEncoding(lambda: 0.0, bytes)
+    scribe = RecordEncoding(lambda: 0.0, bytes, float)
     arrived = b"".join(
         encode(index, 1, 0, Kind.SKIP, encode_skip(named)) for index, named in ((7, 3), (8, 4))
     )

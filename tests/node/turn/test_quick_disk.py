@@ -114,5 +114,5 @@ def test_a_follower_applies_sequential_writes_in_runs_and_the_rest_at_a_heartbea
 def test_a_follower_with_a_waiting_query_postpones_nothing():
     world, wire, leader = quick_cluster(3)
     follower = others(wire, leader)[0]
-    follower.turn.applying.is_watched = lambda: 1
+    follower.turn.applying.waiting_queries = ["a query"]
     assert max(lags_during_writes(world, leader, follower, 20)) == 0

@@ -1,0 +1,63 @@
+"""What a node knows about whether its state agrees with the states of the other members.
+
+The digest of an entry covers the results of all commands up to it. These rules apply:
+
+V1  The digest that a majority of the voters has at an entry is right. A member with another digest
+    stops permanently and keeps its data, and the others refuse its connections. A leader that is
+    removing itself does not stop, because the others may not know of that change yet.
+V2  If digests differ and none has a majority, no node stops, and all report a dispute.
+V3  A state that came from another node's snapshot does not count when digests differ, also after a
+    restart. It counts again once all voters, or a majority without copied states, have its digest.
+V4  A digest counts only if it is from a member's current incarnation, and has the same format and
+    origin as the node's own. Other digests prove neither agreement nor divergence.
+V5  A starting node replays its log up to its last checkpoint, and refuses to start if the digest
+    differs. The only voter of a hand-written state machine starts and reports it. Nothing is
+    checked for an on-disk state machine, with `hold`, or if a skip has changed the replay.
+V6  A SQLite node whose checksum of rows differs from the majority's has diverged, unless no node of
+    that majority runs its version of SQLite.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+
+class Agreement(Protocol):
+    """The results of comparing digests. `DivergenceWatch` provides them."""
+
+    @property
+    def is_disputed(self) -> bool:
+        """Whether digests differ, and none has a majority [RULES V2]."""
+
+    def ask(self, index: int) -> None:
+        """Compare the digests of all members at entry `index`."""
+
+    def is_agreed(self, index: int) -> bool:
+        """Return whether a majority has had this node's digest at or after entry `index`."""
+
+    def is_incomparable(self, index: int) -> bool:
+        """Return whether a comparison at or after entry `index` could not give a majority."""
+
+    def is_settled(self, index: int) -> bool:
+        """Return whether a comparison at or after entry `index` has ruled out a dispute."""
+
+
+class NoComparison:
+    """The `Agreement` of a simulated node that exchanges no digests, and so waits for none."""
+
+    is_disputed = False
+
+    def ask(self, index: int) -> None:
+        """Do nothing."""
+
+    def is_agreed(self, index: int) -> bool:
+        """Return False, because no majority is ever known to agree."""
+        return False
+
+    def is_incomparable(self, index: int) -> bool:
+        """Return True, because no comparison will ever give a majority."""
+        return True
+
+    def is_settled(self, index: int) -> bool:
+        """Return True, as for other digests that may never become comparable."""
+        return True
