@@ -15,6 +15,7 @@ from raft.client.search import is_same
 from raft.errors import RaftError, cause_of
 
 LONGEST_SECONDS = 5.0
+X509_EXPIRED = 10
 
 
 @frozen
@@ -29,6 +30,8 @@ class Row:
     status: dict[str, Any] | None = None
     error: str = ""
     splits: tuple[dict[str, Any], ...] = ()
+    has_expired: bool = False
+    """Whether the error is that the node's certificate has expired."""
 
     @property
     def leads(self) -> bool:
@@ -88,7 +91,7 @@ def ask_all(cluster: Cluster, wanted: dict[str, str]) -> list[Row]:
                 status = client.status(address)
             rows[address] = Row(address, str(status.get("id") or id), status)
         except RaftError as error:
-            rows[address] = Row(address, id, None, cause_of(error))
+            rows[address] = Row(address, id, None, cause_of(error), has_expired=_is_expiry(error))
 
     # A node that hangs delays the whole table, so it gets only a part of a long --timeout.
     seconds = min(max(1.0, cluster.timeout_seconds / 3), LONGEST_SECONDS)
@@ -105,6 +108,13 @@ def ask_all(cluster: Cluster, wanted: dict[str, str]) -> list[Row]:
         for thread in threads:
             thread.join()
     return list(rows.values())
+
+
+def _is_expiry(error: BaseException | None) -> bool:
+    """Return whether `error` was caused by OpenSSL's finding that a certificate has expired."""
+    while error is not None and getattr(error, "verify_code", None) != X509_EXPIRED:
+        error = error.__cause__ or error.__context__
+    return error is not None
 
 
 def of_one_cluster(rows: list[Row], found: FoundCluster) -> Iterator[Row]:

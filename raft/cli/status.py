@@ -132,8 +132,9 @@ def problems_in(rows: Sequence[Row]) -> list[dict[str, Any]]:
     answered = {row.id for row in rows if row.status}
     errors = {row.id: row.error for row in rows if row.id and not row.status}
     leaders = {str(row.status.get("leader")) for row in rows if row.status}
+    expired = {row.id for row in rows if row.has_expired}
     return seen_from_outside(
-        list(found.values()), answered, errors, () if _leader(rows) else leaders
+        list(found.values()), answered, errors, () if _leader(rows) else leaders, expired
     )
 
 

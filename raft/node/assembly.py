@@ -68,6 +68,9 @@ from raft.storage.repair.plan import recover
 from raft.transport.handshake import SKIPPED_LIMIT, Handshake, Identity
 from raft.transport.peer.interfaces import IHandshakePolicy, IPeerEvents
 from raft.transport.peer.network import PeerNetwork
+from raft.transport.rejections import (
+    Rejection,
+)
 from raft.transport.server.listener import ClientListener
 
 StorageFactory = Callable[[NodeSettings, str], IStorage]
@@ -160,8 +163,8 @@ def _identity(node: Components, directory: DataDirectory) -> Identity:
         found.server_id,
         found.incarnation,
         node.settings.peer_address,
-        (versions.oldest, versions.newest),
-        directory.begin_life(),
+        versions=(versions.oldest, versions.newest),
+        start_history=directory.begin_life(),
         digests=digest.FORMAT,
         reports=node.settings.reports,
         schema=schemas.fingerprint(node.replica.schemas.schema) if node.replica.schemas else "",
@@ -416,7 +419,7 @@ class HandshakePolicy:
             skipped=tuple(skips.targets(self.node.replica, server.log)[-SKIPPED_LIMIT:]),
         )
 
-    def rejection(self, handshake: Handshake) -> str | None:
+    def rejection(self, handshake: Handshake) -> Rejection | None:
         """See `IHandshakePolicy`."""
         reason = self.node.members.check_handshake(handshake)
         if reason is None:

@@ -316,7 +316,10 @@ def _members(node: Components) -> list[dict[str, object]]:
         row["machine_versions"] = list(span) if span else None
         code = context.identity if member.id == context.id else handshakes.get(member.id)
         row["version"] = (code.release or "0.1.0") if code else None
-        row["refusal"] = node.network.refusal_of(member.id)
+        refusal = node.network.refusal_of(member.id)
+        row["refusal"] = refusal.text if refusal else ""
+        row["refusal_kind"] = refusal.rejection.kind.value if refusal else ""
+        row["stale_node"] = refusal.stale_node(context.id, member.id) if refusal else ""
         row["engine"] = (code.engine or None) if code else None
         if leader is not None:
             progress = leader.progress.get(member.id)

@@ -13,6 +13,7 @@ from shlex import quote
 from typing import Any, Final
 
 from raft.transport.endpoints import readable
+from raft.transport.rejections import RejectionKind
 
 Facts = Mapping[str, Any]
 Problem = dict[str, Any]
@@ -48,6 +49,7 @@ _OUTAGE_REMEDIES: Final = {
     "held": ("When `raft skip` is done, start the nodes without --hold.", ""),
 }
 """The remedy for each kind of outage that is not caused by the members."""
+_RECOVERIES: Final = (RejectionKind.LEFT_BEHIND, RejectionKind.RECOVERED)
 GONE: Final = ("unreachable", "set-aside")
 
 KINDS: Final = {
@@ -117,6 +119,7 @@ def seen_from_outside(
     answered: Collection[str],
     errors: Mapping[str, str],
     leaders: Collection[str] = (),
+    expired: Collection[str] = (),
 ) -> list[Problem]:
     """Refine the nodes' problems with what a client has learned by querying every node.
 
@@ -125,6 +128,7 @@ def seen_from_outside(
         answered: the nodes that answered the client, and are therefore running.
         errors: for each member that did not answer, the reason.
         leaders: the nodes that followers report as their leader, if no leader answered.
+        expired: the nodes whose certificate the client has found to be expired.
     """
     refused = {each["node"] for each in found if each["kind"] in ("refused", "diverged")}
     corrected = []
@@ -147,19 +151,14 @@ def seen_from_outside(
                 "If it is stopped or busy, the others elect a new leader; run this command again.",
                 "",
             )
-            remedy = RENEWAL if _has_expired(error) else (CLIENT_PORT_REMEDY, "")
+            remedy = RENEWAL if id in expired else (CLIENT_PORT_REMEDY, "")
             is_slow = any((each["kind"], each["node"]) == ("slow-call", id) for each in found)
             wait = [("If it is in a slow call, such as a migration, wait for its end.", "")]
             steps = [*wait, remedy, again] if is_slow else [remedy, again]
             corrected.insert(0, _problem("outage", id, effect, *steps))
-        elif _has_expired(error) and id not in explained:
+        elif id in expired and id not in explained:
             corrected.append(_expired(id))
     return sorted(corrected, key=lambda each: each["level"] != "critical")
-
-
-def _has_expired(error: str) -> bool:
-    """Return whether a client's connection error is due to the node's expired certificate."""
-    return "certificate has expired" in error
 
 
 def verdict(status: Facts) -> str:
@@ -263,14 +262,14 @@ def _outside(status: Facts) -> Problem | None:
             "no-cluster", id, "It is waiting to be added to a cluster, and serves no clients.", join
         )
     others = [each for each in status["members"] if each["id"] != id]
-    if knowing := [each for each in others if _must_join_again(status, each) == id]:
-        if status["leader"] and "was recovered as" in knowing[0]["refusal"]:
+    if knowing := [each for each in others if each.get("stale_node") == id]:
+        if status["leader"] and knowing[0]["refusal_kind"] in _RECOVERIES:
             return _split(id, knowing[0]["id"])
         return _must_join(status, id, knowing[0], "")
     refusing = [each for each in others if each.get("refusal")]
-    refusing = [each for each in refusing if not _must_join_again(status, each)]
+    refusing = [each for each in refusing if not each.get("stale_node")]
     if not status["leader"] and refusing and len(refusing) >= min(2, len(others)):
-        return _refused(id, refusing[0]["refusal"], "")
+        return _refused(id, refusing[0], "")
     if not status["leader"] and (awaited := status.get("founding_waits_for")):
         return _problem(
             "founding",
@@ -352,22 +351,6 @@ def _members_remedy(status: Facts) -> str:
     return "Run the same release of the state machine on all members."
 
 
-def _must_join_again(status: Facts, member: Facts) -> str:
-    """Return the id of the node that a refusal says has a stale data directory, or "".
-
-    That is either this node or `member`. A wrong answer would tell the operator to delete good
-    data. A refusal arrives as text, which is about the refused node unless it begins with the
-    refusing node's own cluster.
-    """
-    reason = member.get("refusal") or ""
-    if "join again" not in reason or " and as " in reason:
-        # If one cluster was recovered twice, only the operator knows which recovery to keep.
-        return ""
-    was_refused = reason.startswith("refused by the other side")
-    is_own = was_refused != ("this server's cluster" in reason)
-    return str(status["id"] if is_own else member["id"])
-
-
 def _must_join(status: Facts, id: str, member: Facts, others: str) -> Problem:
     """Return the problem of node `id`, which must join again according to `member`'s refusal."""
     reason = member["refusal"]
@@ -379,7 +362,7 @@ def _must_join(status: Facts, id: str, member: Facts, others: str) -> Problem:
         ("Start it with an empty data directory and without [[members]], and let it join:", joined),
     ]
     # A recovery has removed it already.
-    remedy = steps[1:] if "was recovered as" in reason else steps
+    remedy = steps[1:] if member["refusal_kind"] in _RECOVERIES else steps
     return _problem("refused", id, _refusal_text(reason, others), *remedy)
 
 
@@ -394,15 +377,16 @@ def _split(id: str, recovered: str) -> Problem:
     )
 
 
-def _refused(id: str, reason: str, others: str) -> Problem:
-    if "certificate" in reason or "TLS" in reason:
+def _refused(id: str, member: Facts, others: str) -> Problem:
+    """Return the problem of node `id`, given the refusal of the connection to `member`."""
+    if member.get("refusal_kind") == RejectionKind.TLS:
         say = (
             "Compare the nodes' certificates and CAs, and install valid ones; no restart is needed:"
         )
         remedy = say, "raft certs show FILE"
     else:
         remedy = "Look up the message, and correct its cause: docs/howto/troubleshooting.md.", ""
-    return _problem("refused", id, _refusal_text(reason, others), remedy)
+    return _problem("refused", id, _refusal_text(member["refusal"], others), remedy)
 
 
 def _refusal_text(reason: str, others: str) -> str:
@@ -473,11 +457,7 @@ def _no_majority(status: Facts) -> Problem:
     id, needed = status["id"], -_spare(status)
     away = [each for each in status["members"] if each["role"] == "voter" and each["state"] in GONE]
     gone = [each["id"] for each in away] or ["a voter that is being removed"]
-    lost = [
-        each["id"]
-        for each in away
-        if each["state"] == "set-aside" or _must_join_again(status, each)
-    ]
+    lost = [each["id"] for each in away if each["state"] == "set-aside" or each.get("stale_node")]
     missing = [each for each in gone if each not in lost]
     recovery = f"read docs/howto/lost-majority.md, stop {id}, and preview a recovery:"
     dry_run = f"raft recover --dry-run {quote(status['data_directory'])}"
@@ -523,10 +503,10 @@ def _of_gone(status: Facts, member: Facts) -> Iterator[Problem]:
     id = member["id"]
     if member["state"] == "set-aside":
         yield _diverged(status, id, member["diverged_index"], _remaining_tolerance(status))
-    elif _must_join_again(status, member):
+    elif member.get("stale_node"):
         yield _must_join(status, id, member, _remaining_tolerance(status))
     elif member.get("refusal"):
-        yield _refused(id, member["refusal"], _remaining_tolerance(status))
+        yield _refused(id, member, _remaining_tolerance(status))
     elif _spare(status) >= 0:
         yield _unreachable(status, member)
 

@@ -62,7 +62,9 @@ KEYS: Final[Mapping[str, str]] = {
     "removed": "Whether this node was removed from the cluster.",
     "members": "A list with each member's `id`, `voter`, `role` (voter, joining or learner), "
     "`peer_address`, `client_address`, `incarnation`, `connected`, `refusal` (why the last "
-    "connection with it was refused, or empty), `machine_versions`, `version` "
+    "connection with it was refused, or empty), `refusal_kind` (stale-directory, left-behind, "
+    "recovered, tls, other, or empty), `stale_node` (the node that must join again because of "
+    "it, or empty), `machine_versions`, `version` "
     "(of txraft) and `engine` (the version of SQLite, if that is the state machine). On a "
     "leader also `match_index`, how far the member's log is known to match, and `pace`, how the "
     "leader sends to it. `state` is leader, follower, candidate, learner, joining, unreachable, "

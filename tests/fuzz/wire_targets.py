@@ -24,6 +24,10 @@ from raft.transport.client.protocol import ClientConnection
 from raft.transport.connection import Counters
 from raft.transport.handshake import Identity, encode_answer, encode_handshake
 from raft.transport.peer.incoming import Incoming, IncomingHooks
+from raft.transport.rejections import (
+    Rejection,
+    RejectionKind,
+)
 from raft.transport.server.protocol import ClientLimits, ClientServer
 from raft.transport.server.turns import ReadingTurns
 from tests.fuzz.oracle import SEPARATOR, Source, as_input, check, fields, no_failure_logged
@@ -168,7 +172,9 @@ def peers(octets: bytes) -> object:
             handshake_received=lambda incoming: None,
             handshakes=policy(
                 rejection=lambda handshake: (
-                    "not now" if handshake.incarnation == "refused" else None
+                    Rejection(RejectionKind.OTHER, "not now")
+                    if handshake.incarnation == "refused"
+                    else None
                 )
             ),
             events=events(

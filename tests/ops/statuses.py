@@ -9,7 +9,11 @@ from msgspec.structs import asdict
 from raft.node.health.measurements import Load
 from raft.node.health.reports import Condition
 
-RECOVERED = "the cluster old was recovered as old+new, and this node must join again"
+
+def refused(kind: str, stale_node: str) -> dict[str, str]:
+    """Return the keys of a member whose connection was refused."""
+    return {"state": "unreachable", "refusal": "no", "refusal_kind": kind, "stale_node": stale_node}
+
 
 TLS = {"expires_seconds": 86_400, "expires_soon": False, "reload_error": ""}
 
@@ -19,11 +23,8 @@ TROUBLES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
         {"voters_up": 1, "leader": "", "founding_waits_for": ["b", "c"]},
         {"state": "unreachable"},
     ),
-    "refused": ({"voters_up": 2}, {"state": "unreachable", "refusal": "refused: join again"}),
-    "split": (
-        {"voters_up": 2},
-        {"state": "unreachable", "refusal": f"refused by the other side: {RECOVERED}"},
-    ),
+    "refused": ({"voters_up": 2}, refused("stale-directory", "c")),
+    "split": ({"voters_up": 2}, refused("left-behind", "a")),
     "outage": ({"outage": {"kind": "slow", "cause": "slow"}, "reads_work": False}, {}),
     "no-writes": ({"outage": {"kind": "client-port", "cause": "shut"}, "reads_work": True}, {}),
     "changed-replay": ({"changed_replay": [1, 7]}, {}),

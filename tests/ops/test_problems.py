@@ -9,13 +9,17 @@ from pathlib import Path
 
 import pytest
 
-from raft.node.members.known_members import REMEDY
 from raft.ops.chronicle import EVENT_SECONDS, MOST_EVENTS, SAMPLES, Chronicle
 from raft.ops.histogram import Histogram
 from raft.ops.problems import KINDS, problems, seen_from_outside, verdict
 from raft.transport.handshake import _left_behind
+from raft.transport.rejections import (
+    PeerRefusal,
+    Rejection,
+    RejectionKind,
+)
 from tests.cli.parsing import parse
-from tests.ops.statuses import status_with
+from tests.ops.statuses import refused, status_with
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -70,27 +74,29 @@ def commands_for(status: dict) -> str:
     return "\n".join(step["run"] for each in problems(status) for step in each["remedy"])
 
 
-def without_majority(*refusals: str) -> dict:
+def without_majority(*refusals: PeerRefusal | None) -> dict:
     """Return the status of `a`, which reaches neither `b` nor `c`."""
     status = status_with() | {"voters_up": 1, "leader": ""}
     for member, refusal in zip(status["members"][1:], refusals, strict=True):
-        member |= {"state": "unreachable", "refusal": refusal}
+        member["state"] = "unreachable"
+        if refusal is not None:
+            member |= refused(refusal.rejection.kind.value, refusal.stale_node("a", member["id"]))
     return status
 
 
-WIPED = f"server 'x' is known as incarnation 1, not 2; {REMEDY}"
+WIPED = Rejection(RejectionKind.STALE_DIRECTORY, "any text")
 
 
 @pytest.mark.parametrize(
     "refusal",
     [
-        f"refused by the other side: {WIPED}",
-        f"refused by the other side: {_left_behind('old+new', 'old')}",
-        f"refused: {_left_behind('old', 'old+new')}",
+        PeerRefusal(WIPED, is_by_peer=True),
+        PeerRefusal(_left_behind("old+new", "old"), is_by_peer=True),
+        PeerRefusal(_left_behind("old", "old+new"), is_by_peer=False),
     ],
 )
 def test_one_refusal_tells_an_outdated_node_to_join_again_and_spares_the_other(refusal) -> None:
-    told = commands_for(without_majority(refusal, ""))
+    told = commands_for(without_majority(refusal, None))
     assert "raft join --config a.toml" in told
     assert not re.search(r"recover|remove b|b\.toml", told)
 
@@ -98,20 +104,28 @@ def test_one_refusal_tells_an_outdated_node_to_join_again_and_spares_the_other(r
 @pytest.mark.parametrize(
     "refusal",
     [
-        f"refused: {WIPED}",
-        f"refused: {_left_behind('old+new', 'old')}",
-        f"refused by the other side: {_left_behind('old', 'old+new')}",
+        PeerRefusal(WIPED, is_by_peer=False),
+        PeerRefusal(_left_behind("old+new", "old"), is_by_peer=False),
+        PeerRefusal(_left_behind("old", "old+new"), is_by_peer=True),
     ],
 )
-def test_the_only_node_with_good_data_is_never_told_to_drop_it(refusal: str) -> None:
+def test_the_only_node_with_good_data_is_never_told_to_drop_it(refusal: PeerRefusal) -> None:
     told = commands_for(without_majority(refusal, refusal))
     assert told.startswith("raft recover --dry-run")
     assert not re.search(r"remove a|a\.toml|twistd", told)
 
 
 def test_no_side_of_two_recoveries_is_told_to_drop_its_data() -> None:
-    refusal = f"refused by the other side: {_left_behind('old+one', 'old+two')}"
+    refusal = PeerRefusal(_left_behind("old+one", "old+two"), is_by_peer=True)
     assert "raft join" not in commands_for(without_majority(refusal, refusal))
+
+
+@pytest.mark.parametrize(("kind", "is_advised"), [("other", False), ("tls", True)])
+def test_advice_about_certificates_follows_the_kind_and_not_the_text(kind, is_advised):
+    status = status_with("unreachable")
+    text = "refused: it is node certificates-1, not c: check the addresses"
+    status["members"][2] |= refused(kind, "") | {"refusal": text}
+    assert ("raft certs" in commands_for(status)) is is_advised
 
 
 @pytest.mark.parametrize("role", ["learner", "joining"])
@@ -124,9 +138,9 @@ def test_a_missing_member_without_a_vote_needs_no_replacement(role: str) -> None
 
 def test_an_expired_certificate_is_named_though_its_node_cannot_tell() -> None:
     errors = {"c": "the certificate of c is not accepted: certificate has expired"}
-    (found,) = seen_from_outside([], ["a", "b"], errors)
+    (found,) = seen_from_outside([], ["a", "b"], errors, expired=["c"])
     assert (found["kind"], found["node"]) == ("expired", "c")
-    (found,) = seen_from_outside([], ["a", "b"], errors, leaders=["c"])
+    (found,) = seen_from_outside([], ["a", "b"], errors, leaders=["c"], expired=["c"])
     assert (found["kind"], found["remedy"][0]["run"]) == ("outage", "raft certs renew DIRECTORY")
 
 

@@ -12,6 +12,10 @@ from twisted.internet.task import deferLater
 
 from raft.core.messages import Message
 from raft.transport.peer.network import Identity, PeerLimits, PeerNetwork, SnapshotChunk
+from raft.transport.rejections import (
+    Rejection,
+    RejectionKind,
+)
 from tests.transport.collaborators import events, policy
 
 LIMITS = PeerLimits(redial_seconds=0.1)
@@ -46,7 +50,11 @@ class Node:
         identity = evolve(Identity("cluster", server_id, f"i-{server_id}"), **changes)
         self.network = PeerNetwork(reactor, identity, limits=limits)
         self.network.attach(
-            handshakes=policy(rejection=lambda _: self.rejection_reason),
+            handshakes=policy(
+                rejection=lambda _: (
+                    self.rejection_reason and Rejection(RejectionKind.OTHER, self.rejection_reason)
+                )
+            ),
             events=events(
                 self._receive,
                 connected=lambda peer: self.events.append(("connected", peer)),

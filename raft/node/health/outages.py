@@ -78,7 +78,7 @@ class Outages:
             return ""
         for id, report in self.reports.newest.items():
             # A node whose own certificate has expired cannot reach anyone, so ignore its report.
-            cause = "" if "certificate" in report.fault else report.leader_unreachable
+            cause = "" if report.has_expired else report.leader_unreachable
             is_believed = self.reports.is_near(id) and (report.is_conclusive or not only_conclusive)
             if cause and is_believed and self.client_port.is_deserted(report.is_conclusive):
                 return f"clients do not reach it ({cause})"

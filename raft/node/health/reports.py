@@ -100,6 +100,13 @@ class NodeReport(msgspec.Struct, frozen=True):
     is_conclusive: bool = False
     """Whether the sender can connect to another member, so that the cause is with the leader."""
     last_applied: int | None = None
+    has_expired: bool = False
+    """Whether the sender's certificate has expired."""
+
+    def __post_init__(self) -> None:
+        # Nodes before release 0.3 report the expiry only as this sentence.
+        if self.fault == "its certificate has expired":
+            msgspec.structs.force_setattr(self, "has_expired", True)
 
 
 _decode: Final = msgspec.msgpack.Decoder(NodeReport).decode

@@ -201,6 +201,7 @@ class SelfCheck:
             leader_unreachable=self.outages.client_port.failure,
             is_conclusive=self.outages.client_port.is_conclusive,
             last_applied=self._context.replica.last_applied,
+            has_expired=self.outages.has_expired(),
         )
         if server.role is Role.LEADER:
             report = self.reports.as_leader(

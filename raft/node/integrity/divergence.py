@@ -33,6 +33,10 @@ from twisted.logger import Logger
 from raft.core.outputs import Role
 from raft.node.context import NodeContext
 from raft.transport.handshake import Handshake
+from raft.transport.rejections import (
+    Rejection,
+    RejectionKind,
+)
 from raft.transport.wire import StateDigest
 
 PERIOD_SECONDS: Final = 1.0
@@ -434,14 +438,15 @@ class DivergenceWatch:
             if self._member(server) == known.incarnation
         }
 
-    def rejection_reason(self, handshake: Handshake) -> str | None:
+    def rejection_reason(self, handshake: Handshake) -> Rejection | None:
         """Return the reason to refuse a node whose state has diverged, or None."""
         known = self.accused.get(handshake.server_id)
         if known is None or known.incarnation != handshake.incarnation:
             return None
         if self.context.clock() < known.since + FAREWELL_SECONDS:
             return None
-        return f"its state has diverged, known since entry {known.index}: {REMEDY}"
+        text = f"its state has diverged, known since entry {known.index}: {REMEDY}"
+        return Rejection(RejectionKind.STALE_DIRECTORY, text)
 
     # Searching for the first entry that differs.
 

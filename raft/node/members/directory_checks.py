@@ -23,6 +23,10 @@ from raft.node.context import NodeContext
 from raft.storage.directory.starts import PeerStartHistories
 from raft.transport.handshake import Handshake
 from raft.transport.peer.network import PeerNetwork
+from raft.transport.rejections import (
+    Rejection,
+    RejectionKind,
+)
 
 REDIAL_SECONDS: Final = 60.0
 """The minimum interval for redialling a node because the same second process has connected."""
@@ -59,7 +63,7 @@ class ClonedDirectories:
             term = 0
         self._shown[handshake.server_id] = handshake.incarnation, max(term, handshake.term)
 
-    def rejection_reason(self, handshake: Handshake, remedy: str) -> str | None:
+    def rejection_reason(self, handshake: Handshake, remedy: str) -> Rejection | None:
         """Return the reason to refuse a peer, ending in `remedy`, or None [RULES M9].
 
         A peer is refused if its term is lower than one that it has shown before, or if another
@@ -69,16 +73,18 @@ class ClonedDirectories:
         id = handshake.server_id
         incarnation, term = self._shown.get(id, ("", 0))
         if incarnation == handshake.incarnation and 0 < handshake.term < term:
-            return (
+            return Rejection(
+                RejectionKind.STALE_DIRECTORY,
                 f"node {id!r} had made term {term} durable, but is now at term {handshake.term}: "
-                f"an old copy of its data directory was put back; {remedy}"
+                f"an old copy of its data directory was put back; {remedy}",
             )
         if self._answers_elsewhere(handshake):
             self._redial(handshake)
-            return (
+            return Rejection(
+                RejectionKind.STALE_DIRECTORY,
                 f"another process with the data directory of node {id!r} answers at its address: "
                 "unless it was restarted just now, its directory was copied; stop one of the "
-                f"two, {remedy}"
+                f"two, {remedy}",
             )
         return None
 
@@ -138,16 +144,17 @@ class KnownStarts:
     seen: dict[str, tuple[str, StartHistory]]
     _write: Callable[[PeerStartHistories], None]
 
-    def rejection_reason(self, handshake: Handshake) -> str | None:
+    def rejection_reason(self, handshake: Handshake) -> Rejection | None:
         """Return the reason to refuse a peer whose history lacks its last known start, or None."""
         incarnation, known = self.seen.get(handshake.server_id, ("", StartHistory()))
         if incarnation != handshake.incarnation or handshake.start_history.go_on_from(known):
             return None
-        return (
+        return Rejection(
+            RejectionKind.STALE_DIRECTORY,
             f"node {handshake.server_id!r} was last seen at start {known.count} of its data "
             f"directory ({known.names[0]}), but this is start {handshake.start_history.count} of "
             "a directory without that start: an old copy was put back, or a copy runs twice; "
-            f"{REJOIN}"
+            f"{REJOIN}",
         )
 
     def see(self, handshake: Handshake) -> bool:

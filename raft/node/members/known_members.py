@@ -20,6 +20,10 @@ from raft.node.members.connections import Connections
 from raft.node.members.directory_checks import REJOIN, ClonedDirectories, KnownStarts
 from raft.transport.handshake import Handshake
 from raft.transport.peer.network import PeerNetwork
+from raft.transport.rejections import (
+    Rejection,
+    RejectionKind,
+)
 
 _log = Logger()
 
@@ -30,7 +34,7 @@ MOST_HEARD = 1024
 
 REMEDY = f"its data directory was wiped, swapped or copied: {REJOIN}"
 
-RejectionReason = Callable[[Handshake], str | None]
+RejectionReason = Callable[[Handshake], Rejection | None]
 """Returns the reason to refuse a peer, or None to accept it."""
 
 
@@ -70,7 +74,7 @@ class KnownMembers:
     _asked: tuple[int, Configuration | None, dict[str, str]] = (0, None, {})
     """(term, configuration, incarnations) of the last request to the core to pin members."""
 
-    def check_handshake(self, handshake: Handshake) -> str | None:
+    def check_handshake(self, handshake: Handshake) -> Rejection | None:
         """Return the reason to refuse a peer, or None to accept it [RULES M7, M9].
 
         A peer with a diverged state is refused too, for as long as this process runs, because the
@@ -95,7 +99,9 @@ class KnownMembers:
         self.heard[id] = handshake.incarnation
         self.clones.let_in(handshake)
         if not self.starts.see(handshake):
-            return "the disk of the node that was dialled has failed"
+            return Rejection(
+                RejectionKind.OTHER, "the disk of the node that was dialled has failed"
+            )
         self.clusters[id] = handshake.cluster_id
         self._unpinned = self._has_unpinned()
         self.connections.heard(handshake, is_member=member is not None)
@@ -113,7 +119,7 @@ class KnownMembers:
             or self.starts.rejection_reason(handshake) is not None
         )
 
-    def is_another(self, handshake: Handshake) -> str | None:
+    def is_another(self, handshake: Handshake) -> Rejection | None:
         """Return a reason if the peer is not the pinned incarnation of its id, or None [RULES M7].
 
         A non-voter does not check this, because it may be replaying a part of the log in which its
@@ -131,9 +137,10 @@ class KnownMembers:
             return None
         if not server.is_voter or handshake.member_index > server.log.configuration_index:
             return None
-        return (
+        return Rejection(
+            RejectionKind.STALE_DIRECTORY,
             f"node {handshake.server_id!r} is known as incarnation {member.incarnation}, not "
-            f"{handshake.incarnation}; {REMEDY}"
+            f"{handshake.incarnation}; {REMEDY}",
         )
 
     @property

@@ -39,6 +39,10 @@ from raft.replica.schemas import fingerprint, switch_payload
 from raft.replica.skips import NEVER
 from raft.transport.handshake import Handshake
 from raft.transport.peer.network import PeerNetwork
+from raft.transport.rejections import (
+    Rejection,
+    RejectionKind,
+)
 
 _log = Logger()
 
@@ -120,7 +124,7 @@ class MachineVersions:
         others = sorted(self.context.server.configuration.ids - {self.context.id})
         return [id for id in others if getattr(self.network.handshake_of(id), "schema", "") != own]
 
-    def rejection_reason(self, handshake: Handshake) -> str | None:
+    def rejection_reason(self, handshake: Handshake) -> Rejection | None:
         """Return the reason to refuse a peer whose state machine is too old, or None.
 
         A voter is always accepted, because it can store entries that it cannot apply, and stops by
@@ -133,7 +137,7 @@ class MachineVersions:
             return None
         reason = self._mismatch(handshake.versions)
         self._give_up(handshake.server_id, reason)
-        return reason
+        return Rejection(RejectionKind.OTHER, reason)
 
     def _mismatch(self, span: Span) -> str:
         can = f"{span[0]} to {span[1]}" if span[0] < span[1] else f"{span[1]}"

@@ -22,12 +22,16 @@ from raft.transport.handshake import (
     Handshake,
     Identity,
     encode_answer,
-    encode_refusal,
     read_handshake,
     rejection_reason,
 )
 from raft.transport.peer.fast_path import lone_message
 from raft.transport.peer.interfaces import IHandshakePolicy, IPeerEvents
+from raft.transport.rejections import (
+    Rejection,
+    RejectionKind,
+    encode_refusal,
+)
 from raft.transport.tls.causes import PLAINTEXT
 from raft.transport.tls.node_side import NodeTls
 
@@ -171,7 +175,7 @@ class Incoming(BoxConnection):
         handshake = read_handshake(box)
         # Authenticate first, because the hooks act on a handshake even when they reject it.
         if (unproven := self._authentication_failure(handshake)) is not None:
-            self._refuse(ask, handshake, unproven, False)
+            self._refuse(ask, handshake, Rejection(RejectionKind.TLS, unproven), False)
             return
         mismatch = rejection_reason(self._hooks.identity(), handshake, "peer")
         if mismatch is not None:
@@ -200,13 +204,15 @@ class Incoming(BoxConnection):
             return node_tls.peer_rejection_reason(self.tls.certificate, handshake.server_id)
         return PLAINTEXT if self.is_plaintext and not node_tls.allow_plaintext else None
 
-    def _refuse(self, ask: bytes, handshake: Handshake, reason: str, is_outlived: bool) -> None:
+    def _refuse(
+        self, ask: bytes, handshake: Handshake, reason: Rejection, is_outlived: bool
+    ) -> None:
         self.counters.refused += 1
         self.post(encode_refusal(reason, ask, is_outlived))
         self.counters.log.warn(
             "Refused {peer}, which calls itself {server}: {reason}",
             peer=self.peer_text(),
             server=handshake.server_id,
-            reason=reason,
+            reason=reason.text,
         )
         self.finish(f"refused: {reason}")

@@ -6,6 +6,9 @@ from zope.interface import Interface
 
 from raft.core.messages import Message
 from raft.transport.handshake import Handshake, Identity
+from raft.transport.rejections import (
+    Rejection,
+)
 from raft.transport.wire import SnapshotChunk, StateDigest
 
 
@@ -15,7 +18,7 @@ class IHandshakePolicy(Interface):
     def describe(identity: Identity) -> Identity:
         """Return `identity` updated with the node's current term and membership."""
 
-    def rejection(handshake: Handshake) -> str | None:
+    def rejection(handshake: Handshake) -> Rejection | None:
         """Return why to reject a peer of the right cluster and version, or None to accept it."""
 
     def excluded_index(handshake: Handshake) -> int:

@@ -27,6 +27,10 @@ from raft.transport.peer.incoming import LARGEST_CHUNK_BYTES, Incoming, Incoming
 from raft.transport.peer.interfaces import IHandshakePolicy, IPeerEvents
 from raft.transport.peer.outgoing import Outgoing, PeerLink, RedialBackoff
 from raft.transport.peer.stalled_writes import StalledWrites
+from raft.transport.rejections import (
+    PeerRefusal,
+    Rejection,
+)
 from raft.transport.tls.node_side import NodeTls
 from raft.transport.unauthenticated import pace_accepts, surplus_unauthenticated
 from raft.transport.wire import SnapshotChunk, StateDigest
@@ -263,10 +267,10 @@ class PeerNetwork:
         connection = link.ready if link is not None else None
         return connection.answer if connection is not None else None
 
-    def refusal_of(self, peer: str) -> str:
-        """Return why this node or `peer` refused their last connection, or an empty string."""
+    def refusal_of(self, peer: str) -> PeerRefusal | None:
+        """Return why this node or `peer` refused their last connection, or None."""
         link = self._links.get(peer)
-        return link.refusal if link is not None else ""
+        return link.refusal if link is not None else None
 
     def redial(self, peer: str) -> None:
         """Abort the connection to `peer`, if there is one, so that its address is dialled again.
@@ -419,7 +423,7 @@ class PeerNetwork:
             if connection.has_handshake and is_outsider(connection.speaker):
                 connection.finish(reason)
 
-    def review(self, check_handshake: Callable[[Handshake], str | None]) -> None:
+    def review(self, check_handshake: Callable[[Handshake], Rejection | None]) -> None:
         """Close connections to nodes whose handshake would now be rejected.
 
         `check_handshake` returns the rejection reason, or None. The standard handshake checks are
@@ -437,14 +441,14 @@ class PeerNetwork:
         connection: Incoming | Outgoing,
         handshake: Handshake,
         expected: str,
-        check_handshake: Callable[[Handshake], str | None],
+        check_handshake: Callable[[Handshake], Rejection | None],
     ) -> None:
         reason = rejection_reason(self.identity, handshake, "peer", expected) or check_handshake(
             handshake
         )
         if reason is not None:
             self.counters.refused += 1
-            connection.abandon(reason)
+            connection.abandon(reason.text)
 
     # -- Timeouts and shutdown -------------------------------------------------------------
 

@@ -24,11 +24,10 @@ from twisted.internet.protocol import Factory, connectionDone
 from twisted.python.failure import Failure
 
 from raft.core.messages import AppendEntries, AppendEntriesResult, KeepAlive, Message
-from raft.errors import BadConfiguration, cause_of
+from raft.errors import BadConfiguration
 from raft.runtime.rate_limited_log import RateLimitedLog
 from raft.runtime.twisted_internals import can_send_buffered, send_buffered
 from raft.transport import wire
-from raft.transport.arguments import error_from_description
 from raft.transport.boxes import (
     HANDSHAKE_BOX_BYTES,
     HANDSHAKE_KEYS,
@@ -44,6 +43,12 @@ from raft.transport.handshake import (
     encode_handshake,
     read_handshake,
     rejection_reason,
+)
+from raft.transport.rejections import (
+    PeerRefusal,
+    Rejection,
+    RejectionKind,
+    read_refusal,
     reports_outlived,
 )
 from raft.transport.tls.node_side import NodeTls
@@ -75,14 +80,14 @@ class Outgoing(BoxConnection):
 
     Attributes:
         answer: the peer's handshake response, once both sides have accepted.
-        is_refused: whether either side has rejected the other's handshake.
+        refusal: why either side has rejected the other's handshake, or None.
     """
 
     def __init__(
         self,
         peer: str,
         identity: Callable[[], Identity],
-        check_handshake: Callable[[Handshake], str | None],
+        check_handshake: Callable[[Handshake], Rejection | None],
         opened: Callable[[], object],
         handshake_received: Callable[[], object],
         counters: Counters,
@@ -96,7 +101,7 @@ class Outgoing(BoxConnection):
         """
         super().__init__(BoxParser(HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS), counters)
         self.answer: Handshake | None = None
-        self.is_refused = False
+        self.refusal: PeerRefusal | None = None
         self.speaker = self._peer = peer
         self._identity = identity
         self._check_peer = check_handshake
@@ -123,9 +128,7 @@ class Outgoing(BoxConnection):
         if b"_error" in box:
             if reports_outlived(box):
                 self._outlived()
-            error = error_from_description("ERROR", box.get(b"_error_description", b""))
-            said = "".join(each if each.isprintable() else "?" for each in cause_of(error)[:500])
-            self._refuse(f"refused by the other side: {said}")
+            self._refuse(PeerRefusal(read_refusal(box), is_by_peer=True))
             return
         if box.get(b"_answer") != b"1":
             raise wire.BadMessage("the first message was not a handshake response")
@@ -133,16 +136,16 @@ class Outgoing(BoxConnection):
         identity = self._identity()
         reason = rejection_reason(identity, answer, "peer", self._peer) or self._check_peer(answer)
         if reason is not None:
-            self._refuse(f"refused: {reason}")
+            self._refuse(PeerRefusal(reason, is_by_peer=False))
             return
         self.has_handshake = True
         self.answer = answer
         self._handshake_received()
 
-    def _refuse(self, reason: str) -> None:
+    def _refuse(self, refusal: PeerRefusal) -> None:
         self.counters.refused += 1
-        self.is_refused = True
-        self.abandon(reason)
+        self.refusal = refusal
+        self.abandon(refusal.text)
 
     def send(self, message: Message, records: bytes, chunk: wire.SnapshotChunk | None) -> bool:
         """Queue `message`; return False if the handshake is not done or the queue is full."""
@@ -312,7 +315,7 @@ class PeerLink:
     """Keeps a connection open to one peer at one address, and redials until it is stopped.
 
     Attributes:
-        refusal: why either side refused the last connection, or empty.
+        refusal: why either side refused the last connection, or None.
         is_port_closed: whether the peer's host has refused the last dial.
         refused: is called when that becomes true.
     """
@@ -342,7 +345,8 @@ class PeerLink:
         self._attempt: Deferred[Any] | None = None
         self._retry: Any = None
         self._stopped = False
-        self._logged_reason = self.refusal = ""
+        self._logged_reason = ""
+        self.refusal: PeerRefusal | None = None
         self.is_port_closed = False
         self.refused: Callable[[], object] = bool
         self._reached = address
@@ -397,7 +401,7 @@ class PeerLink:
     def handshake_received(self) -> None:
         """Reset the backoff and clear `refusal`, because a handshake has succeeded."""
         self._backoff.failures = self._probes_left = 0
-        self._logged_reason = self.refusal = ""
+        self._logged_reason, self.refusal = "", None
 
     def hurry(self) -> None:
         """Skip the remaining backoff and dial now, because the peer is known to be up.
@@ -416,7 +420,7 @@ class PeerLink:
 
     def _failed(self, failure: Failure) -> None:
         self._attempt = self.connection = None
-        self.refusal = ""
+        self.refusal = None
         if not self._stopped:
             failure.trap(Exception)
             was_closed = self.is_port_closed
@@ -433,13 +437,14 @@ class PeerLink:
         if self.connection is connection:
             self.connection = None
             self._was_hung_up = connection.tls is not None and connection.tls.was_hung_up
-            is_refused = connection.is_refused or (connection.tls and connection.tls.refusal)
-            self.refusal = text if is_refused else ""
+            self.refusal = connection.refusal
+            if self.refusal is None and connection.tls and connection.tls.refusal:
+                self.refusal = PeerRefusal(Rejection(RejectionKind.TLS, text), is_by_peer=None)
             now = self._reactor.seconds()
             if connection.has_handshake and now - self._probed_at >= PROBE_INTERVAL_SECONDS:
                 self._probes_left, self._probed_at = PROBES, now
             elif self._probes_left:
-                self._probes_left = 0 if is_refused else self._probes_left - 1
+                self._probes_left = 0 if self.refusal else self._probes_left - 1
             self._redial_later(text)
         return text
 

@@ -17,6 +17,10 @@ from raft.security.access import hashed
 from raft.security.names import RANKS, Principal
 from raft.transport.boxes import HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS, Box
 from raft.transport.commands import QUESTIONS, Hello
+from raft.transport.rejections import (
+    Rejection,
+    RejectionKind,
+)
 from raft.transport.server.protocol import TAG_BYTES, ClientServer
 from raft.transport.tls.causes import PLAINTEXT
 from raft.transport.tls.node_side import NodeTls
@@ -117,7 +121,7 @@ class AuthorizingServer(ClientServer):
         if b"token" in box:
             self._token_hash = hashed(box[b"token"])
         if (reason := self._rejection_reason()) is not None:
-            self.refuse(ask, reason)
+            self.refuse(ask, Rejection(RejectionKind.TLS, reason))
             return False
         self.counters.connected += 1
         self.has_handshake = True

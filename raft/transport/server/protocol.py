@@ -41,9 +41,12 @@ from raft.transport.connection import Counters
 from raft.transport.handshake import (
     Identity,
     encode_answer,
-    encode_refusal,
     read_handshake,
     rejection_reason,
+)
+from raft.transport.rejections import (
+    Rejection,
+    encode_refusal,
 )
 from raft.transport.server.turns import ReadingTurns, ThrottledConnection
 from raft.transport.wire import BadMessage
@@ -270,11 +273,11 @@ class ClientServer(ThrottledConnection):
     def review(self) -> None:
         """Close the connection if its client has lost access. Without TLS this does nothing."""
 
-    def refuse(self, ask: bytes, reason: str) -> None:
+    def refuse(self, ask: bytes, reason: Rejection) -> None:
         """Reject the request tagged `ask` with `reason`, and close the connection."""
         self.counters.refused += 1
         self.counters.log.warn(
-            "Refused the client at {peer}: {reason}", peer=self.peer_text(), reason=reason
+            "Refused the client at {peer}: {reason}", peer=self.peer_text(), reason=reason.text
         )
         self.post(encode_refusal(reason, ask))
         self.finish(f"refused: {reason}")
