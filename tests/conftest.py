@@ -21,6 +21,8 @@ from twisted.internet.task import deferLater
 from twisted.logger import formatEvent, globalLogPublisher
 from twisted.python.failure import Failure
 
+pytest_plugins = ["tests.tiers"]
+
 DEADLINE_SECONDS = 10.0
 CLOSING_TURNS = 100
 
@@ -41,16 +43,6 @@ def pytest_sessionstart() -> None:
     for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):
         if signal.getsignal(number) is signal.SIG_IGN:
             signal.signal(number, lambda *_: None)
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
-    """Mark as `quick` all tests that neither wait nor search."""
-    for item in items:
-        marks = {mark.name for mark in item.iter_markers()}
-        is_long = marks & {"slow", "integration"} or hasattr(item.obj, "hypothesis")
-        if not is_long:
-            item.add_marker("quick")
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:

@@ -7,34 +7,42 @@ import pytest
 from tests.scenarios import LIST, PAGE, Test, cited_elsewhere, collected, listed, modules, page
 
 SCENARIOS = listed(LIST.read_text(encoding="utf-8"))
-TESTS = collected()
 REMEDY = "run `python tests/scenarios.py` and commit tests/scenarios.md"
 
 
-def test_the_page_is_what_the_list_and_the_tests_say() -> None:
+@pytest.fixture(scope="module")
+def tests():
+    return collected()
+
+
+@pytest.mark.slow
+def test_the_page_is_what_the_list_and_the_tests_say(tests) -> None:
     """A test that is renamed, added or removed is one in the table as well."""
-    assert PAGE.read_text(encoding="utf-8") == page(SCENARIOS, TESTS), REMEDY
+    assert PAGE.read_text(encoding="utf-8") == page(SCENARIOS, tests), REMEDY
 
 
-def test_no_scenario_is_silently_missing() -> None:
+@pytest.mark.slow
+def test_no_scenario_is_silently_missing(tests) -> None:
     """Shown by a test, or with a sentence why it is not."""
-    cited = {name for test in TESTS for name in test.cites}
+    cited = {name for test in tests for name in test.cites}
     told = cited | {each.name for each in SCENARIOS if each.yet or each.cannot}
     assert [each.name for each in SCENARIOS if each.name not in told] == []
 
 
-def test_what_is_shown_is_not_said_to_be_impossible() -> None:
+@pytest.mark.slow
+def test_what_is_shown_is_not_said_to_be_impossible(tests) -> None:
     """Either a test shows it, or none can."""
-    cited = {name for test in TESTS for name in test.cites}
+    cited = {name for test in tests for name in test.cites}
     assert [
         each.name for each in SCENARIOS if each.cannot and (each.yet or each.name in cited)
     ] == []
 
 
-def test_every_name_that_a_test_cites_is_in_the_list() -> None:
+@pytest.mark.slow
+def test_every_name_that_a_test_cites_is_in_the_list(tests) -> None:
     """A misspelt citation would show nothing."""
     names = {each.name for each in SCENARIOS}
-    strangers = {f"{test.path}::{test.name}": set(test.cites) - names for test in TESTS}
+    strangers = {f"{test.path}::{test.name}": set(test.cites) - names for test in tests}
     assert {place: names for place, names in strangers.items() if names} == {}
 
 

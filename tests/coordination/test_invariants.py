@@ -18,6 +18,7 @@ from tests.coordination.scenes import SCENES
 from tests.coordination.storm import RandomProgram, Storm, finding_seed
 from tests.coordination.wall_clock import STILL_RUNS
 from tests.simulators.whole.process import Died
+from tests.tiers import ci_and_deep
 
 REAL = "stops-by-real-time"
 
@@ -39,7 +40,7 @@ def test_the_invariants_hold_under_random_commands(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", ci_and_deep(range(4), 1))
 def test_the_invariants_hold_under_all_troubles(seed: int, logged_errors: Any) -> None:
     Storm(audit := Audit(), seed).run()
     # A simulated process dies by an exception, which its Deferreds log when they are collected.

@@ -31,7 +31,9 @@ async def wait_until_all_are_equal(cluster: ProcessCluster) -> None:
     assert len(await cluster.wait_until_equal(1)) == len(cluster.nodes)
 
 
-@pytest.mark.parametrize("kills", [pytest.param(3, marks=pytest.mark.quick), 10])
+@pytest.mark.parametrize(
+    "kills", [pytest.param(3, marks=pytest.mark.quick), pytest.param(10, marks=pytest.mark.deep)]
+)
 @pytest_twisted.ensureDeferred
 async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed_again_and_again(
     shared: ProcessCluster, connect: Connect, tmp_path: Path, kills: int

@@ -7,11 +7,12 @@ from collections import Counter
 import pytest
 
 from tests.objects.generated.trial import run_seed, with_another_hash_seed
+from tests.tiers import ci_and_deep
 
 pytestmark = [pytest.mark.slow, pytest.mark.deadline(240)]
 
 
-@pytest.mark.parametrize("first", [0, 15])
+@pytest.mark.parametrize("first", ci_and_deep([0, 15], 1))
 def test_a_class_equals_its_model_and_an_edit_is_refused_or_keeps_all_values(first):
     counts = Counter()
     hashes = [run_seed(seed, counts) for seed in range(first, first + 15)]

@@ -16,6 +16,7 @@ from tests.simulation.planted import BUGS
 from tests.simulators.small import exhaustive, normal
 from tests.simulators.small.bounds import LIVELY
 from tests.simulators.small.exhaustive import DEEPER, MODELS, Bounds, Model, explore, members
+from tests.tiers import ci_and_deep
 
 STATES = {
     "three campaigns": 16474,
@@ -87,7 +88,7 @@ UNSEEN = {
         pytest.param(
             each,
             id=each.name,
-            marks=[pytest.mark.slow] if STATES[each.name] > LARGE_STATES else [],
+            marks=[pytest.mark.deep] if STATES[each.name] > LARGE_STATES else [],
         )
         for each in MODELS
     ],
@@ -105,7 +106,7 @@ def test_everything_a_small_cluster_can_do_keeps_its_promises(model: Model) -> N
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", sorted(FOUND))
+@pytest.mark.parametrize("name", ci_and_deep(sorted(FOUND), 3))
 def test_a_planted_bug_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """By a rule that it breaks, and with the way there."""
     BUGS[name].plant(monkeypatch)

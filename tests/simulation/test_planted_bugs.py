@@ -12,6 +12,7 @@ from tests.simulation.planted import BUGS
 from tests.simulation.planted_nodes import NODE_BUGS
 from tests.simulation.planted_seeds import WHOLE, seeds_for, seen
 from tests.simulators.cores.simulator import first_failure
+from tests.tiers import ci_and_deep
 
 pytestmark = pytest.mark.slow
 
@@ -22,7 +23,7 @@ A changed core or swarm moves that: `python -m tests.simulation.planted_seeds` l
 """
 
 
-@pytest.mark.parametrize("name", sorted(BUGS))
+@pytest.mark.parametrize("name", ci_and_deep(sorted(BUGS), 4))
 def test_a_planted_bug_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The failure names a rule that the bug breaks."""
     bug = BUGS[name]

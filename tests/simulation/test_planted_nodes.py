@@ -10,6 +10,7 @@ from tests.conftest import LoggedErrors
 from tests.simulation.planted_nodes import NODE_BUGS
 from tests.simulation.planted_seeds import WHOLE, seeds_for
 from tests.simulators.whole.run import first_failure
+from tests.tiers import ci_and_deep
 
 pytestmark = pytest.mark.slow
 
@@ -17,7 +18,7 @@ SEEDS = 300
 """How many worlds are searched if the one in which a bug was seen shows it no more."""
 
 
-@pytest.mark.parametrize("name", sorted(NODE_BUGS))
+@pytest.mark.parametrize("name", ci_and_deep(sorted(NODE_BUGS), 3))
 def test_a_bug_around_the_core_is_found(
     name: str, monkeypatch: pytest.MonkeyPatch, logged_errors: LoggedErrors
 ) -> None:

@@ -26,22 +26,15 @@ from tests.simulators.cores.swarm import (
     WIPES,
     Swarm,
 )
+from tests.tiers import ci_and_deep
 
 CHUNK = 25
-QUICK_CHUNKS = 1
+CI_CHUNKS = 2
 CHUNKS = 24
 
 
-def chunks() -> list[object]:
-    """Return the first seed of each chunk; all but the first few belong to the full run."""
-    return [
-        pytest.param(place * CHUNK, marks=() if place < QUICK_CHUNKS else pytest.mark.slow)
-        for place in range(CHUNKS)
-    ]
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize("first", chunks())
+@pytest.mark.parametrize("first", ci_and_deep(range(0, CHUNKS * CHUNK, CHUNK), CI_CHUNKS))
 def test_every_property_holds_in_every_world(first: int) -> None:
     """I1 to I20 after each step; L1 to L4, and L6, once the world is healed.
 
@@ -89,9 +82,10 @@ def test_a_leader_is_known_to_all_soon_after_healing(reports: list[Report]) -> N
 
 
 @pytest.mark.slow
-def test_the_same_seed_tells_the_same_story() -> None:
-    """I23: equal digests of every output, twenty seeds twice."""
-    for seed in range(20):
+@pytest.mark.parametrize("first", ci_and_deep(range(0, 20, 4), 1))
+def test_the_same_seed_tells_the_same_story(first: int) -> None:
+    """I23: equal digests of every output, each seed twice."""
+    for seed in range(first, first + 4):
         first, second = (simulate(seed, full_digest=True) for _ in range(2))
         assert first == second
 

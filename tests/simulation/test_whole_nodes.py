@@ -20,6 +20,7 @@ from tests.simulators.whole.run import Failure, simulate
 from tests.simulators.whole.shrink import as_test, shrink
 from tests.simulators.whole.swarm import TROUBLES, Swarm
 from tests.simulators.whole.writer import ClockedWait
+from tests.tiers import ci_and_deep
 
 QUIET = evolve(
     Swarm.draw(1), voters=3, spares=0, change_seconds=0.0, troubles=(), chaos_seconds=2.0
@@ -137,7 +138,7 @@ def test_a_wiped_founder_leads_nothing_beside_its_cluster() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [4, 6, 9, 14, 22, 23, 171, 175])
+@pytest.mark.parametrize("seed", ci_and_deep([4, 6, 9, 14, 22, 23, 171, 175], 3))
 def test_nothing_is_promised_in_vain_whatever_befalls_the_nodes(seed: int) -> None:
     """I1 to I23, L1 to L4: the seeds that run always; `tests.simulators.whole` runs more."""
     report = simulate(seed)

@@ -26,6 +26,7 @@ from tests.storage.crashes import (
     rolls,
     wanders,
 )
+from tests.tiers import ci_and_deep
 
 LEAST = 100_000
 """How many distinct states one run of these tests recovers, at least."""
@@ -70,7 +71,7 @@ def test_a_crash_leaves_a_state_between_acknowledged_and_written(scenario, count
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("group", range(len(OF_SEEDS)))
+@pytest.mark.parametrize("group", ci_and_deep(range(len(OF_SEEDS)), 1))
 def test_any_order_of_saves_survives_any_crash(group, count_states):
     """A random scenario for each seed."""
     states = 0

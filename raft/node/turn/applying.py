@@ -120,12 +120,8 @@ class Applying:
         self.snapshots.consider(last_applied)
         released = pending.order.early_bytes and pending.order.release()
         may_go_on = last_applied + 1 < end and not replica.restorations.is_waiting
-        if (
-            (may_go_on and not self.limit.awaits_majority())
-            or reads.queued
-            or released
-            or is_working
-        ):
+        may_go_on = may_go_on and not self.limit.awaits_majority()
+        if may_go_on or reads.queued or released or is_working:
             context.turns.schedule()
 
     def _answer_committed(self) -> None:

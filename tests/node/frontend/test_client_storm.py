@@ -25,6 +25,7 @@ from raft.testing import InProcessCluster
 from raft.testing.cluster.hosts import MemorySocket
 from raft.transport.arguments import unpack_results
 from tests.node.world import Journal, Outcome
+from tests.tiers import ci_and_deep
 
 SEEDS = range(12)
 BLOWS = 220
@@ -253,7 +254,7 @@ def check(storm: Storm) -> Counter[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", ci_and_deep(SEEDS, 4))
 def test_what_clients_were_told_is_what_was_applied(seed: int) -> None:
     """S2, S7, S9: an acknowledged write counts once, a definite refusal never, the rest at most so.
 

@@ -47,6 +47,7 @@ from raft.transport.ports import address_of
 from tests.core.cluster import leader
 from tests.node.running import Nodes, outcome, until
 from tests.node.world import a_context
+from tests.tiers import ci_and_deep
 
 
 @pytest.fixture
@@ -297,7 +298,7 @@ async def test_a_call_from_another_thread_raises(nodes: Nodes) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", ci_and_deep(range(12), 4))
 def test_bursts_through_crashes_take_effect_once_and_in_order(seed: int) -> None:
     rng, ends = random.Random(seed), {}
     limits = SessionLimits(results=rng.choice([3, 50, 4096]))

@@ -93,8 +93,8 @@ async def test_an_old_copy_of_a_directory_that_was_put_back_is_refused(
             handshake_of(back, term=back.context.server.current_term)
         )
         assert reason is not None
-        assert "an old copy of its data directory was put back" in reason
-        assert "join again with an empty directory" in reason
+        assert "an old copy of its data directory was put back" in reason.text
+        assert "join again with an empty directory" in reason.text
     # Alone with one of them it elects nobody.
     leader = await nodes.leader([node.id for node in others])
     await leader.stopService()
@@ -145,7 +145,7 @@ async def test_servers_that_were_restarted_themselves_still_know_an_old_copy(
         await until(lambda witness=witness: witness.network.counters.refused > 2)
         reason = witness.members.check_handshake(handshake_of(back))
         assert reason is not None
-        assert "was last seen at start 2 of its data directory" in reason
+        assert "was last seen at start 2 of its data directory" in reason.text
         assert not witness.network.is_connected("b")
         assert witness.context.server.role is not Role.LEADER
         await stop_one(nodes, id)
@@ -239,7 +239,7 @@ async def test_a_copied_directory_is_refused_while_the_first_one_answers(
     # It was looked once who answers, and not with every attempt.
     reason = other.members.check_handshake(handshake_of(copied))
     assert reason is not None
-    assert "its directory was copied" in reason
+    assert "its directory was copied" in reason.text
     assert other.network.is_connected(first.id)
     await leader.write(["set", "k", 1])
     await until(lambda: first.replica.last_applied == leader.replica.last_applied)

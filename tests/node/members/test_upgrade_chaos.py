@@ -19,6 +19,7 @@ from raft.node.bounds import Bounds
 from raft.node.service import RaftService
 from tests.node.ledgers import Ledger1, Ledger2
 from tests.node.running import Nodes, until
+from tests.tiers import ci_and_deep
 
 pytestmark = pytest.mark.slow
 
@@ -114,7 +115,7 @@ class Chaos:
             assert one == other[: len(one)]
 
 
-@pytest.mark.parametrize("seed", [4, 6, 9, 13])
+@pytest.mark.parametrize("seed", ci_and_deep([4, 6, 9, 13], 2))
 @pytest_twisted.ensureDeferred
 async def test_random_restarts_of_two_releases_never_diverge(nodes: Nodes, seed: int) -> None:
     """sc-U1, sc-SM7."""
