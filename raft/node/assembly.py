@@ -360,7 +360,7 @@ def _build_health_checks(node: Components) -> None:
         lambda: node.forwarder.leader_address,
         tls,
     )
-    has_expired = (lambda: False) if tls is None else tls.has_expired
+    has_expired = bool if tls is None else tls.has_expired
     limit = node.turn.applying.limit
     outages = Outages(
         context, node.pending, node.reports, client_port, has_expired, node.log, limit
