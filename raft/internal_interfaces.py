@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Final
+from typing import TYPE_CHECKING, Any, Final
 
 from zope.interface import Attribute, Interface
 
 from raft.errors import BadConfiguration
 from raft.interfaces import Context, ISchemaStateMachine, Value
+
+if TYPE_CHECKING:
+    from twisted.internet.defer import Deferred
 
 NO_CALL: Final = 'expected ["name", {"argument": value}]'
 """The detail with which a class refuses a request of another form, as those of coordination."""
@@ -132,3 +135,12 @@ class NewerState(BadConfiguration):
 
     The error depends on the node, so it must never become a replicated result.
     """
+
+
+class IRelayService(Interface):
+    """Passes a client's request on to the member that must answer it."""
+
+    def relay(
+        request: type[Any], box: dict[bytes, bytes], timeout_seconds: float
+    ) -> Deferred[dict[bytes, bytes]] | None:
+        """Fire with the other member's response, or return None if this node is to answer."""

@@ -70,7 +70,8 @@ class Channel:
         self.address = address
         self.server = ""
         self.command_bytes = 0
-        self.serves = self.leads = self.is_retired = False
+        self.handshake_seconds = 0.0
+        self.serves = self.leads = self.relays = self.is_retired = False
         self._socket = connected
         self._parser = BoxParser(ANSWER_BYTES, 64 + ANSWER_BYTES // CHUNK_BYTES)
         self._tags = count(1)
@@ -255,7 +256,7 @@ class Channel:
             try:
                 sent = self._socket.send(unsent[0])
             except OSError as error:
-                if _would_block(error):
+                if would_block(error):
                     return
                 raise
             if sent == len(unsent[0]):
@@ -268,7 +269,7 @@ class Channel:
         try:
             octets = self._socket.recv(READ_BYTES)
         except OSError as error:
-            if _would_block(error):
+            if would_block(error):
                 return
             raise
         if not octets:
@@ -299,7 +300,8 @@ def _release(lock: threading.Lock) -> None:
         lock.release()
 
 
-def _would_block(error: OSError) -> bool:
+def would_block(error: OSError) -> bool:
+    """Return whether a call on a non-blocking socket has failed only because it would wait."""
     # Compare by name, so that a client without TLS does not import `ssl`.
     return isinstance(error, BlockingIOError) or type(error).__name__.startswith("SSLWant")
 

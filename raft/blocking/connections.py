@@ -4,20 +4,24 @@ from __future__ import annotations
 
 import ipaddress
 import random
+import socket
 import time
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final, TypeVar
 
-from raft.blocking.channel import Channel
-from raft.blocking.interrupts import Interrupt, passing_interrupts
+from raft.blocking.attempts import Attempts, Dialled, Steps
+from raft.blocking.channel import READ_BYTES, Channel, would_block
+from raft.blocking.interrupts import Interrupt, pass_on, passing_interrupts
 from raft.blocking.sockets import Sockets, unreachable
 from raft.client.route import FoundCluster
 from raft.client.search import SUSPECT_SECONDS, NodeSearch, canonical
 from raft.codec import COMMAND_LIMIT_BYTES
-from raft.errors import InvariantViolated, NotAppended, PeerRefused, RaftError, Timeout
+from raft.errors import InvariantViolated, NotAppended, PeerRefused, RaftError
 from raft.runtime.clock import elapsed_seconds
-from raft.transport.client.boxes import check_hello, hello_box, response_values
-from raft.transport.client.failures import connect_timed_out, handshake_failed
+from raft.transport.arguments import BadValue
+from raft.transport.boxes import HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS, BadBox, Box, BoxParser
+from raft.transport.client.boxes import check_hello, error_in, hello_box, response_values
+from raft.transport.client.failures import connect_timed_out, connection_lost, handshake_failed
 from raft.transport.endpoints import parse_dial
 
 T = TypeVar("T")
@@ -61,6 +65,7 @@ class Channels:
         self.seen = 0
         self.search = NodeSearch(self, addresses, random.Random(), connect_seconds)
         self._sockets = sockets
+        self._attempts = Attempts(connect_seconds, self._attempt)
         self._cluster_id = cluster_id
         self._hello = hello_box(cluster_id, [(b"token", token.encode())] if token else [])
         self._found = found
@@ -120,10 +125,9 @@ class Channels:
 
     async def _dial(self, address: str, seconds: float) -> Channel:
         with passing_interrupts():
-            connected = self._sockets.connect(address, seconds)
-        channel, has_tls = Channel(address, connected), hasattr(connected, "getpeercert")
+            dialled = self._attempts.connect(address, seconds)
+        channel, said = Channel(address, dialled.connected), dialled.response
         try:
-            said = await channel.ask(self._hello, response_values, False, seconds)
             theirs = said.get("cluster_id", "")
             check_hello(said.get("version", 0), theirs, self._cluster_id)
             if self._found.meet(theirs, said.get("recovered_at", 0)):
@@ -132,14 +136,32 @@ class Channels:
                 self._close_all("the cluster was recovered without this node")
         except BaseException as error:
             channel.close()
-            if isinstance(error, Timeout):
-                raise connect_timed_out(address, seconds) from None
-            if isinstance(error, NotAppended | PeerRefused):
-                raise _handshake_failed(address, error, has_tls) from None
+            if isinstance(error, PeerRefused):
+                raise handshake_failed(address, error, False) from None
             raise
         channel.server = said.get("server_id", "")
         channel.command_bytes = said.get("command_bytes") or COMMAND_LIMIT_BYTES
+        channel.relays = said.get("relays") == b"True"
+        channel.handshake_seconds = dialled.handshake_seconds
         return channel
+
+    def _attempt(self, address: str) -> Steps[Dialled]:
+        connected = yield from self._sockets.connect(address)
+        try:
+            began = elapsed_seconds()
+            response = yield from _exchange(connected, b"\0\4_ask\0\1h" + self._hello)
+            return Dialled(connected, response, elapsed_seconds() - began)
+        except BaseException as error:
+            connected.close()
+            if isinstance(error, OSError | BadBox | BadValue | NotAppended | PeerRefused):
+                pass_on(error)
+                has_tls = hasattr(connected, "getpeercert")
+                raise _handshake_failed(address, error, has_tls) from None
+            raise
+
+    def has_arrived(self, address: str) -> bool:
+        """See `Links`."""
+        return self._attempts.has_arrived(address)
 
     async def watchdog(self, silent: Channel, seconds: float) -> bool:
         """Return whether to abandon the connection `silent`, whose node is not answering.
@@ -165,10 +187,12 @@ class Channels:
     def close(self) -> None:
         """Close all connections."""
         self._is_closed = True
+        self._attempts.close()
         self._close_all("the client was closed")
 
     def close_copies(self) -> None:
         """Close the descriptors that a forked child has inherited."""
+        self._attempts.close()
         for channel in list(self._channels.values()):
             channel.close_copy()
 
@@ -186,8 +210,30 @@ def _has_host_name(address: str) -> bool:
     return False
 
 
-def _handshake_failed(address: str, error: NotAppended | PeerRefused, has_tls: bool) -> RaftError:
-    cause = error.__cause__
-    if isinstance(cause, OSError) and not isinstance(cause, ConnectionError):
-        return unreachable(address, cause)
-    return handshake_failed(address, error, has_tls)
+def _exchange(connected: socket.socket, request: bytes) -> Steps[dict[str, Any]]:
+    """Send the handshake, and return the values of the response."""
+    parser, boxes = BoxParser(HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS), list[Box]()
+    while not boxes:
+        try:
+            if request:
+                request = request[connected.send(request) :]
+            elif octets := connected.recv(READ_BYTES):
+                parser.feed(octets, boxes.append)
+            else:
+                raise ConnectionError("the node hung up")
+            continue
+        except OSError as error:
+            if not would_block(error):
+                raise
+        yield connected, bool(request)
+    if b"_error" in boxes[0]:
+        raise error_in(boxes[0])
+    return response_values(boxes[0])
+
+
+def _handshake_failed(address: str, error: Exception, has_tls: bool) -> RaftError:
+    if isinstance(error, NotAppended | PeerRefused):
+        return handshake_failed(address, error, has_tls)
+    if isinstance(error, OSError) and not isinstance(error, ConnectionError):
+        return unreachable(address, error)
+    return handshake_failed(address, NotAppended(connection_lost(error)), has_tls)

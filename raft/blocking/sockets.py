@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import os
 import socket
-import time
+from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
+from raft.blocking.attempts import Steps
 from raft.blocking.interrupts import pass_on
 from raft.errors import BadConfiguration, PeerRefused, RaftError
 from raft.runtime.address_rotation import AddressRotation
+from raft.runtime.clock import elapsed_seconds
 from raft.transport.client.failures import cannot_connect, plain_address
 from raft.transport.endpoints import parse_dial, require_private
 
 if TYPE_CHECKING:
     from raft.security.credentials import Credentials
+
+SLOW_LOOKUP_SECONDS: Final = 1.0
+REUSE_SECONDS: Final = 30.0
 
 
 class Sockets:
@@ -24,6 +30,7 @@ class Sockets:
         """Load the files in `tls`; raise `BadConfiguration` if they are invalid."""
         self._allow_plaintext = allow_plaintext
         self._rotation = AddressRotation()
+        self._slow_answers: dict[tuple[str, int], tuple[Sequence[Any], float]] = {}
         self._tls = None
         if tls is not None:
             # Imported here so that clients without TLS start faster.
@@ -39,11 +46,11 @@ class Sockets:
                 f"{address!r} is not a usable address; write host:port or unix:PATH"
             )
 
-    def connect(self, address: str, seconds: float) -> socket.socket:
-        """Return a socket to the node at `address`.
+    def connect(self, address: str) -> Steps[socket.socket]:
+        """Return a non-blocking socket to the node at `address`.
 
         Raises:
-            NotAppended: the node cannot be reached in time.
+            NotAppended: the node cannot be reached.
             PeerRefused: one side does not accept the other's certificate.
             BadConfiguration: see `check`.
         """
@@ -51,25 +58,33 @@ class Sockets:
         parsed = parse_dial(address)
         try:
             if parsed.kind == "unix":
-                return _connected(socket.AF_UNIX, socket.SOCK_STREAM, parsed.path, seconds)
+                return (yield from _connected(socket.AF_UNIX, socket.SOCK_STREAM, parsed.path))
             if parsed.is_encrypted:
-                from raft.blocking.tls import described
+                from raft.blocking.tls import described, with_tls
 
                 context, host, port = described(parsed.text)
-                return context.wrap_socket(self._tcp(host, port, seconds), server_hostname=host)
-            dial = partial(self._tcp, parsed.host, parsed.port, seconds)
-            return dial() if self._tls is None else self._tls.wrap(dial, address)
+                return (yield from with_tls(context, (yield from self._tcp(host, port)), host))
+            dial = partial(self._tcp, parsed.host, parsed.port)
+            return (yield from dial() if self._tls is None else self._tls.wrap(dial, address))
         except (OSError, UnicodeError) as error:
             pass_on(error)
             raise unreachable(address, error) from error
 
-    def _tcp(self, host: str, port: int, seconds: float) -> socket.socket:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-        deadline, failure = time.monotonic() + seconds, OSError("the name has no address")
+    def _look_up(self, host: str, port: int) -> Sequence[Any]:
+        """Return the addresses of `host`. A slow answer is reused, because a lookup blocks."""
+        began = elapsed_seconds()
+        found, until = self._slow_answers.get((host, port), ((), 0.0))
+        if began >= until:
+            found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+            if (now := elapsed_seconds()) - began >= SLOW_LOOKUP_SECONDS:
+                self._slow_answers[host, port] = found, now + REUSE_SECONDS
+        return found
+
+    def _tcp(self, host: str, port: int) -> Steps[socket.socket]:
+        found, failure = self._look_up(host, port), OSError("the name has no address")
         for family, kind, _, _, address in self._rotation.ordered(host, found, _ip_of):
             try:
-                left = max(deadline - time.monotonic(), 0.001)
-                made = _connected(family, kind, address, left)
+                made = yield from _connected(family, kind, address)
             except OSError as error:
                 pass_on(error)
                 failure = error
@@ -94,11 +109,18 @@ def _ip_of(found: Any) -> str:
     return str(found[4][0])
 
 
-def _connected(family: int, kind: int, address: Any, seconds: float) -> socket.socket:
+def _connected(family: int, kind: int, address: Any) -> Steps[socket.socket]:
     made = socket.socket(family, kind)
     try:
-        made.settimeout(seconds)
-        made.connect(address)
+        made.setblocking(False)
+        try:
+            made.connect(address)
+        except BlockingIOError as blocked:
+            if family == getattr(socket, "AF_UNIX", None):
+                raise ConnectionError("it accepts no more connections") from blocked
+            yield made, True
+            if number := made.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+                raise OSError(number, os.strerror(number)) from None
     except BaseException:
         made.close()
         raise

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from raft.blocking.attempts import Steps
 from raft.blocking.interrupts import pass_on
 from raft.errors import BadConfiguration, PeerRefused
 from raft.security.credentials import Credentials
@@ -18,7 +19,7 @@ from raft.security.names import Principal, principal_in
 from raft.security.node_check import NodeCheck
 from raft.security.pem import as_pem, certificates_in, is_standard, key_in
 from raft.security.private_files import change_marks
-from raft.transport.client.failures import cannot_connect, plain_address
+from raft.transport.client.failures import HUNG_UP, cannot_connect, plain_address
 from raft.transport.endpoints import parse_dial, words_of
 
 
@@ -56,7 +57,7 @@ class SocketTls:
             self._nodes.cluster = own.cluster
         self._context, self._marks = context, marks
 
-    def wrap(self, dial: Callable[[], socket.socket], address: str) -> socket.socket:
+    def wrap(self, dial: Callable[[], Steps[socket.socket]], address: str) -> Steps[socket.socket]:
         """Connect by calling `dial`, do the TLS handshake, and return the secured socket.
 
         Raises `PeerRefused` if the node's name is not acceptable. If the node hangs up on TLS and
@@ -67,15 +68,19 @@ class SocketTls:
             # If the files are half renewed and do not load, keep using the old ones.
             with contextlib.suppress(BadConfiguration, OSError):
                 self._read()
-        plain, host = dial(), parse_dial(address).host
+        plain, host = (yield from dial()), parse_dial(address).host
         try:
-            secured = self._context.wrap_socket(plain, server_hostname=host)
-        except (ssl.SSLEOFError, ConnectionError) as error:
+            secured = yield from with_tls(self._context, plain, host)
+        except (
+            ssl.SSLEOFError,
+            ssl.SSLZeroReturnError,
+            ssl.SSLSyscallError,
+            ConnectionError,
+        ) as error:
             pass_on(error)
             if self._falls_back:
-                return dial()
-            cause = "it hung up during the TLS handshake; does that port speak TLS?"
-            raise cannot_connect(address, cause) from error
+                return (yield from dial())
+            raise cannot_connect(address, HUNG_UP) from error
         shown: Any = secured.getpeercert()
         found = principal_in(uri for kind, uri in shown.get("subjectAltName", ()) if kind == "URI")
         rejection_reason = self._nodes.rejection_reason(
@@ -85,6 +90,23 @@ class SocketTls:
             secured.close()
             raise PeerRefused(f"{plain_address(address)}: {rejection_reason}")
         return secured
+
+
+def with_tls(context: ssl.SSLContext, plain: socket.socket, host: str) -> Steps[ssl.SSLSocket]:
+    """Do the TLS handshake on the non-blocking socket `plain`, which is closed if that fails."""
+    with plain:
+        secured = context.wrap_socket(plain, server_hostname=host, do_handshake_on_connect=False)
+    try:
+        while True:
+            try:
+                secured.do_handshake()
+                return secured
+            except (ssl.SSLWantReadError, ssl.SSLWantWriteError) as blocked:
+                writes = isinstance(blocked, ssl.SSLWantWriteError)
+            yield secured, writes
+    except BaseException:
+        secured.close()
+        raise
 
 
 def _load_own(context: ssl.SSLContext, certificate: str, key: str) -> None:

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
+from queue import Empty, SimpleQueue
 from threading import Thread
 from typing import Any
 
-from attrs import evolve, frozen
+from attrs import define, evolve, frozen
 
 from raft.blocking import BlockingClient
 from raft.cli.cluster_options import Cluster, interruptible
 from raft.client.route import FoundCluster
 from raft.client.search import is_same
 from raft.errors import RaftError, cause_of
+from raft.transport.client.failures import connect_timed_out
 
 LONGEST_SECONDS = 5.0
 X509_EXPIRED = 10
@@ -32,6 +35,8 @@ class Row:
     splits: tuple[dict[str, Any], ...] = ()
     has_expired: bool = False
     """Whether the error is that the node's certificate has expired."""
+    is_relayed: bool = False
+    """Whether the status came through a node that forwards."""
 
     @property
     def leads(self) -> bool:
@@ -42,15 +47,19 @@ class Row:
 def gather(cluster: Cluster) -> list[Row]:
     """Return a row for each given endpoint, and for each member that any of those nodes lists.
 
-    The endpoints are queried in parallel. Members that they reveal are queried in further rounds.
+    The endpoints are queried in parallel. Members that they reveal are queried in further rounds,
+    and also through a node that forwards, if there is one.
     """
     rows: dict[str, Row] = {}
     asked: set[str] = set()
     wanted: dict[str, str] = dict.fromkeys(cluster.endpoints, "")
-    first = FoundCluster()
+    first, survey = FoundCluster(), Survey(cluster)
     while wanted:
         asked.update(wanted)
-        found = of_one_cluster(ask_all(cluster, wanted), first)
+        found = list(of_one_cluster(survey.ask(wanted), first))
+        forwarders = [row.address for row in found if row.status and row.status.get("forward")]
+        if may_repeat := bool(forwarders and not survey.through):
+            survey.through = forwarders[0]
         members: dict[str, str] = {}
         for row in found:
             # Two addresses may lead to the same node. A node that failed may be queried again at
@@ -63,7 +72,7 @@ def gather(cluster: Cluster) -> list[Row]:
         wanted = {
             address: id
             for id, address in members.items()
-            if address and id not in answered and address not in asked
+            if address and id not in answered and (may_repeat or address not in asked)
         }
         for id, address in members.items():
             if id not in rows and not address:
@@ -73,7 +82,8 @@ def gather(cluster: Cluster) -> list[Row]:
                 silent = evolve(rows.pop(key), id=id)
                 if id not in answered:
                     rows[id] = silent
-                wanted.pop(address, None)
+                if not may_repeat:
+                    wanted.pop(address, None)
     return sorted(rows.values(), key=lambda row: (row.id == "", row.id, row.address))
 
 
@@ -83,31 +93,76 @@ def _is_nameless_at(row: Row, address: str) -> bool:
 
 def ask_all(cluster: Cluster, wanted: dict[str, str]) -> list[Row]:
     """Fetch the status of each address in parallel; `wanted` maps addresses to expected ids."""
-    rows = {address: Row(address, id, None, "no answer") for address, id in wanted.items()}
+    return Survey(cluster).ask(wanted)
 
-    def ask(client: BlockingClient, address: str, id: str) -> None:
-        try:
-            with client:
-                status = client.status(address)
-            rows[address] = Row(address, str(status.get("id") or id), status)
-        except RaftError as error:
-            rows[address] = Row(address, id, None, cause_of(error), has_expired=_is_expiry(error))
 
-    # A node that hangs delays the whole table, so it gets only a part of a long --timeout.
-    seconds = min(max(1.0, cluster.timeout_seconds / 3), LONGEST_SECONDS)
-    # These are daemon threads, because the threads of a pool would delay the exit after Ctrl-C.
-    threads = [
-        Thread(
-            target=ask, args=(cluster.blocking(connect_timeout_seconds=seconds), *each), daemon=True
-        )
-        for each in wanted.items()
-    ]
-    with interruptible():
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
-    return list(rows.values())
+@define(eq=False)
+class Survey:
+    """Fetches statuses in rounds.
+
+    A node that hangs would delay the whole table. So once any node has answered, the others get
+    only a part of --timeout, or three times as long as the slowest answer took.
+
+    Attributes:
+        through: the address of a node that forwards requests, or "".
+    """
+
+    cluster: Cluster
+    through: str = ""
+    _slowest_seconds: float | None = None
+
+    def ask(self, wanted: dict[str, str]) -> list[Row]:
+        """Return a row for each address; `wanted` maps addresses to expected ids."""
+        began, arrivals = time.monotonic(), SimpleQueue[Row]()
+        asked = [Row(address, id) for address, id in wanted.items()]
+        asked += [evolve(row, is_relayed=True) for row in asked if row.id and self.through]
+        rows: dict[str, Row] = {}
+        with interruptible():
+            for row in asked:
+                cluster = evolve(
+                    self.cluster,
+                    endpoints=(self.through,) if row.is_relayed else self.cluster.endpoints,
+                )
+                # The threads of a pool would delay the exit after Ctrl-C.
+                Thread(target=_fetch, args=(cluster.blocking(), row, arrivals), daemon=True).start()
+            for _ in asked:
+                if len([row for row in rows.values() if row.status]) == len(wanted):
+                    break
+                try:
+                    row = arrivals.get(timeout=self._left_seconds(began))
+                except Empty:
+                    break
+                if row.status:
+                    self._slowest_seconds = max(
+                        self._slowest_seconds or 0, time.monotonic() - began
+                    )
+                known = rows.get(row.address)
+                if known is None or (not known.status and (row.status or not row.is_relayed)):
+                    rows[row.address] = row
+        waited = round(time.monotonic() - began, 1)
+        return [
+            rows.get(address)
+            or Row(address, id, None, cause_of(connect_timed_out(address, waited)))
+            for address, id in wanted.items()
+        ]
+
+    def _left_seconds(self, began: float) -> float | None:
+        if self._slowest_seconds is None:
+            return None
+        part = min(max(1.0, self.cluster.timeout_seconds / 3), LONGEST_SECONDS)
+        return max(0.0, began + max(part, 3 * self._slowest_seconds) - time.monotonic())
+
+
+def _fetch(client: BlockingClient, row: Row, arrivals: SimpleQueue[Row]) -> None:
+    found = evolve(row, error="no answer")
+    try:
+        with client:
+            status = client.status(row.id if row.is_relayed else row.address)
+        found = evolve(row, id=str(status.get("id") or row.id), status=status)
+    except RaftError as error:
+        found = evolve(row, error=cause_of(error), has_expired=_is_expiry(error))
+    finally:
+        arrivals.put(found)
 
 
 def _is_expiry(error: BaseException | None) -> bool:

@@ -39,7 +39,6 @@ DEFAULT_ENDPOINTS = ("tcp:127.0.0.1:8001", "tcp:127.0.0.1:8002", "tcp:127.0.0.1:
 
 ENDPOINTS_VARIABLE = "RAFT_ENDPOINTS"
 TIMEOUT_SECONDS = 3.0
-VERIFY_SECONDS = 2.0
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
@@ -143,7 +142,7 @@ class Cluster:
         if self.expected is not None:
             with self.connect() as client:
                 try:
-                    status = client.status(timeout=min(VERIFY_SECONDS, self.timeout_seconds))
+                    status = client.status()
                 except RaftError:
                     return self
             self.expected.check(status)

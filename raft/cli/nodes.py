@@ -72,9 +72,10 @@ def snapshot(cluster: Cluster, as_json: bool, ids: Sequence[str], wait_seconds: 
     nodes = []
     for id in ids or rows:
         index, error = None, rows[id].error
+        server = id if rows[id].is_relayed else rows[id].address
         try:
             with cluster.connect() as client, progress(f"Snapshot of {printable(id)}"):
-                index = None if error else client.take_snapshot(rows[id].address, wait_seconds)
+                index = None if error else client.take_snapshot(server, wait_seconds)
         except RaftError as failure:
             error = cause_of(failure)
         nodes.append({"id": id, "snapshot_index": index, "error": error})

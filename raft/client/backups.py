@@ -49,13 +49,13 @@ class BackupTransfer:
 
     async def save(self, remaining: Remaining) -> Backup:
         """See `RaftClient.backup`."""
-        address, name, meta_bytes = await self._begin_anywhere(remaining)
+        source, name, meta_bytes = await self._begin_anywhere(remaining)
         in_thread = self.search.links.in_thread
         writer: BackupWriter | None = None
         try:
             writer = opened = await in_thread(BackupWriter.open, self.path, meta_bytes, self.keys)
             number = 0
-            while chunk := await self._chunk(address, name, number):
+            while chunk := await self._chunk(source, name, number):
                 await in_thread(opened.write, chunk)
                 number += 1
                 self.progress(opened.size_bytes)
@@ -67,15 +67,15 @@ class BackupTransfer:
         finally:
             # If this request fails, the node releases the backup by itself after a minute.
             with suppress(RaftError):
-                await self._request(address, "EndBackup", END_SECONDS, name=name)
+                await self._request(source, "EndBackup", END_SECONDS, name=name)
         meta = decode_meta(meta_bytes)
         return Backup(opened.path, meta, opened.size_bytes, opened.digest, self.keys.writing_id)
 
-    async def _begin_anywhere(self, remaining: Remaining) -> tuple[str, str, bytes]:
+    async def _begin_anywhere(self, remaining: Remaining) -> tuple[Link, str, bytes]:
         """Try nodes until one begins a backup, or until one reports a full disk a second time."""
         full: set[str] = set()
 
-        async def step(link: Link, seconds: float) -> tuple[str, str, bytes] | StorageFull:
+        async def step(link: Link, seconds: float) -> tuple[Link, str, bytes] | StorageFull:
             try:
                 return await self._begin(link, seconds)
             except StorageFull as error:
@@ -89,20 +89,20 @@ class BackupTransfer:
             raise begun
         return begun
 
-    async def _begin(self, link: Link, seconds: float) -> tuple[str, str, bytes]:
+    async def _begin(self, link: Link, seconds: float) -> tuple[Link, str, bytes]:
         answer = await timed(link, "BeginBackup", seconds)
         try:
             decode_meta(answer["meta"])
         except BadBackup as error:
             raise NotAppended(f"the node's response is malformed: {error}") from error
-        return link.address, answer["name"], answer["meta"]
+        return link, answer["name"], answer["meta"]
 
-    async def _chunk(self, address: str, name: str, number: int) -> bytes:
+    async def _chunk(self, source: Link, name: str, number: int) -> bytes:
         """Fetch one chunk with retries. The node returns the same chunk over a new connection."""
         seconds, tries_left = CHUNK_SECONDS / CHUNK_TRIES, CHUNK_TRIES
         while True:
             try:
-                got = await self._request(address, "BackupPiece", seconds, name=name, number=number)
+                got = await self._request(source, "BackupPiece", seconds, name=name, number=number)
                 return bytes(got["piece"])
             except (NotAppended, Timeout):
                 tries_left -= 1
@@ -111,9 +111,12 @@ class BackupTransfer:
             await self.search.links.sleep(PAUSE_SECONDS)
 
     async def _request(
-        self, address: str, request: str, seconds: float, **arguments: Any
+        self, source: Link, request: str, seconds: float, **arguments: Any
     ) -> dict[str, Any]:
-        link: Link = await self.search.links.reach(address, seconds)
+        link: Link = await self.search.links.reach(source.address, seconds)
+        if link.server != source.server:
+            # A load balancer has given the new connection to another node.
+            arguments["to"] = source.server
         return await link.request(request, seconds, **arguments)
 
     async def restore(self, remaining: Remaining, replace: bool) -> int:

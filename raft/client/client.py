@@ -120,8 +120,9 @@ class RaftClient:
                 nodes are discovered. A single address need not be in a list.
             reactor: the reactor to use; the default is the global one.
             timeout_seconds: the default timeout of calls.
-            connect_timeout_seconds: the timeout for connecting to a node, and for each of the small
-                requests that locate the leader.
+            connect_timeout_seconds: how long to wait for a connection, or for one of the small
+                requests that locate the leader, before another node is tried. A slow attempt to
+                connect goes on meanwhile, and is used if it succeeds.
             limit_bytes: the limit on the total size of unanswered requests, for writes and for
                 reads separately.
             cluster_id: refuse nodes of any other cluster. If it is empty, the client stays with the
@@ -161,10 +162,10 @@ class RaftClient:
         self._codec = ClientCodec(codec)
         self._rng = chance or random.Random()
         dial = dial or OneCluster(reactor, cluster_id, self._moved_to, secured)
-        self._links = NodeLinks(reactor, dial, anywhere, self._timeout_seconds, self._link_lost)
+        limits = self._timeout_seconds, self._connect_seconds
+        self._links = NodeLinks(reactor, dial, anywhere, *limits, self._link_lost)
         self._search = NodeSearch(self._links, addresses, self._rng, self._connect_seconds)
         self._cluster = ClusterRequests(self._search)
-        self._pauses = self._search.pauses
         self._deadlines = BatchDeadlines(
             reactor, self._seconds, lambda batch: batch.queue.expire(batch)
         )
@@ -182,7 +183,7 @@ class RaftClient:
     def _make_queues(
         self, limit_bytes: int, sessions: bool, session: SavedSession | None, dial: Dial
     ) -> None:
-        self._numbers = count()
+        self._numbers, self._pauses = count(), self._search.pauses
         self._probes = Probes(self._reactor, self._links, self._search, self._is_needed, self._run)
         self._query_waiters: dict[bool, QueryWaiter] = {}
         self._twins: list[RaftClient] = []

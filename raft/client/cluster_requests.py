@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Iterable
+from contextlib import suppress
 from typing import Any, Final
 
 from attrs import frozen
@@ -51,13 +52,17 @@ class ClusterRequests:
         """Return the status of `server`, an id or an address, or of any node that answers."""
         if server is None:
             return await self.search.ask(self._status, remaining)
-        return await self._status(await self._reach(server, remaining), remaining())
+        return as_mapping((await self._ask_member(server, "Status", remaining))["status"])
 
     async def leader_status(self, remaining: Remaining) -> dict[str, object]:
         """Return the leader's status."""
 
         async def step(link: Link, seconds: float) -> dict[str, object]:
-            return await self._status(await self.search.leading(link, seconds), seconds)
+            status = await self._status(await self.search.leading(link, seconds), seconds)
+            if not link.relays or (leader := status.get("leader")) in ("", link.server):
+                return status
+            answer = await timed(link, "Status", max(remaining() / 2, 0.001), to=leader)
+            return as_mapping(answer["status"])
 
         return await self.search.ask(step, remaining)
 
@@ -72,9 +77,8 @@ class ClusterRequests:
 
     async def take_snapshot(self, remaining: Remaining, server: str) -> int:
         """Take a snapshot on `server`; return its last index."""
-        link = await self._reach(server, remaining)
         try:
-            return int((await link.request("TakeSnapshot", max(remaining(), 0.001)))["index"])
+            return int((await self._ask_member(server, "TakeSnapshot", remaining))["index"])
         except OutcomeUnknown as error:
             raise NotAppended(cause_of(error)) from None
 
@@ -159,9 +163,20 @@ class ClusterRequests:
     async def _status(self, link: Link, seconds: float) -> dict[str, object]:
         return as_mapping((await self.search.small(link, "Status", seconds))["status"])
 
-    async def _reach(self, server: str, remaining: Remaining) -> Link:
+    async def _ask_member(self, server: str, name: str, remaining: Remaining) -> dict[str, Any]:
+        """Send a request to `server`, an id or an address, directly or through another node."""
+
+        async def find(link: Link, seconds: float) -> tuple[Link, str]:
+            return link, client_address(server, await self._status(link, seconds))
+
+        address = server
         if ":" not in server:
-            server = client_address(server, await self.search.ask(self._status, remaining))
-        seconds = min(max(remaining(), 0.001), self.search.connect_seconds)
-        link: Link = await self.search.links.reach(server, seconds)
-        return link
+            link, address = await self.search.ask(find, remaining)
+            if link.relays:
+                # If that node cannot reach the member, this client may still be able to.
+                with suppress(NotAppended):
+                    return await timed(link, name, max(remaining(), 0.001), to=server)
+        direct: Link = await self.search.reach(address, remaining)
+        if name == "Status":
+            return await self.search.small(direct, name, max(remaining(), 0.001))
+        return await direct.request(name, max(remaining(), 0.001))

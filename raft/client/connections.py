@@ -14,6 +14,8 @@ from raft.client.search import canonical
 from raft.errors import NotAppended, Timeout
 from raft.transport import commands
 from raft.transport.client.failures import cannot_connect
+from raft.transport.client.overlapping_dials import Dial as Dial
+from raft.transport.client.overlapping_dials import OverlappingDials
 from raft.transport.client.protocol import ClientConnection
 from raft.transport.endpoints import require_private
 
@@ -25,9 +27,6 @@ SILENT_SHARE: Final = 0.9
 
 It is below 1 because a timeout runs from the call, but the silence only from the sending.
 """
-
-Dial = Callable[[str, float], Deferred[ClientConnection]]
-"""Connects to an address within a number of seconds."""
 
 
 class NodeLink:
@@ -70,6 +69,18 @@ class NodeLink:
         """The id of the node at the other end, or empty before the handshake."""
         handshake = self.connection.handshake
         return handshake.server_id if handshake else ""
+
+    @property
+    def relays(self) -> bool:
+        """See `Link`."""
+        handshake = self.connection.handshake
+        return handshake is not None and handshake.relays
+
+    @property
+    def handshake_seconds(self) -> float:
+        """See `Link`."""
+        # The connection may come from an application's own `dial`.
+        return float(getattr(self.connection, "handshake_seconds", 0.0))
 
     def asked(self, now: float) -> None:
         """Record that a request was sent."""
@@ -150,6 +161,7 @@ class NodeLinks:
         dial: Dial,
         allow_plaintext: bool,
         silence_seconds: float,
+        connect_seconds: float,
         lost: Callable[[NodeLink], None],
     ) -> None:
         """Dial through `dial`; `lost` is called with each connection that is gone."""
@@ -159,6 +171,7 @@ class NodeLinks:
         self._reactor = reactor
         self._is_closed = False
         self.dial = dial
+        self.dials = OverlappingDials(reactor, connect_seconds)
         self.allow_plaintext = allow_plaintext
         self._silence_seconds = silence_seconds
         self._lost = lost
@@ -182,7 +195,7 @@ class NodeLinks:
             return link
         self.check(address)
         self._refuse_if_closed()
-        connection = await (dial or self.dial)(address, timeout_seconds)
+        connection = await self.dials.connect(address, timeout_seconds, dial or self.dial)
         if self._is_closed:
             connection.close()
         if not connection.connected:
@@ -193,6 +206,10 @@ class NodeLinks:
         self._open[link] = gone
         connection.lost.addBoth(self._forget, key, link)
         return link
+
+    def has_arrived(self, address: str) -> bool:
+        """See `Links`."""
+        return self.dials.has_arrived(address)
 
     def _refuse_if_closed(self) -> None:
         if self._is_closed:
@@ -228,6 +245,7 @@ class NodeLinks:
     def close(self) -> Deferred[None]:
         """Close all connections; fires when they are gone."""
         self._is_closed = True
+        self.dials.close()
         waiting = DeferredList(list(self._open.values()))
 
         def abandon() -> None:

@@ -29,6 +29,14 @@ class Link(Protocol):
     def server(self) -> str:
         """The node's id, or empty before the handshake."""
 
+    @property
+    def relays(self) -> bool:
+        """Whether the node passes requests on to other members, also those with the key `to`."""
+
+    @property
+    def handshake_seconds(self) -> float:
+        """How long the handshake took, which is at least one round trip."""
+
     def request(self, name: str, timeout: float, /, **arguments: Any) -> Awaitable[dict[str, Any]]:
         """Send the unbatched request `name` of `raft.transport.commands`; return its response."""
 
@@ -55,6 +63,9 @@ class Links(Protocol[L]):
             PeerRefused: the node belongs to another cluster, or TLS fails.
             BadConfiguration: see `check`.
         """
+
+    def has_arrived(self, address: str) -> bool:
+        """Return whether an attempt to reach `address` has succeeded after its caller gave up."""
 
     def leave(self, link: L) -> None:
         """Release `link`, whose node could not serve the request, as the search continues."""

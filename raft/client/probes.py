@@ -92,7 +92,7 @@ class Probes:
         try:
             if address == link.address:
                 # If a new connection works, the old one is half open.
-                (await self._links.dial(address, seconds)).close()
+                (await self._links.dials.connect(address, seconds, self._links.dial)).close()
             elif not await self._search.replaces(address, link, silent_seconds, seconds):
                 return
         except (RaftError, CancelledError):

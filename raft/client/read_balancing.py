@@ -220,7 +220,9 @@ class ReadBalancer:
     async def _members_by(self, link: NodeLink) -> tuple[int, dict[str, str]]:
         """Return the index of a node's configuration, and its members' addresses by their ids."""
         try:
-            answer = await link.request("Status", self._connect_seconds)
+            answer = await link.request(
+                "Status", max(self._connect_seconds, 2 * link.handshake_seconds)
+            )
             status: Any = as_mapping(answer["status"])
         except RaftError as error:
             self._last_error = error

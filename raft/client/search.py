@@ -28,6 +28,7 @@ from raft.errors import (
     cause_of,
 )
 from raft.transport.arguments import BadValue, unpack_plain
+from raft.transport.attempts import attempt_seconds
 from raft.transport.endpoints import parse_dial
 
 Answer = TypeVar("Answer")
@@ -45,6 +46,15 @@ PROBE_SECONDS: Final = 0.25
 
 After twice this time, the other nodes are asked who the leader is.
 """
+
+MEMBER_SECONDS: Final = 0.05
+"""How long a client that knows a forwarding node waits for a member whose address it was not given.
+
+A firewall may drop everything that is sent there. The attempt goes on, and is used if it succeeds.
+"""
+OUT_OF_REACH_SECONDS: Final = 10.0
+"""How long a client remembers that it could not connect to the leader."""
+ASK_AGAIN_SECONDS: Final = 0.01
 
 LAST_ATTEMPT_SECONDS: Final = 0.05
 SUSPECT_SECONDS: Final = 2.0
@@ -83,7 +93,9 @@ class NodeSearch(Generic[L]):
         self.pauses = RetryPauses(rng)
         self.last_error: RaftError | None = None
         self._rng = rng
-        self._failing_since: dict[str, float] = {}
+        self._has_forwarder = False
+        self._out_of_reach = "", 0.0
+        """The leader's address if it could not be reached, and until when that is assumed."""
 
     def share_members(self, other: NodeSearch[L]) -> None:
         """Share one list of discovered members with `other`."""
@@ -151,8 +163,20 @@ class NodeSearch(Generic[L]):
     def small(
         self, link: Link, name: str, seconds: float, **arguments: Any
     ) -> Awaitable[dict[str, Any]]:
-        """Send a request that any node answers immediately, with the short connect timeout."""
-        return link.request(name, min(seconds, self.connect_seconds), **arguments)
+        """Send a request that any node answers immediately, with a short timeout."""
+        short_seconds = max(self.connect_seconds, 2 * link.handshake_seconds)
+        return link.request(name, min(seconds, short_seconds), **arguments)
+
+    async def reach(self, address: str, remaining: Remaining) -> L:
+        """Return a link to the node at `address`, for which no other node can stand in."""
+        longest = attempt_seconds(0, self.connect_seconds)
+        return await self.links.reach(address, min(max(remaining(), 0.001), longest))
+
+    def _dial_seconds(self, address: str, seconds: float) -> float:
+        """Return how long to wait for a connection to `address` before trying another node."""
+        if self._has_forwarder and not any(is_same(address, each) for each in self.addresses):
+            seconds = min(seconds, MEMBER_SECONDS)
+        return min(seconds, self.connect_seconds)
 
     async def leader_of(self, link: Link, seconds: float) -> tuple[str, str]:
         """Ask a node for the leader's id and address, and update the member list from its answer.
@@ -167,7 +191,7 @@ class NodeSearch(Generic[L]):
 
     def _leader_in(self, answer: dict[str, Any], link: Link) -> tuple[str, str]:
         leader, address = answer["leader"], answer["address"]
-        self._failing_since.pop(link.address, None)
+        self._has_forwarder |= bool(answer.get("forwards"))
         if answer.get("members") and (leader or not self.members):
             self._learn(answer["members"])
         # Also treat the node as the leader if it may forward requests to a leader whose address is
@@ -183,9 +207,8 @@ class NodeSearch(Generic[L]):
         return leader, address
 
     def _is_out_of_reach(self, address: str) -> bool:
-        """Return whether dials to `address` have been failing for longer than a failover takes."""
-        failed = (at for each, at in self._failing_since.items() if is_same(each, address))
-        return any(self.links.seconds() - at >= PROBE_SECONDS for at in failed)
+        known, until = self._out_of_reach
+        return known == address and self.links.seconds() < until
 
     async def leading(self, link: L, seconds: float) -> L:
         """Return `link` if its node leads, or raise `NotLeader` with the leader's address.
@@ -193,10 +216,30 @@ class NodeSearch(Generic[L]):
         A node that forwards requests to an unreachable leader counts as leading too. If the node
         knows no leader, this raises as `leader_of` does.
         """
-        leader, address = await self.leader_of(link, seconds)
-        if not link.leads:
-            raise NotLeader(leader, address)
-        return link
+        links, began = self.links, self.links.seconds()
+        wait = min(
+            max(PROBE_SECONDS, 3 * link.handshake_seconds), self.connect_seconds, seconds / 3
+        )
+        while True:
+            answer = await self.small(link, "Leader", max(began + seconds - links.seconds(), 0.001))
+            leader, address = self._leader_in(answer, link)
+            if link.leads:
+                return link
+            if not answer.get("forwards") or await self._can_reach(address, wait):
+                raise NotLeader(leader, address)
+            # A leader that has just died refuses too, so wait as long as a failover takes.
+            if links.seconds() - began >= min(wait, PROBE_SECONDS) * 0.99:
+                self._out_of_reach = address, links.seconds() + OUT_OF_REACH_SECONDS
+                link.leads = True
+                return link
+            await links.sleep(ASK_AGAIN_SECONDS)
+
+    async def _can_reach(self, address: str, seconds: float) -> bool:
+        try:
+            await self.links.reach(address, seconds)
+        except _UNREACHABLE:
+            return False
+        return True
 
     def others(self, link: Link) -> list[str]:
         """Return the known addresses of all nodes except the one behind `link`."""
@@ -214,7 +257,7 @@ class NodeSearch(Generic[L]):
         follower is not abandoned while it is known to be running a query.
         """
         try:
-            link = await self.links.reach(address, min(seconds, self.connect_seconds))
+            link = await self.links.reach(address, self._dial_seconds(address, seconds))
             answer = await self.small(link, "Leader", seconds)
             leader, _ = self._leader_in(answer, link)
         except RaftError:
@@ -248,11 +291,10 @@ class NodeSearch(Generic[L]):
         """Run `step` on one node after another, until it succeeds or fails with a final error."""
         last: RaftError | None = None
         has_reason = False
-        unreachable: dict[str, RaftError] = {}
-        refused: dict[str, RaftError] = {}
+        unreachable, refused = dict[str, RaftError](), dict[str, RaftError]()
         reach = reach or self.links.reach
         while True:
-            address = route.next()
+            address = next(filter(self.links.has_arrived, unreachable), None) or route.next()
             pause = 0.0 if address else pauses.next()
             seconds = remaining()
             # The timeout of an attempt with no time to finish would hide the real cause.
@@ -264,14 +306,15 @@ class NodeSearch(Generic[L]):
                 await self.links.sleep(pause)
                 continue
             try:
-                link = await reach(address, min(seconds, self.connect_seconds))
+                link = await reach(address, self._dial_seconds(address, seconds))
             except _UNREACHABLE as error:
                 # Keep this round's first error, which explains more than a node that is down.
                 if not has_reason or not isinstance(error, NotAppended):
                     self.last_error = last = error
-                has_reason, unreachable[address] = True, self._dial_failed(address, error)
+                has_reason, unreachable[address] = True, error
                 continue
             unreachable.pop(address, None)
+            self._has_forwarder |= link.relays
             try:
                 return await step(link, max(remaining(), 0.001))
             except RaftError as error:
@@ -287,10 +330,6 @@ class NodeSearch(Generic[L]):
                     if (failure := _obstacle_at(error.address, unreachable, refused)) is not None:
                         self.last_error = last = failure
                         has_reason = True
-
-    def _dial_failed(self, address: str, error: RaftError) -> RaftError:
-        self._failing_since.setdefault(address, self.links.seconds())
-        return error
 
     def _route(self, addresses: Iterable[str]) -> Route:
         return Route(addresses, canonical, self.members)

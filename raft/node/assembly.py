@@ -21,6 +21,7 @@ from raft.node.frontend.client_requests import ClientRequests
 from raft.node.frontend.client_service import ClientService, NodeApi
 from raft.node.frontend.forwarding import Forwarder
 from raft.node.frontend.local_calls import LocalReads, LocalWrites
+from raft.node.frontend.relay import Relay
 from raft.node.frontend.session_entries import SessionEntries
 from raft.node.frontend.waiting_queries import WaitingQueries
 from raft.node.frontend.write_once import WriteOnce
@@ -317,6 +318,7 @@ def _build_frontend(node: Components, api: NodeApi) -> None:
     node.writes = LocalWrites(context, pending, node.replica.codec)
     node.reads = LocalReads(context)
     node.forwarder = Forwarder(context, node.connections.client_address, node.tls)
+    node.relay = Relay(context, node.connections.client_address, node.tls)
     node.session_entries = SessionEntries(context, pending, node.forwarder, log.encoding.now_us)
     write_batch = partial(node.writes.write_numbered, node.forwarder)
     node.write_once = WriteOnce(
@@ -338,6 +340,7 @@ def _build_frontend(node: Components, api: NodeApi) -> None:
         node.backups,
         node.restorations,
         node.park,
+        node.relay,
         node.reports.querying,
     )
     node.listener = ClientListener(
@@ -385,6 +388,7 @@ def _identity_for_clients(node: Components, identity: Identity) -> Identity:
     return evolve(
         identity,
         cluster_id=identity.cluster_id if founded else "",
+        relays=node.settings.forward,
         recovered_at=recovery.recovered_at if recovery is not None else 0,
     )
 

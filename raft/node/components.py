@@ -20,6 +20,7 @@ from raft.node.context import NodeContext, Serving, TurnQueue
 from raft.node.frontend.client_service import ClientService
 from raft.node.frontend.forwarding import Forwarder
 from raft.node.frontend.local_calls import LocalReads, LocalWrites
+from raft.node.frontend.relay import Relay
 from raft.node.frontend.session_entries import SessionEntries
 from raft.node.frontend.waiting_queries import WaitingQueries
 from raft.node.frontend.write_once import WriteOnce
@@ -118,6 +119,7 @@ class Components:
     reads: LocalReads
     write_once: WriteOnce
     forwarder: Forwarder
+    relay: Relay
     session_entries: SessionEntries
     ticks: Ticks | None
     parked: WaitingQueries | None
@@ -150,6 +152,7 @@ class Components:
             self.log_repair.ended()
         elif isinstance(change, out.RoleChanged):
             self.self_check.role_changed(change)
+            self.forwarder.leader_changed()
             self.write_once.leader_changed(change.leader)
         self.observers.notify(change)
 
@@ -287,6 +290,7 @@ class Components:
         self.backups.close()
         self.restorations.close()
         self.forwarder.close()
+        self.relay.close()
         self.write_once.close()
         self.waiters.fail_all(self.serving.refusal())
         files = [self.storage.stop(), self.snapshots.idle()]

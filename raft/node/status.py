@@ -108,6 +108,7 @@ def _plain(node: Components, usage: Mapping[str, object]) -> dict[str, Any]:
         "voted_for": server.voted_for or "",
         "leader": server.leader_id or "",
         "leader_address": node.forwarder.leader_address,
+        "forward": context.settings.forward,
         "leaderless_reason": leaderless_reason(context, is_removed, node.founding.awaited),
         "founding_waits_for": [] if is_barred(context.server) else node.founding.awaited,
         "commit_index": server.commit_index,

@@ -43,6 +43,7 @@ KEYS: Final[Mapping[str, str]] = {
     "voted_for": "The node that this node voted for in the current term, or empty.",
     "leader": "The leader, or empty while none is known.",
     "leader_address": "The leader's client address.",
+    "forward": "Whether this node forwards requests to the other members.",
     "leaderless_reason": "Why no leader is known, or empty.",
     "founding_waits_for": "The first members that must answer before the cluster is bootstrapped.",
     "leaderless_seconds": "The length of the current period without a leader, or of the last one.",

@@ -126,6 +126,7 @@ class Question(amp.Command):
         role: the role that a client needs to send the request. An `admin` is also a `writer`, and a
             `writer` is also a `reader`. Without `[tls]` every client is an admin.
         changes: whether it changes anything. If so, its outcome is unknown without a response.
+        needs_leader: whether a node that forwards requests passes it on to the leader.
         raises: the errors that a node may respond with, including their subclasses.
         takes: converters from an argument to the method's parameter, where the two differ.
         gives: functions that compute each value of the response from the method's result.
@@ -135,6 +136,7 @@ class Question(amp.Command):
     method: ClassVar[str]
     role: ClassVar[Literal["reader", "writer", "admin"]]
     changes: ClassVar[bool] = False
+    needs_leader: ClassVar[bool] = False
     raises: ClassVar[tuple[type[RaftError], ...]] = _OF_ALL
     takes: ClassVar[Mapping[str, Callable[[Any], object]]] = {}
     gives: ClassVar[Mapping[str, Callable[[Any], object]]] = {}
@@ -231,6 +233,8 @@ class Hello(Question):
       directory. A node whose log still names an earlier directory then accepts the sender.
     - `is_new`: the sender's log has no entry from a leader, so others cannot have lost data that
       they shared with it.
+    - `unanswered`: the sender dials because its requests got no answers. The receiver then replaces
+      its own connection to the sender too.
     - `token`: a client's access token, in place of a certificate. It is only read from the first
       box.
     - `forwards`: the sender is a member that forwards client requests. Each of its later boxes has
@@ -242,6 +246,7 @@ class Hello(Question):
       without it.
     - `digests`: the digest format that the node compares. If present, it accepts `StateDigest`.
     - `reports`: the node sends and accepts `Report`.
+    - `relays`: the node passes on requests for the leader, and those with the key `to`.
     - `command_bytes`: the largest command that the node accepts from clients; 4 MiB if missing.
     - `recovered_at`: when the cluster was recovered from a single survivor, in seconds since 1970.
       Of two clusters whose ids have the same prefix, a client uses the later one.
@@ -270,6 +275,7 @@ class Hello(Question):
         (b"committed", _OPTIONAL_BOOLEAN),
         (b"member_index", _OPTIONAL_INTEGER),
         (b"is_new", _OPTIONAL_BOOLEAN),
+        (b"unanswered", _OPTIONAL_BOOLEAN),
         (b"token", _OPTIONAL_UNICODE),
         (b"forwards", _OPTIONAL_BOOLEAN),
     ]
@@ -298,6 +304,8 @@ class Hello(Question):
         (b"command_bytes", _OPTIONAL_INTEGER),
         (b"recovered_at", _OPTIONAL_INTEGER),
         (b"reports", _OPTIONAL_BOOLEAN),
+        (b"unanswered", _OPTIONAL_BOOLEAN),
+        (b"relays", _OPTIONAL_BOOLEAN),
     ]
 
 
@@ -636,6 +644,7 @@ class Wait(Question):
 class Status(Question):
     """Return the node's view of itself and its cluster. `status` is a MessagePack map."""
 
+    arguments: ClassVar = [(b"to", _OPTIONAL_UNICODE), (b"timeout_ms", _OPTIONAL_INTEGER)]
     response: ClassVar = [(b"status", _LARGE_BYTES)]
     method: ClassVar = "status"
     role: ClassVar = "reader"
@@ -692,6 +701,7 @@ class SetConfiguration(Question):
     response: ClassVar = []
     method: ClassVar = "set_configuration"
     role: ClassVar = "admin"
+    needs_leader: ClassVar = True
     changes: ClassVar = True
     raises: ClassVar = (
         *_OF_ALL,
@@ -735,6 +745,7 @@ class TransferLeadership(Question):
     response: ClassVar = [(b"leader", _UNICODE)]
     method: ClassVar = "transfer_leadership"
     role: ClassVar = "admin"
+    needs_leader: ClassVar = True
     changes: ClassVar = True
     raises: ClassVar = (
         *_OF_ALL,
@@ -771,7 +782,7 @@ class BackupPiece(Question):
     Request the chunks in order, starting at 0. The most recent one may be requested again.
     """
 
-    arguments: ClassVar = [(b"name", _UNICODE), (b"number", _INTEGER)]
+    arguments: ClassVar = [(b"name", _UNICODE), (b"number", _INTEGER), (b"to", _OPTIONAL_UNICODE)]
     response: ClassVar = [(b"piece", _LARGE_BYTES)]
     method: ClassVar = "backup_piece"
     role: ClassVar = "admin"
@@ -783,7 +794,7 @@ class BackupPiece(Question):
 class EndBackup(Question):
     """End a backup, and release what the node holds for it."""
 
-    arguments: ClassVar = [(b"name", _UNICODE)]
+    arguments: ClassVar = [(b"name", _UNICODE), (b"to", _OPTIONAL_UNICODE)]
     response: ClassVar = []
     method: ClassVar = "end_backup"
     role: ClassVar = "admin"
@@ -807,6 +818,7 @@ class BeginRestore(Question):
     response: ClassVar = []
     method: ClassVar = "begin_restore"
     role: ClassVar = "admin"
+    needs_leader: ClassVar = True
     raises: ClassVar = (
         *_OF_ALL,
         *_OF_LEADERS,
@@ -836,6 +848,7 @@ class RestorePiece(Question):
     response: ClassVar = []
     method: ClassVar = "restore_piece"
     role: ClassVar = "admin"
+    needs_leader: ClassVar = True
     raises: ClassVar = (*_OF_ALL, *_OF_WRITES, errors.RestoreAbandoned, errors.RestoreInProgress)
 
 
@@ -855,6 +868,7 @@ class EndRestore(Question):
     response: ClassVar = [(b"index", _INTEGER)]
     method: ClassVar = "end_restore"
     role: ClassVar = "admin"
+    needs_leader: ClassVar = True
     changes: ClassVar = True
     raises: ClassVar = (
         *_OF_ALL,
@@ -879,6 +893,7 @@ class Skip(Question):
     response: ClassVar = [(b"index", _INTEGER)]
     method: ClassVar = "skip"
     role: ClassVar = "admin"
+    needs_leader: ClassVar = True
     changes: ClassVar = True
     raises: ClassVar = (*_OF_ALL, *_OF_WRITES, errors.NotFound, errors.Refused)
     gives: ClassVar = {"index": _same}
@@ -896,6 +911,7 @@ class FinalizeUpgrade(Question):
     response: ClassVar = [(b"switched", _INTEGER)]
     method: ClassVar = "finalize_upgrade"
     role: ClassVar = "admin"
+    needs_leader: ClassVar = True
     changes: ClassVar = True
     raises: ClassVar = (*_OF_ALL, *_OF_WRITES, errors.Refused)
     gives: ClassVar = {"switched": int}
@@ -905,6 +921,7 @@ class FinalizeUpgrade(Question):
 class TakeSnapshot(Question):
     """Take a snapshot on this node, and respond when it is durable. `index` is its last entry."""
 
+    arguments: ClassVar = [(b"to", _OPTIONAL_UNICODE), (b"timeout_ms", _OPTIONAL_INTEGER)]
     response: ClassVar = [(b"index", _INTEGER)]
     method: ClassVar = "take_snapshot"
     role: ClassVar = "admin"

@@ -305,6 +305,11 @@ class BoxConnection(Protocol):
             )
         self._abort()
 
+    def discard(self, reason: str) -> None:
+        """Abort the connection without logging a warning."""
+        self._ending = self._ending or reason
+        self._abort()
+
     def _abort(self) -> None:
         self.is_open = False
         self.parser.stop()

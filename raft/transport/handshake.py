@@ -148,6 +148,8 @@ class _Description:
     committed: bool = field(default=False, metadata=_sent(_FLAG))
     is_new: bool = field(default=False, metadata=_sent(_FLAG))
     member_index: int = field(default=0, metadata=_sent(_INDEX))
+    unanswered: bool = field(default=False, metadata=_sent(_FLAG))
+    relays: bool = field(default=False, metadata=_sent(_FLAG, in_request=False))
 
 
 @frozen

@@ -192,6 +192,7 @@ def test_what_is_no_node_gets_no_command(said: bytes) -> None:
             connection.sendall(said)
             error = writing.exception()
             assert b"secret" not in connection.recv(4096)
+        client.close()
     assert isinstance(error, errors.Timeout)
     assert not error.appended
 

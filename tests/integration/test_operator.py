@@ -18,8 +18,7 @@ import pytest
 from benchmarks.rolling_restart import Roll
 from raft import errors
 from raft.blocking import BlockingClient
-from raft.blocking.sockets import Sockets
-from raft.cli import all_nodes, main
+from raft.cli import main
 from raft.release import VERSION
 from raft.testing.processes import ProcessCluster
 
@@ -153,22 +152,6 @@ def test_an_address_at_which_nobody_answers_is_explained(
     said = capsys.readouterr().out
     assert f"No member has the address {gone}; correct the context old" in said
     assert "Cannot connect" not in said
-
-
-def test_a_longer_timeout_waits_for_a_slow_node(
-    shared: ProcessCluster, raft: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    connect, allowed = Sockets.connect, []
-    monkeypatch.setattr(
-        Sockets,
-        "connect",
-        lambda self, to, limit: allowed.append(limit) or connect(self, to, limit),
-    )
-    raft("version", "-e", ",".join(shared.addresses), "-t", 60)
-    assert allowed
-    assert all(
-        all_nodes.LONGEST_SECONDS / 2 < each <= all_nodes.LONGEST_SECONDS for each in allowed
-    )
 
 
 def on_a_terminal(cluster: ProcessCluster, *words: Any, typed: bytes = b"") -> bytes:

@@ -100,7 +100,7 @@ async def test_a_refusal_is_named_also_if_the_node_hangs_up_before_the_greeting(
     connect = Sockets.connect
 
     def late(*arguments):
-        made, watch = connect(*arguments), select.poll()
+        made, watch = (yield from connect(*arguments)), select.poll()
         watch.register(made, select.POLLRDHUP)
         watch.poll(1000 * SECONDS)
         return made

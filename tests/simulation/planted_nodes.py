@@ -226,7 +226,7 @@ def answers_are_taken_in_the_order_of_the_questions(patch: pytest.MonkeyPatch) -
 @planted("L1", "L2", "L3", "L4")
 def a_lost_connection_is_not_dialled_again(patch: pytest.MonkeyPatch) -> None:
     """After a reset two servers never speak again."""
-    from raft.transport.peer.outgoing import PeerLink
+    from raft.transport.peer.link import PeerLink
 
     later = PeerLink._redial_later
     patch.setattr(

@@ -27,8 +27,9 @@ from raft.transport.handshake import (
     read_handshake,
     rejection_reason,
 )
+from raft.transport.peer.link import RedialBackoff
 from raft.transport.peer.network import PeerLimits
-from raft.transport.peer.outgoing import FRAGMENT_BYTES, Outgoing, RedialBackoff
+from raft.transport.peer.outgoing import FRAGMENT_BYTES, Outgoing
 
 IDENTITY = Identity("cluster", "a", "i-a")
 HANDSHAKE = Handshake(1, "cluster", "b", "i-b")
@@ -559,6 +560,7 @@ def outgoing(transport: StringTransport, queue_bytes: int = 1 << 30) -> Outgoing
         lambda: None,
         Counters(),
         queue_bytes,
+        lambda: None,
     )
     connection.makeConnection(transport)
     transport.clear()

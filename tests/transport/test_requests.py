@@ -25,8 +25,8 @@ UNKNOWN = bytes(16)
 
 
 def arguments_of(declaration: type[Question]) -> set[str]:
-    """Return the names of a question's arguments, but for its time-out."""
-    return {name.decode() for name, _ in declaration.arguments} - {"timeout_ms"}
+    """Return the names of a question's arguments, but for its time-out and its target."""
+    return {name.decode() for name, _ in declaration.arguments} - {"timeout_ms", "to"}
 
 
 @pytest.mark.parametrize("declaration", ANSWERED, ids=lambda declaration: declaration.__name__)

@@ -21,9 +21,10 @@ from raft.interfaces import (
     Stated,
     StatedAnswer,
 )
-from raft.internal_interfaces import IUpgradeService
+from raft.internal_interfaces import IRelayService, IUpgradeService
 from raft.node.frontend.client_requests import ClientRequests
 from raft.node.frontend.named_callers import NamedCaller
+from raft.node.frontend.relay import Relay
 from raft.node.frontend.session_entries import SessionEntries
 from raft.node.recovery.backups import Backups
 from raft.node.recovery.restorations import Restorations
@@ -32,6 +33,8 @@ from raft.node.requests.reads import ReadBatch
 from raft.node.requests.refusals import elsewhere
 from raft.numbering import OpenedSession, SessionCall
 from raft.security.names import Principal
+from raft.transport.boxes import Box
+from raft.transport.commands import Question
 from raft.transport.tls.node_side import NodeTls
 
 
@@ -74,7 +77,7 @@ class NodeApi(Protocol):
         """Add or update `members`. With `replace`, also remove all other members."""
 
 
-@implementer(IClientService, IRescueService, IUpgradeService, IWaitService)
+@implementer(IClientService, IRelayService, IRescueService, IUpgradeService, IWaitService)
 @define(eq=False)
 class ClientService:
     """Implements the service interfaces of the client listener for one node."""
@@ -85,6 +88,7 @@ class ClientService:
     backups: Backups
     restorations: Restorations
     park: Callable[[ReadBatch], None]
+    relaying: Relay
     querying: Callable[[], list[str]] = list
     """Returns the members that are busy with a slow query."""
 
@@ -142,6 +146,12 @@ class ClientService:
     ) -> Deferred[list[bool]]:
         """End sessions, and fire with whether each of them existed."""
         return self.requests.serving.call(timeout_seconds, partial(self.sessions.close, sessions))
+
+    def relay(
+        self, request: type[Question], box: Box, timeout_seconds: float
+    ) -> Deferred[Box] | None:
+        """See `IRelayService`."""
+        return self.relaying.pass_on(request, box, timeout_seconds, None)
 
     def status(self) -> dict[str, object]:
         """Return the node's status."""
@@ -233,6 +243,12 @@ class NamedService(ClientService):
     """
 
     caller: NamedCaller = field(kw_only=True)
+
+    def relay(
+        self, request: type[Question], box: Box, timeout_seconds: float
+    ) -> Deferred[Box] | None:
+        """See `IRelayService`. The other member authorizes the caller again."""
+        return self.relaying.pass_on(request, box, timeout_seconds, self.caller.name)
 
     def write_batch(
         self,

@@ -18,13 +18,18 @@ from raft.numbering import SessionCall
 from raft.transport.arguments import pack_results
 from raft.transport.boxes import pair
 from raft.transport.client.dialling import dial
+from raft.transport.client.overlapping_dials import OverlappingDials
 from raft.transport.client.protocol import ClientConnection, Results
+from raft.transport.commands import Leader
 from raft.transport.overload import is_too_much
 from raft.transport.tls.node_side import NodeTls
 
 HOP_SECONDS = 0.05
 """Each hop reduces the timeout by this much, so that a forwarding loop ends quickly."""
 DIAL_SECONDS = 2.0
+PROBE_SECONDS = 60.0
+SILENCE_SECONDS = 0.5
+"""The interval of the checks of a connection on which requests are unanswered."""
 
 
 T = TypeVar("T")
@@ -64,6 +69,15 @@ class Forwarder:
     _connection: ClientConnection | None = None
     _dialling: Deferred[None] | None = None
     _waiting: list[Forwarded] = Factory(list)
+    _dials: OverlappingDials = Factory(
+        lambda self: OverlappingDials(self.context.reactor, DIAL_SECONDS), takes_self=True
+    )
+    _watch: Any = None
+    _heard_count: int = -1
+    """How many responses the connection had delivered at the last check."""
+    _silent_checks: int = 0
+    _is_dead: bool = False
+    """Whether the leader has accepted a new connection while the present one was silent."""
 
     @property
     def follows(self) -> bool:
@@ -164,11 +178,14 @@ class Forwarder:
         request.timer = self.context.reactor.callLater(seconds, self._expire, request)
         self._waiting.append(request)
         if self._dialling is None:
-            dialled = dial(self.context.reactor, self._address, DIAL_SECONDS, tls=self.tls)
+            dialled = self._dials.connect(self._address, DIAL_SECONDS, self._dial)
             # If `close` cancels the attempt, `_failed` refuses the waiting requests.
             self._dialling = dialling = dialled.addCallbacks(self._connected, self._failed)
             if dialling.called:
                 self._dialling = None
+
+    def _dial(self, address: str, seconds: float) -> Deferred[ClientConnection]:
+        return dial(self.context.reactor, address, seconds, tls=self.tls)
 
     def _expire(self, request: Forwarded) -> None:
         self._waiting.remove(request)
@@ -205,6 +222,45 @@ class Forwarder:
             name = request.caller.name if request.caller else self.tls.principal
             connection.caller_pair = pair(b"caller", str(name).encode())
         request.ask(connection, timeout_ms)
+        if self._watch is None:
+            self._heard_count, self._silent_checks = connection.parser.finished, 0
+            self._watch = self.context.reactor.callLater(SILENCE_SECONDS, self._check_silence)
+
+    def _check_silence(self) -> None:
+        """Replace a connection that leads nowhere, as it can behind a proxy.
+
+        A leader in a slow call is silent too. So the connection is probed first, and is given up
+        only if it stays silent although the leader answers on a new one.
+        """
+        connection, self._watch = self._connection, None
+        if connection is None or not connection.outstanding:
+            return
+        self._watch = self.context.reactor.callLater(SILENCE_SECONDS, self._check_silence)
+        if connection.parser.finished != self._heard_count:
+            self._heard_count, self._silent_checks = connection.parser.finished, 0
+            return
+        self._silent_checks += 1
+        if self.leader_address not in ("", self._address):
+            self._connection = None
+            connection.discard("it does not answer, and another node leads")
+        elif self._silent_checks == 1:
+            self._is_dead = False
+            connection.call(Leader, PROBE_SECONDS).addErrback(lambda _: None)
+        elif self._is_dead:
+            self._connection = None
+            connection.abandon("the leader does not answer on it")
+        else:
+            tested = self._dials.connect(self._address, SILENCE_SECONDS, self._dial)
+            tested.addCallbacks(self._tested, lambda _: None)
+
+    def _tested(self, connection: ClientConnection) -> None:
+        self._is_dead = True
+        connection.close()
+
+    def leader_changed(self) -> None:
+        """Refuse the requests that still wait for a connection to the former leader."""
+        if self._dialling is not None and self.leader_address not in ("", self._address):
+            self._dialling.cancel()
 
     def close(self) -> None:
         """Close the connection, which fails the requests that are still pending."""
@@ -213,6 +269,10 @@ class Forwarder:
         self._address = ""
         if dialling is not None:
             dialling.cancel()
+        self._dials.close()
+        if self._watch is not None:
+            self._watch.cancel()
+            self._watch = None
         if connection is not None:
             connection.close()
 

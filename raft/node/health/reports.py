@@ -187,6 +187,9 @@ class Reports:
         server = self.context.server
         if not self.network.is_connected(id):
             return id == server.id
+        if isinstance(server.state, Leader) and self.network.is_silent(id):
+            # Its reports may arrive although it receives nothing.
+            return False
         if id in self._heard and self.ticks - self._heard[id][0] < MISSED:
             return True
         if isinstance(server.state, Leader) and id in server.state.progress:

@@ -72,6 +72,8 @@ class Connections:
         log lacks, and the log cannot advance until the leader gets replies. A node that was moved
         only by a membership change still announces its old address, while one whose file was edited
         is at an address that the log does not have yet.
+
+        This also replaces the connections on which a peer answers nothing.
         """
         now = self.context.clock()
         if self._unreached_since:
@@ -79,10 +81,12 @@ class Connections:
         if now < self._check_at:
             return
         self._check_at = now + DETOUR_SECONDS / 4
+        self.network.renew_silent(now)
         turned = False
         for id, address in (self.addresses or self.foreign_nodes).items():
             if id == self.context.id or self.network.is_connected(id):
-                self._unreached_since.pop(id, None)
+                if self._unreached_since.pop(id, None) is not None:
+                    turned |= self._keep_reached(id, address)
                 continue
             since = self._unreached_since.setdefault(id, now)
             said = self.said.get(id, address)
@@ -94,6 +98,18 @@ class Connections:
             turned = True
         if turned:
             self._dial()
+
+    def _keep_reached(self, id: str, logged: str) -> bool:
+        """Stay with the address that has worked, and return whether it is not the last one tried.
+
+        A slow attempt can succeed after the other address has had its turn.
+        """
+        reached, tried = self.network.address_of(id), self._detour.get(id, logged)
+        if reached == logged:
+            self._detour.pop(id, None)
+        elif reached == self.said.get(id):
+            self._detour[id] = reached
+        return self._detour.get(id, logged) != tried
 
     def client_address(self, id: str) -> str:
         """Return the client address of member `id`, or "" if it is not known.

@@ -29,6 +29,7 @@ from raft.tools.bench.loaded import TIMEOUT_SECONDS, Loaded, Statuses
 from raft.tools.bench.plan import START_SECONDS, Running, Task
 from raft.transport.endpoints import require_private
 
+DIRECT_SECONDS = 2.0
 FIND_SECONDS = 5.0
 """How long to wait for the cluster to report a leader."""
 REMOVAL_ROUNDS = 3
@@ -54,6 +55,8 @@ class ExistingCluster(Loaded):
     _members: dict[str, str] = field(init=False, factory=dict)
     """The client address of each member, by id."""
     _written: set[str] = field(init=False, factory=set)
+    _forwarders: Sequence[str] = field(init=False, default=())
+    """The given addresses, if the leader can be reached only through them."""
 
     @property
     def directory(self) -> Path:
@@ -63,12 +66,12 @@ class ExistingCluster(Loaded):
     @property
     def addresses(self) -> Sequence[str]:
         """The client addresses of the nodes."""
-        return [each for each in self._members.values() if each]
+        return self._forwarders or [each for each in self._members.values() if each]
 
     @property
     def leader_address(self) -> str:
-        """The client address of the leader."""
-        return self._members[self.leader]
+        """The client address of the leader, or of a node that forwards to it."""
+        return self._forwarders[0] if self._forwarders else self._members[self.leader]
 
     @property
     def _running(self) -> Running:
@@ -103,6 +106,11 @@ class ExistingCluster(Loaded):
         listed: Any = status["members"]
         self._members |= {each["id"]: each["client_address"] for each in listed}
         self.nodes = sum(1 for each in listed if each["voter"])
+        if status.get("forward"):
+            try:
+                await client.status(self.leader_address, DIRECT_SECONDS)
+            except RaftError:
+                self._forwarders = running.addresses
 
     async def _find_leader(self, client: RaftClient) -> None:
         """Look up the current leader, because some workloads do not follow redirects."""

@@ -111,6 +111,7 @@ async def _connect(
         raise defer.CancelledError from error
     except Exception as error:
         raise cannot_connect(address, error) from error
+    connected_at = reactor.seconds()
     try:
         connection.handshake = await perform_handshake(
             connection, cluster_id, timeout_seconds, pairs, early
@@ -121,6 +122,7 @@ async def _connect(
             raise handshake_failed(address, error, session is not None) from None
         raise
     connection.has_handshake = True
+    connection.handshake_seconds = reactor.seconds() - connected_at
     return connection
 
 

@@ -8,6 +8,8 @@ import socket
 
 from raft.errors import NotAppended, PeerRefused, RaftError, cause_of
 
+NO_NODE = "if a proxy listens there, the node behind it may be down"
+HUNG_UP = f"it hung up during the TLS handshake; {NO_NODE}. Otherwise, does that port speak TLS?"
 _LOST = "the connection to the node was lost"
 
 
@@ -32,10 +34,13 @@ def handshake_failed(address: str, error: NotAppended | PeerRefused, has_tls: bo
     if isinstance(error, PeerRefused):
         return PeerRefused(plain_address(address), *error.args)
     cause = cause_of(error).removeprefix(f"{_LOST}: ")
+    hint = "does it use TLS" if has_tls else "does it require TLS"
     if cause == _LOST:
-        cause = "it closed the connection during the handshake"
-    if ";" not in cause:
-        hint = "does it use TLS" if has_tls else "does it require TLS"
+        cause = (
+            f"it closed the connection during the handshake; {NO_NODE}. Otherwise, is this the "
+            f"client port, and {hint}?"
+        )
+    elif ";" not in cause:
         cause += f"; is this the client port, and {hint}?"
     return cannot_connect(address, cause)
 
@@ -53,6 +58,8 @@ def network_cause(cause: BaseException | str) -> str:
         return "the host name does not resolve"
     if isinstance(cause, TimeoutError) or type(cause).__name__ == "TimeoutError":
         return "timed out"
+    if type(cause).__name__ in ("SSLEOFError", "SSLZeroReturnError", "SSLSyscallError"):
+        return "the other side closed the connection"
     # In the exceptions of `ssl`, `errno` is an OpenSSL code and not an OS error number.
     number = getattr(cause, "errno" if type(cause).__module__ == "builtins" else "osError", None)
     if isinstance(number, int) and number in errno.errorcode:

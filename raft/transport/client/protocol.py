@@ -115,6 +115,8 @@ class ClientConnection(BoxConnection):
     rests = True
     caller_pair = b""
     """The encoded `caller` key that is added to each box, if the connection forwards requests."""
+    handshake_seconds = 0.0
+    """How long the handshake took, with that of TLS. It is a measure of the node's distance."""
     gathers = False
     """True while the caller queues several requests and will call `flush` itself."""
 

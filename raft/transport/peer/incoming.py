@@ -27,6 +27,7 @@ from raft.transport.handshake import (
 )
 from raft.transport.peer.fast_path import lone_message
 from raft.transport.peer.interfaces import IHandshakePolicy, IPeerEvents
+from raft.transport.peer.silence import ANSWERS
 from raft.transport.rejections import (
     Rejection,
     RejectionKind,
@@ -111,6 +112,7 @@ class Incoming(BoxConnection):
     Attributes:
         speaker: the peer's id after the handshake, and empty before.
         handshake: the peer's handshake, once it has been accepted.
+        has_answered: set by each answer to a request; its reader resets it.
         keepalive_received: called with the peer's id at each of its keepalives.
     """
 
@@ -121,6 +123,7 @@ class Incoming(BoxConnection):
         super().__init__(BoxParser(HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS), counters)
         self.handshake: Handshake | None = None
         self.keepalive_received: Callable[[str], object] = lambda _sender: None
+        self.has_answered = False
         self._hooks = hooks
         self._receive = hooks.events.receive
         self._receive_alone = hooks.events.receive_alone
@@ -133,6 +136,7 @@ class Incoming(BoxConnection):
         """Deliver a single steady-state message on the fast path; parse anything else normally."""
         is_plain = self.has_handshake and self.parser.is_between_boxes and not self._reads_much
         if is_plain and (parsed := lone_message(data)):
+            self.has_answered |= type(parsed[0]) in ANSWERS
             self._receive_alone(self.speaker, *parsed, None)
         else:
             super().dataReceived(data)
@@ -164,6 +168,7 @@ class Incoming(BoxConnection):
             return
         before = self._assembly.take(box) if b"fragment_bytes" in box else b""
         message, records, chunk = wire.decode(box, before)
+        self.has_answered |= type(message) in ANSWERS
         if type(message) is KeepAlive:
             self.keepalive_received(self.speaker)
         self._receive(self.speaker, message, records, chunk)

@@ -10,10 +10,9 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import Any
 
-from attrs import frozen
+from attrs import evolve, frozen
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
 from twisted.internet.interfaces import IListeningPort
 from twisted.internet.protocol import Factory
@@ -25,7 +24,9 @@ from raft.transport.endpoints import parse_dial, server_endpoint
 from raft.transport.handshake import Handshake, Identity, rejection_reason
 from raft.transport.peer.incoming import LARGEST_CHUNK_BYTES, Incoming, IncomingHooks
 from raft.transport.peer.interfaces import IHandshakePolicy, IPeerEvents
-from raft.transport.peer.outgoing import Outgoing, PeerLink, RedialBackoff
+from raft.transport.peer.link import LinkHooks, PeerLink, RedialBackoff
+from raft.transport.peer.outgoing import Outgoing
+from raft.transport.peer.silence import REQUESTS
 from raft.transport.peer.stalled_writes import StalledWrites
 from raft.transport.rejections import (
     PeerRefusal,
@@ -45,9 +46,10 @@ class PeerLimits:
     Attributes:
         message_bytes: the maximum size of the records of one AppendEntries, over all its fragments.
         queue_bytes: the most bytes that may wait for one peer before messages to it are dropped.
-        connect_seconds: how long a connect may take, including name resolution.
-        handshake_seconds: how long the handshake may take, on either side. A peer may lose power
-            between the request and its response.
+        connect_seconds: the shortest time limit of an attempt to connect, with its name lookup and
+            its handshake.
+        handshake_seconds: how long an accepted connection may take to send its handshake. After
+            this time, a dialling node starts another attempt beside one that is not complete.
         box_seconds: how long one box may take to arrive.
         stall_seconds: a connection is closed if the peer reads nothing for this long.
         unacknowledged_seconds: a connection is closed if the peer's host sends no TCP
@@ -151,21 +153,26 @@ class PeerNetwork:
         for address in wanted.values():
             parse_dial(address)
         for peer, link in list(self._links.items()):
-            if wanted.get(peer) != link.address:
+            if (moved := wanted.get(peer)) == link.address:
+                continue
+            if moved is not None and (link.connection is None or link.reached_at == moved):
+                link.move(moved)
+            else:
                 self._drop(peer)
+        limits = self.limits
+        hooks = LinkHooks(
+            self._reactor,
+            self._open_connection,
+            self._check_down,
+            limits.handshake_seconds,
+            limits.connect_seconds,
+            self.counters.log,
+            self._tls,
+        )
         for peer, address in wanted.items():
             if peer not in self._links and not self._stopped:
-                self._links[peer] = link = PeerLink(
-                    self._reactor,
-                    peer,
-                    address,
-                    self._open_connection,
-                    self.limits.connect_seconds,
-                    RedialBackoff(self._rng, most_seconds=self.limits.redial_seconds),
-                    self.counters.log,
-                    self._tls,
-                )
-                link.refused = partial(self._check_down, peer)
+                backoff = RedialBackoff(self._rng, most_seconds=limits.redial_seconds)
+                self._links[peer] = link = PeerLink(hooks, peer, address, backoff)
                 link.start()
 
     def _drop(self, peer: str) -> None:
@@ -200,9 +207,10 @@ class PeerNetwork:
                 f"cannot send a snapshot chunk of {len(chunk.chunk)} bytes: the limit is "
                 f"{LARGEST_CHUNK_BYTES}"
             )
-        if connection is None or not connection.send(message, records, chunk):
+        if link is None or connection is None or not connection.send(message, records, chunk):
             self.counters.dropped += 1
             return False
+        link.silence.has_asked |= type(message) in REQUESTS
         if not self.gathers:
             self._flush_soon()
         self._dirty[peer] = connection
@@ -261,6 +269,29 @@ class PeerNetwork:
         link = self._links.get(peer)
         return link is not None and link.ready is not None
 
+    def is_silent(self, peer: str) -> bool:
+        """Return whether `peer` has answered none of this node's requests for several seconds."""
+        link = self._links.get(peer)
+        if link is None or not link.silence.is_lasting:
+            return False
+        return not any(each.has_answered and each.speaker == peer for each in self._incoming)
+
+    def renew_silent(self, now: float) -> None:
+        """Give each peer that answers nothing a new connection. Call it about once per second."""
+        answered = set()
+        for each in self._incoming:
+            if each.has_answered:
+                each.has_answered = False
+                answered.add(each.speaker)
+        for peer, link in self._links.items():
+            if peer in answered or link.connection is not None:
+                link.check_silence(peer in answered, now)
+
+    def address_of(self, peer: str) -> str:
+        """Return the address at which `peer` is connected, or "" if it is not connected."""
+        link = self._links.get(peer)
+        return link.reached_at if link is not None and link.ready is not None else ""
+
     def handshake_of(self, peer: str) -> Handshake | None:
         """Return the handshake response of `peer`, or None if it is not connected."""
         link = self._links.get(peer)
@@ -284,7 +315,7 @@ class PeerNetwork:
     def _open_connection(self, link: PeerLink) -> Outgoing:
         connection = Outgoing(
             link.peer,
-            self._current_identity,
+            lambda: evolve(self._current_identity(), unanswered=link.is_renewing),
             self._handshakes.rejection,
             lambda: self._outgoing_opened(connection),
             lambda: self._outgoing_handshake_received(link, connection),
@@ -305,12 +336,12 @@ class PeerNetwork:
             return
         connection.give_up_unacknowledged(self.limits.unacknowledged_seconds)
         self.counters.connected += 1
-        link.handshake_received()
+        link.handshake_received(connection)
         self.counters.log.info(
             "Connected to node {peer} at {address}",
             link.peer,
             peer=link.peer,
-            address=link.address,
+            address=link.reached_at,
         )
         self._events.connected(link.peer)
 
@@ -387,8 +418,12 @@ class PeerNetwork:
         # Messages on a connection that its sender has abandoned must not mix with the new ones.
         for other in list(self._incoming):
             if other is not connection and other.speaker == connection.speaker:
-                other.finish("the same node has connected again")
-                other._abort()
+                other.discard("the same node has connected again")
+        if (link := self._links.get(connection.speaker)) is not None:
+            link.silence.excuse()
+            # The peer cannot know whether its requests or this node's answers were lost.
+            if connection.handshake is not None and connection.handshake.unanswered:
+                link.renew()
         # A node that dials is up, so skip the backoff. This makes a cluster start faster.
         self._hurry(connection.speaker)
 
@@ -459,7 +494,9 @@ class PeerNetwork:
             for seconds in (limits.handshake_seconds, limits.box_seconds, limits.stall_seconds)
         )
         for connection in [*self._incoming, *self._outgoing]:
-            connection.tick(handshake, box, stall)
+            # A link limits its own attempts.
+            if connection.has_handshake or connection in self._incoming:
+                connection.tick(handshake, box, stall)
         return any(each.needs_ticks for each in (*self._incoming, *self._outgoing))
 
     def stop(self) -> Deferred[None]:

@@ -1,4 +1,4 @@
-"""Outgoing peer connections: their send queues, and redialling with backoff.
+"""Outgoing peer connections: their handshake and their send queues.
 
 Records that are too large for one box are split into fragments. Fragments and snapshot chunks are
 bulk data, which is written one box at a time as the transport drains. All other messages overtake
@@ -9,23 +9,17 @@ entry before those records, which is equally valid and which the follower has.
 
 from __future__ import annotations
 
-import math
-import random
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from attrs import define, evolve
 from OpenSSL import SSL
-from twisted.internet import defer, error, tcp
-from twisted.internet.address import IPv4Address, IPv6Address
-from twisted.internet.defer import Deferred
-from twisted.internet.protocol import Factory, connectionDone
+from twisted.internet import tcp
+from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 
 from raft.core.messages import AppendEntries, AppendEntriesResult, KeepAlive, Message
-from raft.errors import BadConfiguration
-from raft.runtime.rate_limited_log import RateLimitedLog
 from raft.runtime.twisted_internals import can_send_buffered, send_buffered
 from raft.transport import wire
 from raft.transport.boxes import (
@@ -36,7 +30,6 @@ from raft.transport.boxes import (
     BoxParser,
 )
 from raft.transport.connection import BoxConnection, Counters
-from raft.transport.endpoints import client_endpoint, parse_dial, quoted
 from raft.transport.handshake import (
     Handshake,
     Identity,
@@ -47,11 +40,9 @@ from raft.transport.handshake import (
 from raft.transport.rejections import (
     PeerRefusal,
     Rejection,
-    RejectionKind,
     read_refusal,
     reports_outlived,
 )
-from raft.transport.tls.node_side import NodeTls
 
 FRAGMENT_BYTES: Final = 256 << 10
 """The size of a fragment of large records. A heartbeat may be delayed by one fragment."""
@@ -92,7 +83,7 @@ class Outgoing(BoxConnection):
         handshake_received: Callable[[], object],
         counters: Counters,
         queue_bytes: int,
-        outlived: Callable[[], object] = lambda: None,
+        outlived: Callable[[], object],
     ) -> None:
         """Prepare to send a handshake with `identity()` once connected.
 
@@ -284,191 +275,3 @@ class Outgoing(BoxConnection):
         self._chunks.clear()
         self._bulk_bytes = 0
         super().connectionLost(reason)
-
-
-PROBES: Final = 3
-"""How many dials follow a lost connection without a backoff, to find out whether the peer is down.
-
-One is not enough: a dying process may close its connections before its listening socket.
-"""
-PROBE_INTERVAL_SECONDS: Final = 0.5
-"""A peer that closes each connection after its handshake is probed only this often."""
-
-
-@define
-class RedialBackoff:
-    """Exponential backoff between dials, with jitter and an upper limit."""
-
-    rng: random.Random
-    first_seconds: float = 0.05
-    most_seconds: float = 1.0
-    failures: int = 0
-
-    def next(self) -> float:
-        """Count a failure, and return the delay in seconds before the next dial."""
-        wait = min(self.most_seconds, self.first_seconds * 1.7 ** min(self.failures, 16))
-        self.failures += 1
-        return wait * self.rng.uniform(0.5, 1.0)
-
-
-class PeerLink:
-    """Keeps a connection open to one peer at one address, and redials until it is stopped.
-
-    Attributes:
-        refusal: why either side refused the last connection, or None.
-        is_port_closed: whether the peer's host has refused the last dial.
-        refused: is called when that becomes true.
-    """
-
-    def __init__(
-        self,
-        reactor: Any,
-        peer: str,
-        address: str,
-        open_connection: Callable[[PeerLink], Outgoing],
-        connect_seconds: float,
-        backoff: RedialBackoff,
-        log: RateLimitedLog,
-        tls: NodeTls | None = None,
-    ) -> None:
-        """Dial nothing before `start`; `open_connection` makes the protocol of each dial."""
-        self.peer = peer
-        self.address = address
-        self.connection: Outgoing | None = None
-        self._reactor = reactor
-        self._open_connection = open_connection
-        self._connect_seconds = connect_seconds
-        self._backoff = backoff
-        self._log = log
-        self._tls = tls
-        self._was_hung_up = False
-        self._attempt: Deferred[Any] | None = None
-        self._retry: Any = None
-        self._stopped = False
-        self._logged_reason = ""
-        self.refusal: PeerRefusal | None = None
-        self.is_port_closed = False
-        self.refused: Callable[[], object] = bool
-        self._reached = address
-        """The address of the last connection, with the host's name resolved."""
-        self._probes_left = 0
-        self._probed_at = -math.inf
-
-    @property
-    def ready(self) -> Outgoing | None:
-        """The connection, if messages can be sent over it."""
-        connection = self.connection
-        if connection is not None and connection.has_handshake and connection.is_open:
-            return connection
-        return None
-
-    def start(self) -> None:
-        """Dial the peer once, unless the link is stopped. A failure schedules the next dial.
-
-        The host name is resolved each time, except in the quick redials after a lost connection,
-        which use the IP address that was last reached.
-        """
-        self._retry = None
-        if self._stopped:
-            return
-        connection = self._open_connection(self)
-        connection.closed.addCallback(self._lost, connection)
-        try:
-            address = self._reached if self._probes_left else self.address
-            endpoint = client_endpoint(self._reactor, address, self._connect_seconds)
-            self._secure(connection)
-        except BadConfiguration as wrong:
-            self._redial_later(str(wrong))
-            return
-        factory = Factory.forProtocol(lambda: connection)
-        factory.noisy = False
-        self.connection = connection
-        attempt = self._attempt = endpoint.connect(factory)
-        # The endpoint's own time limit does not cover the resolution of the name.
-        attempt.addTimeout(self._connect_seconds, self._reactor)
-        attempt.addCallbacks(self._connected, self._failed)
-
-    def _secure(self, connection: Outgoing) -> None:
-        """Set up TLS. With `allow_plaintext`, try plaintext once after the peer hung up on TLS."""
-        was_hung_up, self._was_hung_up = self._was_hung_up, False
-        tls, address = self._tls, parse_dial(self.address)
-        if tls is None or address.kind == "unix" or (was_hung_up and tls.allow_plaintext):
-            return
-        if address.kind not in ("tcp", "tcp6"):
-            raise BadConfiguration("with [tls], a peer address must be HOST:PORT or unix:PATH")
-        connection.tls = tls.session_to(address.host, self.peer)
-
-    def handshake_received(self) -> None:
-        """Reset the backoff and clear `refusal`, because a handshake has succeeded."""
-        self._backoff.failures = self._probes_left = 0
-        self._logged_reason, self.refusal = "", None
-
-    def hurry(self) -> None:
-        """Skip the remaining backoff and dial now, because the peer is known to be up.
-
-        It does nothing while a dial is in progress or the peer is connected.
-        """
-        if self._retry is not None:
-            self._retry.cancel()
-            self.start()
-
-    def _connected(self, connection: Outgoing) -> None:
-        self._attempt, self.is_port_closed = None, False
-        peer = connection.transport.getPeer() if connection.transport is not None else None
-        if isinstance(peer, IPv4Address | IPv6Address) and parse_dial(self.address).kind == "tcp":
-            self._reached = f"tcp:host={quoted(peer.host)}:port={peer.port}"
-
-    def _failed(self, failure: Failure) -> None:
-        self._attempt = self.connection = None
-        self.refusal = None
-        if not self._stopped:
-            failure.trap(Exception)
-            was_closed = self.is_port_closed
-            self.is_port_closed = bool(failure.check(error.ConnectionRefusedError))
-            self._probes_left = 0
-            if self.is_port_closed and not was_closed:
-                self.refused()
-            if failure.check(defer.TimeoutError, defer.CancelledError):
-                self._redial_later(f"no connection within {self._connect_seconds} s")
-            else:
-                self._redial_later(failure.getErrorMessage())
-
-    def _lost(self, text: str, connection: Outgoing) -> str:
-        if self.connection is connection:
-            self.connection = None
-            self._was_hung_up = connection.tls is not None and connection.tls.was_hung_up
-            self.refusal = connection.refusal
-            if self.refusal is None and connection.tls and connection.tls.refusal:
-                self.refusal = PeerRefusal(Rejection(RejectionKind.TLS, text), is_by_peer=None)
-            now = self._reactor.seconds()
-            if connection.has_handshake and now - self._probed_at >= PROBE_INTERVAL_SECONDS:
-                self._probes_left, self._probed_at = PROBES, now
-            elif self._probes_left:
-                self._probes_left = 0 if self.refusal else self._probes_left - 1
-            self._redial_later(text)
-        return text
-
-    def _redial_later(self, reason: str) -> None:
-        if self._stopped:
-            return
-        wait = (PROBES - self._probes_left) * 0.002 if self._probes_left else self._backoff.next()
-        # Log a repeated failure once, and not for each attempt.
-        if reason != self._logged_reason:
-            self._logged_reason = reason
-            self._log.info(
-                "No connection to node {peer} at {address} ({reason}); trying again",
-                self.peer,
-                peer=self.peer,
-                address=self.address,
-                reason=reason,
-            )
-        self._retry = self._reactor.callLater(wait, self.start)
-
-    def stop(self) -> None:
-        """Dial no more; the caller closes the connection."""
-        self._stopped = True
-        if self._retry is not None:
-            self._retry.cancel()
-            self._retry = None
-        if self._attempt is not None:
-            self._attempt.cancel()

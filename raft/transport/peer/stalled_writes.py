@@ -7,7 +7,8 @@ from collections.abc import Mapping
 from attrs import Factory, define
 
 from raft.core.messages import Message
-from raft.transport.peer.outgoing import Outgoing, PeerLink
+from raft.transport.peer.link import PeerLink
+from raft.transport.peer.outgoing import Outgoing
 
 
 @define(eq=False)

@@ -11,15 +11,17 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from attrs import frozen
-from twisted.internet.defer import maybeDeferred
+from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
 from raft.errors import BadCommand, RaftError, Refused
 from raft.interfaces import PLAIN_TERMS, IWaitService, ReadTerms, Stated
+from raft.internal_interfaces import IRelayService
 from raft.numbering import SessionCall
 from raft.runtime.defaults import REQUEST_TIMEOUT_SECONDS
 from raft.transport import commands
@@ -292,22 +294,27 @@ class ClientServer(ThrottledConnection):
     def _dispatch_declared(self, ask: bytes, box: Box, request: type[Question]) -> None:
         self._began(0)
         asked = maybeDeferred(self._respond, request, box)
-        asked.addCallback(self._answer_declared, request, ask)
+        asked.addCallback(
+            lambda pairs: self._answer(encode_box([(b"_answer", ask), *pairs.items()]))
+        )
         asked.addErrback(self._fail_declared, ask, box)
         asked.addBoth(lambda _: self._ended(0))
 
-    def _respond(self, request: type[Question], box: Box) -> Any:
+    def _respond(self, request: type[Question], box: Box) -> Deferred[Box]:
         try:
             arguments = request.parseArguments(amp.AmpBox(box), None)  # type: ignore[no-untyped-call]
             timeout_seconds = self._timeout_seconds(box)
         except (KeyError, ValueError, TypeError) as error:
             # AMP's Boolean raises TypeError for what is neither True nor False.
             raise BadCommand(f"{request.__name__}: {error}") from error
-        return request.ask(self._service, arguments, timeout_seconds)
-
-    def _answer_declared(self, answer: Any, request: type[Question], ask: bytes) -> None:
-        box = request.makeResponse(request.response_of(answer), None)  # type: ignore[no-untyped-call]
-        self._answer(encode_box([(b"_answer", ask), *box.items()]))
+        if IRelayService.providedBy(self._service):
+            relayed: Deferred[Box] | None = self._service.relay(request, box, timeout_seconds)
+            if relayed is not None:
+                return relayed
+        answered: Deferred[Any] = maybeDeferred(
+            request.ask, self._service, arguments, timeout_seconds
+        )
+        return answered.addCallback(partial(_response_box, request))
 
     def _fail_declared(self, failure: Failure, ask: bytes, box: Box) -> None:
         if failure.check(RaftError):
@@ -424,6 +431,11 @@ class ClientServer(ThrottledConnection):
         if self._held_reads:
             self._turns.wait(self)
         self.regulate()
+
+
+def _response_box(request: type[Question], answer: object) -> Box:
+    box: Box = request.makeResponse(request.response_of(answer), None)  # type: ignore[no-untyped-call]
+    return box
 
 
 def _terms(box: Box) -> tuple[ReadTerms, bool]:

@@ -9,7 +9,6 @@ from OpenSSL import SSL
 
 from raft.security.certificates import CertificateFacts, moment
 
-HUNG_UP: Final = "it hung up during the TLS handshake; does that port speak TLS?"
 PLAINTEXT: Final = (
     "the connection is plaintext, but this port requires TLS; connect with a certificate"
 )

@@ -21,7 +21,8 @@ from zope.interface import implementer
 
 from raft.runtime.twisted_internals import is_aborting
 from raft.security.certificates import CertificateFacts
-from raft.transport.tls.causes import HUNG_UP, alert_cause, verification_cause
+from raft.transport.client.failures import HUNG_UP
+from raft.transport.tls.causes import alert_cause, verification_cause
 from raft.transport.tls.handshakes import HandshakeTurns
 
 FIRST_BYTE: Final = b"\x16"

@@ -105,7 +105,8 @@ def test_finalize_goes_on_if_a_busy_node_does_not_name_the_leader_in_time():
         """Stands for the links of a client, and for its only link."""
 
         address = server = "127.0.0.1:1"
-        kept = None
+        kept, relays, handshake_seconds = None, False, 0.0
+        seconds, has_arrived = float, bool
 
         def __init__(self):
             self.requests = []

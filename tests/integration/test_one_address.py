@@ -1,0 +1,202 @@
+"""Operators and programs that reach the cluster at one address, or over a slow path."""
+
+import contextlib
+import json
+import os
+import shutil
+import socket
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from raft.blocking import BlockingClient
+from raft.cli import main
+from raft.errors import NotAppended, Timeout
+
+pytestmark = [pytest.mark.integration, pytest.mark.deadline(240)]
+
+FIREWALL = """
+import socket
+
+def redirected(name):
+    connect = getattr(socket.socket, name)
+    def call(self, address):
+        return connect(self, ("127.0.0.1", {silent}) if address[1] in {ports} else address)
+    setattr(socket.socket, name, call)
+
+redirected("connect")
+redirected("connect_ex")
+"""
+
+
+def port_of(address):
+    return int(address.rpartition(":")[2])
+
+
+@pytest.fixture
+def silent_port():
+    with socket.create_server(("127.0.0.1", 0), backlog=1024) as listener:
+        yield listener.getsockname()[1]
+
+
+@pytest.fixture
+def firewalled(tmp_path, silent_port):
+    """Return a function that makes a `raft` command whose dials to some addresses get no answer."""
+
+    def make(addresses, *options):
+        ports = {port_of(each) for each in addresses}
+        (tmp_path / "sitecustomize.py").write_text(FIREWALL.format(silent=silent_port, ports=ports))
+        paths = os.pathsep.join([str(tmp_path), os.environ["PYTHONPATH"]])
+
+        def raft(*words, code=0, after=()):
+            command = [sys.executable, "-c", "from raft.cli.main import main; main()"]
+            ended = subprocess.run(
+                [*command, *map(str, (*words, *options, *after))],
+                env=os.environ | {"PYTHONPATH": paths},
+                capture_output=True,
+                text=True,
+                timeout=120,
+            )
+            assert ended.returncode == code, ended.stdout + ended.stderr
+            return ended.stderr if code else json.JSONDecoder().raw_decode(ended.stdout or "null")[0]
+
+        return raft
+
+    return make
+
+
+def test_every_command_works_through_one_follower(make_cluster, firewalled, tmp_path):
+    cluster = make_cluster(tls=True, settings={"forward": True, "election_timeout": 1.0})
+    cluster.start_processes()
+    admin = cluster.credentials("admin")
+    with BlockingClient(cluster.addresses, tls=admin) as client:
+        client.write(["set", "ready", 1], 60)
+        leader, _ = client.leader()
+    entry, other = (id for id in cluster.nodes if id != leader)
+    closed = [cluster.node(id).address for id in (leader, other)]
+    at = "-e", cluster.node(entry).address, "--json", "--certificate", admin.certificate
+    raft, consent = firewalled(closed, *at), ("--yes", "--cluster", "demo")
+    as_writer = "--certificate", cluster.credentials("writer").certificate
+
+    assert raft("kv", "get", "k", code=1) is not None
+    raft("kv", "set", "k", 1)
+    raft("write", '["set", "j", 2]')
+    assert raft("read", '["get", "j"]') == 2
+    assert raft("status")["problems"] == []
+    assert [each["error"] for each in raft("version")["nodes"]] == [""] * 3
+    assert raft("member", "list")["leader"] == leader
+    assert all(each["snapshot_index"] for each in raft("snapshot")["nodes"])
+    raft("bench", "W1", "--runs", 1, "--seconds", 0.2)
+    raft("backup", tmp_path / "saved")
+    raft("kv", "set", "k", 3)
+    raft("restore", tmp_path / "saved", "--replace", *consent)
+    assert raft("kv", "get", "k") == 1
+    raft("upgrade", "finalize", *consent)
+    assert "needs the role admin; writer/" in raft("transfer", other, code=1, after=as_writer)
+    assert raft("transfer", other)["leader"] == other
+    assert "--hold" in raft("skip", 3, *consent, code=1)
+    raft("member", "remove", leader, *consent)
+    assert len(raft("member", "list")["members"]) == 2
+
+
+@pytest.mark.skipif(not shutil.which("haproxy"), reason="needs HAProxy")
+def test_behind_haproxy_a_killed_leader_costs_no_write(make_cluster, firewalled, tmp_path):
+    cluster = make_cluster(settings={"forward": True})
+    cluster.start_processes()
+    with contextlib.ExitStack() as stack:
+        listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        servers = "".join(
+            f"  server {id} 127.0.0.1:{port_of(node.address)}\n"
+            for id, node in cluster.nodes.items()
+        )
+        Path(tmp_path, "haproxy.cfg").write_text(
+            f"global\n  maxconn 200\nlisten raft\n  mode tcp\n  bind fd@{listener.fileno()}\n"
+            f"  timeout connect 1s\n  timeout client 1m\n  timeout server 1m\n"
+            f"  retries 0\n{servers}"
+        )
+        haproxy = subprocess.Popen(
+            ["haproxy", "-db", "-f", tmp_path / "haproxy.cfg"], pass_fds=[listener.fileno()]
+        )
+        stack.callback(haproxy.wait)
+        stack.callback(haproxy.kill)
+        address = f"127.0.0.1:{listener.getsockname()[1]}"
+        raft = firewalled(cluster.addresses, "-e", address, "--json")
+        client = stack.enter_context(BlockingClient(address, timeout_seconds=30))
+
+        client.write(["set", "ready", 1], 60)
+        leader = raft("member", "list")["leader"]
+        for number in range(1, 41):
+            if number == 20:
+                cluster.kill(leader)
+            assert client.write(["append", "numbers", number]) == number
+        for _ in cluster.nodes:
+            assert raft("read", '["get", "numbers"]') == list(range(1, 41))
+            assert [each["node"] for each in raft("status")["problems"]] == [leader]
+        raft("backup", tmp_path / "saved")
+
+
+@contextlib.contextmanager
+def slow_path(address, seconds):
+    """Yield an address whose new connections reach `address` after `seconds`."""
+    sockets, threads = [], []
+
+    def pump(source, target, delay):
+        time.sleep(delay)
+        with contextlib.suppress(OSError):
+            while content := source.recv(65536):
+                target.sendall(content)
+
+    def accept():
+        with contextlib.suppress(OSError):
+            while True:
+                sockets.append(near := listener.accept()[0])
+                sockets.append(far := socket.create_connection(("127.0.0.1", port_of(address))))
+                for arguments in ((near, far, seconds), (far, near, 0)):
+                    threads.append(threading.Thread(target=pump, args=arguments))
+                    threads[-1].start()
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as pool:
+        accepting = pool.submit(accept)
+        try:
+            yield f"127.0.0.1:{listener.getsockname()[1]}"
+        finally:
+            listener.shutdown(socket.SHUT_RDWR)
+            accepting.result()
+            for each in sockets:
+                with contextlib.suppress(OSError):
+                    each.shutdown(socket.SHUT_RDWR)
+            for thread in threads:
+                thread.join()
+            for each in sockets:
+                each.close()
+
+
+def test_a_blocking_client_keeps_a_connection_that_arrives_late(shared, silent_port):
+    with slow_path(shared.addresses[0], 0.5) as far:
+        addresses = [far, f"127.0.0.1:{silent_port}"]
+        with BlockingClient(addresses, connect_timeout_seconds=0.1) as client:
+            assert client.status(timeout=30)["id"] == "node1"
+
+
+def test_a_longer_timeout_waits_for_a_distant_node(shared, capsys):
+    with slow_path(shared.addresses[0], 1.5) as far:
+        assert main.run(["version", "-e", far, "-t", "30", "--json"]) == 0
+    assert [each["error"] for each in json.loads(capsys.readouterr().out)["nodes"]] == [""] * 3
+
+
+@pytest.mark.parametrize("has_tls", [False, True])
+def test_a_port_that_accepts_and_closes_may_be_a_proxy(make_cluster, has_tls):
+    tls = make_cluster(size=1, tls=True).credentials("admin") if has_tls else None
+    with socket.create_server(("127.0.0.1", 0)) as proxy, ThreadPoolExecutor(1) as pool:
+        address = f"127.0.0.1:{proxy.getsockname()[1]}"
+        with BlockingClient(address, tls=tls) as client:
+            asking = pool.submit(client.status, address, 30)
+            with proxy.accept()[0] as connection:
+                connection.recv(65536)
+            assert isinstance(asking.exception(), NotAppended | Timeout)
+    assert "the node behind it may be down" in str(asking.exception())
