@@ -99,7 +99,9 @@ def test_every_command_works_through_one_follower(make_cluster, firewalled, tmp_
     raft("upgrade", "finalize", *consent)
     assert "needs the role admin; writer/" in raft("transfer", other, code=1, after=as_writer)
     assert raft("transfer", other)["leader"] == other
-    assert "--hold" in raft("skip", 3, *consent, code=1)
+    with BlockingClient(cluster.addresses, tls=admin) as client:
+        index = client.write_indexed(["set", "k", 4]).index
+    assert "--hold" in raft("skip", index, *consent, code=1)
     raft("member", "remove", leader, *consent)
     assert len(raft("member", "list")["members"]) == 2
 
