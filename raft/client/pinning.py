@@ -81,7 +81,7 @@ class FirstRequests:
 
     def _dial(self, address: str, seconds: float) -> Deferred[ClientConnection]:
         def ask(connection: ClientConnection) -> None:
-            connection.early[commands.Leader] = connection.call(commands.Leader, seconds)
+            connection.keep_early(commands.Leader, connection.call(commands.Leader, seconds))
             if self.session_keeper is not None:
                 self.session_keeper.ask_early(connection)
 

@@ -134,11 +134,11 @@ class SessionKeeper:
     def ask_early(self, connection: ClientConnection) -> None:
         """Pipeline a session request with the handshake, if one is needed; see `take_early`."""
         if self.queue.client_session is None and self.queue.wanted and not self._asked:
-            connection.early[commands.OpenSession] = self._send_request(connection)
+            connection.keep_early(commands.OpenSession, self._send_request(connection))
 
     def take_early(self, link: NodeLink) -> None:
         """Adopt the request of `ask_early`, now that the handshake has shown the right cluster."""
-        asked = link.connection.early.pop(commands.OpenSession, None)
+        asked = link.connection.take_early(commands.OpenSession)
         if asked is not None and self.queue.client_session is None:
             self._await(link, asked)
         elif asked is not None:

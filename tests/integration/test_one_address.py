@@ -63,7 +63,9 @@ def firewalled(tmp_path, silent_port):
                 timeout=120,
             )
             assert ended.returncode == code, ended.stdout + ended.stderr
-            return ended.stderr if code else json.JSONDecoder().raw_decode(ended.stdout or "null")[0]
+            return (
+                ended.stderr if code else json.JSONDecoder().raw_decode(ended.stdout or "null")[0]
+            )
 
         return raft
 
@@ -101,7 +103,7 @@ def test_every_command_works_through_one_follower(make_cluster, firewalled, tmp_
     assert raft("transfer", other)["leader"] == other
     with BlockingClient(cluster.addresses, tls=admin) as client:
         index = client.write_indexed(["set", "k", 4]).index
-    assert "--hold" in raft("skip", index, *consent, code=1)
+    assert "has applied" in raft("skip", index, *consent, code=1)
     raft("member", "remove", leader, *consent)
     assert len(raft("member", "list")["members"]) == 2
 

@@ -230,3 +230,4 @@ async def test_a_status_may_wait_longer_than_an_earlier_one(make_cluster) -> Non
     assert await cluster.status("node1", 0.2) is None
     reactor.callLater(SLOW_SECONDS, cluster.resume, "node1")
     assert (await cluster.status("node1", SECONDS))["id"] == "node1"
+    await cluster.stop()

@@ -128,8 +128,7 @@ class ClientConnection(BoxConnection):
         self.lost: Deferred[str] = Deferred()
         self._reactor = reactor
         self._asked: dict[bytes, _PendingRequest] = {}
-        self.early: dict[type[Question], Deferred[Any]] = {}
-        """Requests that were sent with the handshake. The next `call` of each gets its response."""
+        self._early: dict[type[Question], Deferred[list[Any]]] = {}
         self._count = 0
         self._flush_call: Any = None
         self._timer: Any = None
@@ -162,8 +161,8 @@ class ClientConnection(BoxConnection):
             BadCommand: the arguments do not fit the declaration.
             RaftError: the node responded with an error.
         """
-        if command in self.early:
-            return self.early.pop(command)
+        if self._early and (early := self.take_early(command)) is not None:
+            return early
         try:
             pairs = command(**arguments).makeArguments(arguments, None)  # type: ignore[no-untyped-call]
             body = encode_box([(b"_command", command.commandName), *pairs.items()])
@@ -175,6 +174,16 @@ class ClientConnection(BoxConnection):
             command.changes,
             timeout_seconds,
         )
+
+    def keep_early(self, command: type[Question], asked: Deferred[Any]) -> None:
+        """Keep a request that was sent with the handshake, for the next `call` of `command`."""
+        # In a list, a failure that nobody takes is not logged as unhandled.
+        self._early[command] = asked.addBoth(lambda outcome: [outcome])
+
+    def take_early(self, command: type[Question]) -> Deferred[Any] | None:
+        """Return the request that `keep_early` has kept for `command`, if there is one."""
+        kept = self._early.pop(command, None)
+        return None if kept is None else kept.addCallback(lambda outcome: outcome[0])
 
     def write_batch(
         self,
@@ -422,8 +431,7 @@ class ClientConnection(BoxConnection):
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        while self.early:
-            self.early.popitem()[1].addErrback(lambda _: None)
+        self._early.clear()
         text = connection_lost(self._ending)
         for tag in list(self._asked):
             asked = self._asked.pop(tag, None)
