@@ -132,7 +132,8 @@ class NodeTable:
     )
     forward: bool = config_key(
         as_flag,
-        "Pass requests on to the leader or another member, so that one address is enough; `false` redirects the client to the leader.",
+        "Pass requests on to the leader or another member, so that one address is "
+        "enough; `false` redirects the client to the leader.",
         default=False,
     )
     repair: bool = config_key(
