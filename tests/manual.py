@@ -381,7 +381,7 @@ FORMATS = {
     "Sessions in a snapshot": "raft.replica.sessions",
     "Notes of state machines on disk": "raft.replica.durable",
     "Snapshots of the coordination machine": "raft.machines.coordination.snapshots",
-    "Snapshots of a replicated class": "raft.objects.state",
+    "Snapshots of a replicated class": "raft.objects.frozen.state",
     "Timers of a Coordinated class": "raft.objects.timers",
     "Backup files": "raft.formats.backup_file",
     "A backup in the log": "raft.replica.restoration",

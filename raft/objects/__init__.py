@@ -19,11 +19,11 @@ follow from the fields, and the stored data refuses code that could not replay i
 """
 
 from raft.objects.changes import Change
-from raft.objects.coordinated import Coordinated
+from raft.objects.frozen.coordinated import Coordinated
+from raft.objects.frozen.replicated import Replicated
 from raft.objects.methods import Refusal, command, query
 from raft.objects.migrations import migration
 from raft.objects.proxies import AsyncProxy, BlockingProxy, DeferredProxy
-from raft.objects.replicated import Replicated
 from raft.objects.table import Table
 
 __all__ = [

@@ -20,10 +20,10 @@ from msgspec.structs import replace
 
 from raft.errors import BadConfiguration
 from raft.internal_interfaces import NewerState
+from raft.objects.frozen.schema import Schema
+from raft.objects.frozen.validators import module_source
+from raft.objects.frozen.values import safe_detail
 from raft.objects.methods import Remote
-from raft.objects.schema import Schema
-from raft.objects.validators import module_source
-from raft.objects.values import safe_detail
 
 Function = TypeVar("Function", bound=Callable[[Any], None])
 

@@ -37,13 +37,13 @@ from raft.errors import (
 )
 from raft.interfaces import Value
 from raft.internal_interfaces import NO_CALL
-from raft.objects.calls import Call
 from raft.objects.changes import QUERY, Change
-from raft.objects.coordinated import Coordinated
+from raft.objects.frozen.calls import Call
+from raft.objects.frozen.coordinated import Coordinated
+from raft.objects.frozen.plan import Operation, Plan, plan_of
+from raft.objects.frozen.replicated import Replicated
+from raft.objects.frozen.shapes import PLAIN_ERRORS, from_plain
 from raft.objects.methods import Remote, ReturnsCoroutines, ReturnsDeferreds
-from raft.objects.plan import Operation, Plan, plan_of
-from raft.objects.replicated import Replicated
-from raft.objects.shapes import PLAIN_ERRORS, from_plain
 
 PAUSE_SECONDS: Final = 0.1
 """The backoff of `next_change` while the cluster has no leader."""

@@ -28,8 +28,8 @@ from typing import Any, Final
 import msgspec
 
 from raft.errors import CommandError
+from raft.objects.frozen.values import encode_as_given, encode_sorted
 from raft.objects.table import Table
-from raft.objects.values import encode_as_given, encode_sorted
 
 LIMIT_NAME: Final = "timers of the class"
 MOST_TIMERS: Final = 2_000_000

@@ -22,9 +22,9 @@ from raft.errors import Diverged, OutcomeUnknown
 from raft.formats import records
 from raft.node.upgrades.policy import Upgrades
 from raft.objects import Replicated, Table, command, migration, query
-from raft.objects.equal_forms import canonical_form
-from raft.objects.shapes import shape_of, to_plain
-from raft.objects.values import Converter, Use
+from raft.objects.frozen.equal_forms import canonical_form
+from raft.objects.frozen.shapes import shape_of, to_plain
+from raft.objects.frozen.values import Converter, Use
 from raft.replica import Replica, schemas
 from tests.node.deployment import SELL, Deployment, Sale, Till, roll_out
 

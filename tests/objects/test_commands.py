@@ -16,7 +16,7 @@ from twisted.internet.task import Clock
 
 from raft.errors import BadCommand, CommandError, CommandFailed
 from raft.objects import BlockingProxy, Change, Replicated, Table, changes, command, table
-from raft.objects.values import BadValue
+from raft.objects.frozen.values import BadValue
 from raft.testing import SimCluster, check_determinism
 from tests.objects.shop import BlockingShop, Closed, Direct, Line, Order, OutOfStock, Shop, Tier
 

@@ -9,7 +9,7 @@ import pytest
 
 from raft.errors import BadConfiguration, CommandError
 from raft.interfaces import IStateMachine
-from raft.objects.values import BadValue, plain_of
+from raft.objects.frozen.values import BadValue, plain_of
 from tests.objects.loading import load
 from tests.objects.shop import Direct
 from tests.objects.test_python import IMPORTS, node_of, proxy_of, storing

@@ -22,8 +22,8 @@ from raft.interfaces import IStateMachine
 from raft.node.upgrades.policy import Upgrades
 from raft.objects import Coordinated, DeferredProxy, Replicated, Table, command, query
 from raft.objects import timers as timers_module
-from raft.objects.coordinated_machine import CoordinatedMachine
-from raft.objects.values import BadValue, plain_of
+from raft.objects.frozen.coordinated_machine import CoordinatedMachine
+from raft.objects.frozen.values import BadValue, plain_of
 from raft.replica.machine import CommandContext
 from raft.testing import SimCluster, check_determinism
 from tests.node.deployment import Deployment, backup_of, roll_out, skip_the_failure

@@ -13,7 +13,7 @@ from attrs import define, frozen
 from raft.errors import BadCommand, BadConfiguration, CommandError, CommandFailed
 from raft.interfaces import IStateMachine
 from raft.objects import BlockingProxy, Coordinated, command
-from raft.objects.values import BadValue, Use, flattener, plain_of
+from raft.objects.frozen.values import BadValue, Use, flattener, plain_of
 from raft.testing import InProcessCluster
 
 

@@ -9,8 +9,8 @@ import pytest
 PROGRAM = """
 import attrs, dataclasses, msgspec
 from raft.objects import Replicated, query
-from raft.objects.calls import result_decoder
-from raft.objects.plan import plan_of
+from raft.objects.frozen.calls import result_decoder
+from raft.objects.frozen.plan import plan_of
 
 @{decorator}
 class Fee:

@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from raft.errors import BadCommand
-from raft.objects.values import BadValue
+from raft.objects.frozen.values import BadValue
 from tests.objects.test_python import node_of, proxy_of
 
 REPEATED_HOUR = datetime(2020, 10, 25, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))

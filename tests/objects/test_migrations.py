@@ -37,9 +37,9 @@ from raft.node.bounds import Bounds
 from raft.node.integrity.divergence import MOST_COMPARED, DivergenceWatch
 from raft.node.requests.waiters import Waiters
 from raft.objects import BlockingProxy, Coordinated, Replicated, Table, command, migration, query
-from raft.objects.machine import ObjectMachine
+from raft.objects.frozen.machine import ObjectMachine
+from raft.objects.frozen.schema import Schema
 from raft.objects.migrations import migrations_of
-from raft.objects.schema import Schema
 from raft.replica import Replica
 from raft.replica.digest import Digest
 from raft.storage.memory import MemoryStorage
@@ -360,7 +360,7 @@ def test_a_schema_of_a_later_format_is_no_refusal(monkeypatch):
         add(hotel, "Plato")
         chunks = list(hotel.nodes["n1"].replica.machine.snapshot())
     machine = IStateMachine(Hotel())
-    monkeypatch.setattr("raft.objects.schema.FORMAT", 1)
+    monkeypatch.setattr("raft.objects.frozen.schema.FORMAT", 1)
     with pytest.raises(NewerState, match="format 2"):
         machine.restore(iter(chunks))
 
@@ -1625,7 +1625,7 @@ def test_an_interrupt_during_a_restore_stops_the_node(tmp_path, monkeypatch):
     with Deployment(Hotel, nodes=1) as hotel:
         add(hotel, "Ada Lovelace")
         hotel.run(hotel.caller.backup(tmp_path / "backup"))
-        monkeypatch.setattr("raft.objects.state.State.replace", interrupt)
+        monkeypatch.setattr("raft.objects.frozen.state.State.replace", interrupt)
         hotel.caller.restore(tmp_path / "backup", replace=True).addErrback(lambda _: None)
         hotel.advance(2)
         assert "SystemExit at entry" in str(hotel.failures()["n1"])

@@ -18,7 +18,7 @@ import pytest
 from raft.errors import BadCommand, BadConfiguration, CommandError
 from raft.interfaces import IStateMachine
 from raft.objects import BlockingProxy
-from raft.objects.values import BadValue, plain_of
+from raft.objects.frozen.values import BadValue, plain_of
 from raft.testing import SimCluster
 from tests.objects.loading import load
 from tests.objects.shop import Direct

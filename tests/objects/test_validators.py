@@ -14,7 +14,7 @@ from raft import Member
 from raft.errors import BadBackup
 from raft.node.bounds import Bounds
 from raft.objects import Replicated, Table, command, query
-from raft.objects.validators import describe_validators
+from raft.objects.frozen.validators import describe_validators
 from raft.storage.memory import MemoryStorage
 from tests.node.deployment import Deployment, roll_out
 
@@ -221,7 +221,7 @@ def test_the_description_covers_nested_and_inherited_code_of_each_field():
 
 PROGRAM = """
 import attrs
-from raft.objects.validators import describe_validators
+from raft.objects.frozen.validators import describe_validators
 @attrs.frozen
 class Row:
     size: str = attrs.field(validator=attrs.validators.in_({%s}))

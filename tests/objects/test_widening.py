@@ -15,9 +15,9 @@ from msgspec import Meta
 
 from raft.errors import BadBackup, BadConfiguration
 from raft.objects import Replicated, Table, command
-from raft.objects.plan import plan_of
-from raft.objects.shapes import differences, field_differences, field_of, shape_of
-from raft.objects.values import BadValue, Converter, Use, flattener
+from raft.objects.frozen.plan import plan_of
+from raft.objects.frozen.shapes import differences, field_differences, field_of, shape_of
+from raft.objects.frozen.values import BadValue, Converter, Use, flattener
 from tests.node.deployment import Deployment, roll_out
 
 MEMBERS = [

@@ -13,9 +13,9 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 from raft import errors
 from raft.codec import PLAIN, UNREADABLE
 from raft.numbering import SEQUENCE_END, SessionCall
-from raft.objects.machine import ObjectMachine
-from raft.objects.plan import Operation, Plan
-from raft.objects.shapes import strict_type
+from raft.objects.frozen.machine import ObjectMachine
+from raft.objects.frozen.plan import Operation, Plan
+from raft.objects.frozen.shapes import strict_type
 from raft.transport.client.retry_rules import Meaning, meaning
 
 _Seconds = Annotated[float, Meta(gt=0, le=60, description="The request's timeout, in seconds.")]

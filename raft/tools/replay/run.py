@@ -15,7 +15,7 @@ from attrs import frozen
 from raft.codec import Codec
 from raft.errors import BadConfiguration, StorageFailed
 from raft.formats.records import HEADER, HEADER_BYTES, SESSION_HEADER, Kind, session_id
-from raft.objects.schema import Schema
+from raft.objects.frozen.schema import Schema
 from raft.replica import Result
 from raft.replica.schemas import check_unfinished_switch
 from raft.runtime.scratch import make_scratch, remove_scratch

@@ -39,8 +39,8 @@ from raft.machines.coordination import CoordinationMachine
 from raft.machines.kv import KeyValueStore
 from raft.machines.slices import unpacked
 from raft.machines.sqlite import SQLiteDatabase
-from raft.objects.coordinated_machine import CoordinatedMachine
-from raft.objects.machine import ObjectMachine
+from raft.objects.frozen.coordinated_machine import CoordinatedMachine
+from raft.objects.frozen.machine import ObjectMachine
 from raft.replica import Replica
 
 BYTES: Final = "bytes"

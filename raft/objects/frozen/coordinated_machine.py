@@ -31,14 +31,14 @@ from raft.machines.coordination import CoordinationMachine, checks, transactions
 from raft.machines.coordination.machine import COMMANDS, QUERIES
 from raft.machines.coordination.state import Tables
 from raft.machines.slices import one_by_one
-from raft.objects.machine import ObjectMachine, named_call
+from raft.objects.frozen.machine import ObjectMachine, named_call
+from raft.objects.frozen.plan import Operation, StateField
+from raft.objects.frozen.schema import Schema
+from raft.objects.frozen.timer_arguments import TimerArguments
+from raft.objects.frozen.values import BadValue, plain_of, safe_detail
 from raft.objects.methods import Method
-from raft.objects.plan import Operation, StateField
-from raft.objects.schema import Schema
-from raft.objects.timer_arguments import TimerArguments
 from raft.objects.timer_batches import TimerBatches
 from raft.objects.timers import Timers
-from raft.objects.values import BadValue, plain_of, safe_detail
 from raft.replica.error_facts import class_name, reason_of
 from raft.replica.outcomes import LOCAL_ERRORS, OWN_FILES, where
 

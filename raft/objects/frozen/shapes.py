@@ -25,8 +25,8 @@ from msgspec import UNSET, Struct
 from msgspec import inspect as types
 
 from raft.errors import BadConfiguration
+from raft.objects.frozen.unions import check_unions
 from raft.objects.methods import Refusal
-from raft.objects.unions import check_unions
 
 _SCALARS: Final[dict[str, tuple[type, Any]]] = {
     "None": (types.NoneType, None),

@@ -8,10 +8,10 @@ from typing import Any
 
 from msgspec import UNSET, ValidationError
 
-from raft.objects.plan import Operation
-from raft.objects.shapes import Shape, from_plain
+from raft.objects.frozen.plan import Operation
+from raft.objects.frozen.shapes import Shape, from_plain
+from raft.objects.frozen.values import DECIMALS, BadValue, Converter, Use
 from raft.objects.timers import encoded
-from raft.objects.values import DECIMALS, BadValue, Converter, Use
 
 
 class TimerArguments:

@@ -14,8 +14,8 @@ from itertools import repeat
 from typing import Any, Final
 from uuid import UUID
 
-from raft.objects.shapes import Shape
-from raft.objects.values import BadValue
+from raft.objects.frozen.shapes import Shape
+from raft.objects.frozen.values import BadValue
 
 Comparable = Callable[[Any], Any]
 """Returns a key in a form that can be ordered among all rows, or raises `BadValue`."""

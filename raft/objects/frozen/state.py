@@ -8,7 +8,7 @@ Format, as the manual shows it:
 A snapshot is a sequence of slices (`raft.machines.slices`). The first is `"objects 1"` with the
 encoded `[schema, revision, history]`, followed by the names of `State.unreadable_fields` at the
 switch from format 1, if any. Each further slice is a field's name with its encoded value, or with
-the encoded pair of some keys and their rows. The last one is `["$end"]`. `raft/objects/schema.py`
+the encoded pair of some keys and their rows. The last one is `["$end"]`. `raft/objects/frozen/schema.py`
 has the schema's JSON.
 """
 
@@ -29,15 +29,15 @@ from zlib_ng.zlib_ng import crc32
 from raft.errors import BadConfiguration
 from raft.machines.slices import packed
 from raft.objects.changes import Key
-from raft.objects.equal_forms import canonical_form
-from raft.objects.format_1 import InstanceConverter
-from raft.objects.keys import comparable
-from raft.objects.plan import Plan, StateField
-from raft.objects.retired import guard, unusable_fields
-from raft.objects.schema import Schema
-from raft.objects.shapes import to_plain
+from raft.objects.frozen.equal_forms import canonical_form
+from raft.objects.frozen.format_1 import InstanceConverter
+from raft.objects.frozen.keys import comparable
+from raft.objects.frozen.plan import Plan, StateField
+from raft.objects.frozen.retired import guard, unusable_fields
+from raft.objects.frozen.schema import Schema
+from raft.objects.frozen.shapes import to_plain
+from raft.objects.frozen.values import DECIMALS, BadValue, Converter, Use
 from raft.objects.table import MISSING, SortedRows, Storage, Table
-from raft.objects.values import DECIMALS, BadValue, Converter, Use
 from raft.scanning import Steps
 
 FORMAT: Final = "objects 1"
@@ -208,7 +208,7 @@ class State:
         last_row: caches the conversion of the last stored row, in case the command returns it.
         progress: counts the rows that migrations have read or written.
         failure: the error with which the running call has to end, even if it has caught it.
-        unusable: the names of the fields whose use fails; see `raft.objects.retired`.
+        unusable: the names of the fields whose use fails; see `raft.objects.frozen.retired`.
         thread: the id of the thread that runs that call.
     """
 
@@ -294,7 +294,7 @@ class State:
         self._values = self._read(self._instance)
 
     def check_usable(self, name: str) -> None:
-        """Fail the running call if the field `name` is retired; see `raft.objects.retired`."""
+        """Fail the running call if the field `name` is retired; see `raft.objects.frozen.retired`."""
         if name in self.unusable:
             self.fail(
                 f"{self._plan.name}.{name} is retired, and the class has a migration, so no method "

@@ -12,11 +12,11 @@ import msgspec
 from msgspec import Struct
 
 from raft.errors import BadConfiguration
-from raft.objects import format_1
-from raft.objects.shapes import PLAIN_ERRORS, Field, Shape, differences, field_differences
+from raft.objects.frozen import format_1
+from raft.objects.frozen.shapes import PLAIN_ERRORS, Field, Shape, differences, field_differences
 
 FORMAT: Final = 2
-"""The format also decides how commands behave; see `raft.objects.format_1`."""
+"""The format also decides how commands behave; see `raft.objects.frozen.format_1`."""
 
 
 class Signature(Struct, frozen=True):

@@ -27,8 +27,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from raft.interfaces import Value
-from raft.objects.equal_forms import canonical_form
-from raft.objects.shapes import (
+from raft.objects.frozen.equal_forms import canonical_form
+from raft.objects.frozen.shapes import (
     NOT_FINITE,
     PLAIN_ERRORS,
     Field,
@@ -37,7 +37,7 @@ from raft.objects.shapes import (
     projected,
     to_plain,
 )
-from raft.objects.values import Converter, Use, encode_as_given
+from raft.objects.frozen.values import Converter, Use, encode_as_given
 
 
 class InstanceConverter(Converter):

@@ -15,13 +15,11 @@ from msgspec import NODEFAULT
 from msgspec import inspect as types
 
 from raft.errors import BadConfiguration, CommandError
-from raft.objects.calls import CallEncoder, result_decoder
-from raft.objects.lossy_types import warn_of_lossy_types
-from raft.objects.methods import Method, Refusal
-from raft.objects.migrations import migrations_of
-from raft.objects.refusals import RefusalType, refusals_of, subclasses
-from raft.objects.schema import FORMAT, Schema, Signature
-from raft.objects.shapes import (
+from raft.objects.frozen.calls import CallEncoder, result_decoder
+from raft.objects.frozen.lossy_types import warn_of_lossy_types
+from raft.objects.frozen.refusals import RefusalType, refusals_of, subclasses
+from raft.objects.frozen.schema import FORMAT, Schema, Signature
+from raft.objects.frozen.shapes import (
     PLAIN_ERRORS,
     Field,
     Record,
@@ -32,8 +30,10 @@ from raft.objects.shapes import (
     record_of,
     shape_of,
 )
+from raft.objects.frozen.values import parts_of
+from raft.objects.methods import Method, Refusal
+from raft.objects.migrations import migrations_of
 from raft.objects.table import Table
-from raft.objects.values import parts_of
 
 RESERVED: Final = frozenset("active_version changes context next_change observe using".split())
 """The names that `Replicated` and the proxies use."""

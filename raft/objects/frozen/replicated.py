@@ -7,7 +7,7 @@ from typing import Any, ClassVar, Self
 
 from raft.interfaces import Context, IStateMachine
 from raft.objects.changes import Change
-from raft.objects.machine import ObjectMachine
+from raft.objects.frozen.machine import ObjectMachine
 from raft.objects.methods import Remote
 
 

@@ -17,10 +17,10 @@ from zope.interface import providedBy
 from raft.errors import BadConfiguration
 from raft.interfaces import IStateMachine
 from raft.objects import migrations
+from raft.objects.frozen.plan import Plan, cached_names
+from raft.objects.frozen.retired import unusable_fields
+from raft.objects.frozen.schema import Schema
 from raft.objects.methods import Method
-from raft.objects.plan import Plan, cached_names
-from raft.objects.retired import unusable_fields
-from raft.objects.schema import Schema
 from raft.objects.table import Table
 
 _CONTAINERS: Final = (dict, list, set, deque, bytearray, Table)

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from raft.objects.class_checks import NO_FIELD, has_dict, is_descriptor
-from raft.objects.plan import Plan, caches_of
+from raft.objects.frozen.class_checks import NO_FIELD, has_dict, is_descriptor
+from raft.objects.frozen.plan import Plan, caches_of
+from raft.objects.frozen.values import BadValue
 from raft.objects.table import MISSING
-from raft.objects.values import BadValue
 
 R = TypeVar("R")
 

@@ -14,9 +14,8 @@ import attrs
 import msgspec
 from attrs import field, frozen
 
-from raft.objects import format_1
-from raft.objects.methods import Refusal
-from raft.objects.shapes import (
+from raft.objects.frozen import format_1
+from raft.objects.frozen.shapes import (
     PLAIN_ERRORS,
     Record,
     Shape,
@@ -29,7 +28,8 @@ from raft.objects.shapes import (
     strict_type,
     to_plain,
 )
-from raft.objects.values import BadValue, Flatten, Use, flattener, flattener_in_force
+from raft.objects.frozen.values import BadValue, Flatten, Use, flattener, flattener_in_force
+from raft.objects.methods import Refusal
 
 _ATTRIBUTES: Final = "attributes"
 _SCALARS: Final = "scalars"

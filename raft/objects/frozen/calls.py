@@ -16,8 +16,8 @@ from typing import Any, Final
 from msgspec import UNSET, ValidationError, convert, defstruct
 
 from raft.errors import BadCommand, CommandError
-from raft.objects.shapes import PLAIN_ERRORS, Record, Shape, to_plain
-from raft.objects.values import (
+from raft.objects.frozen.shapes import PLAIN_ERRORS, Record, Shape, to_plain
+from raft.objects.frozen.values import (
     Use,
     changed_by_post_init,
     content_of,

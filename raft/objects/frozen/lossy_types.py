@@ -12,7 +12,7 @@ import warnings
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, TypeVar, get_origin
 
-from raft.objects.values import RECORD_MARKS, parts_of
+from raft.objects.frozen.values import RECORD_MARKS, parts_of
 
 _CONSTANT: Final = re.compile(r"(\w+\.)?(ClassVar|Final)\b")
 

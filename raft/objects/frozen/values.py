@@ -27,8 +27,8 @@ from twisted.logger import Logger
 
 from raft.canonical import NAN
 from raft.errors import CommandError
-from raft.objects.equal_forms import canonical_form
-from raft.objects.shapes import (
+from raft.objects.frozen.equal_forms import canonical_form
+from raft.objects.frozen.shapes import (
     BYTES,
     PLAIN_ERRORS,
     Shape,

@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final
 
-from raft.objects.values import HOOKS, record_classes, runs_code
+from raft.objects.frozen.values import HOOKS, record_classes, runs_code
 
 _LIBRARIES: Final = frozenset({*sys.stdlib_module_names, "msgspec"})
 """The packages of base classes whose source differs between installations."""

@@ -23,19 +23,20 @@ from raft.errors import BadConfiguration, CommandError, NodeFailed
 from raft.interfaces import Context, Value
 from raft.internal_interfaces import NO_CALL, IClassMachine, MigrationFailed, NewerState
 from raft.machines.slices import unpacked
-from raft.objects import changes, class_checks, format_1, migrations
-from raft.objects.attributes import Attributes
-from raft.objects.calls import BAD_ARGUMENT
+from raft.objects import changes, migrations
 from raft.objects.changes import ChangeLog
+from raft.objects.frozen import class_checks, format_1
+from raft.objects.frozen.attributes import Attributes
+from raft.objects.frozen.calls import BAD_ARGUMENT
+from raft.objects.frozen.plan import Operation, plan_of
+from raft.objects.frozen.retired import unusable_fields
+from raft.objects.frozen.schema import FORMAT as SCHEMA_FORMAT
+from raft.objects.frozen.schema import Schema, Signature
+from raft.objects.frozen.shapes import PLAIN_ERRORS, Shape, from_plain, strict_type, to_plain
+from raft.objects.frozen.state import END, FORMAT, NO_ROW, Content, State
+from raft.objects.frozen.validators import describe_validators
+from raft.objects.frozen.values import DECIMALS, BadValue, Converter, Use
 from raft.objects.methods import Refusal
-from raft.objects.plan import Operation, plan_of
-from raft.objects.retired import unusable_fields
-from raft.objects.schema import FORMAT as SCHEMA_FORMAT
-from raft.objects.schema import Schema, Signature
-from raft.objects.shapes import PLAIN_ERRORS, Shape, from_plain, strict_type, to_plain
-from raft.objects.state import END, FORMAT, NO_ROW, Content, State
-from raft.objects.validators import describe_validators
-from raft.objects.values import DECIMALS, BadValue, Converter, Use
 
 _log = Logger()
 
@@ -617,7 +618,7 @@ class ObjectMachine:
 
 
 class _Head(NamedTuple):
-    """The beginning of a snapshot; see `raft.objects.state`."""
+    """The beginning of a snapshot; see `raft.objects.frozen.state`."""
 
     schema: bytes
     revision: int

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any, ParamSpec
 from attrs import Factory, asdict, define
 
 from raft.errors import BadConfiguration
-from raft.objects.replicated import Replicated
+from raft.objects.frozen.replicated import Replicated
 from raft.objects.table import Table
 
 if TYPE_CHECKING:
-    from raft.objects.coordinated_machine import CoordinatedMachine
+    from raft.objects.frozen.coordinated_machine import CoordinatedMachine
 
 P = ParamSpec("P")
 
@@ -41,7 +41,7 @@ class Coordinated(Replicated):
 
     def _adapted(self) -> CoordinatedMachine:
         # A program that has only proxies need not import the coordination machine.
-        from raft.objects.coordinated_machine import CoordinatedMachine
+        from raft.objects.frozen.coordinated_machine import CoordinatedMachine
 
         if not isinstance(machine := self._machine, CoordinatedMachine):
             _check_bases(type(self))

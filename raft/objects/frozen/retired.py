@@ -19,7 +19,7 @@ from traceback import walk_stack
 from types import FrameType
 from typing import Any, Final
 
-from raft.objects.schema import Schema
+from raft.objects.frozen.schema import Schema
 
 _READS: Final = frozenset({"LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR", "MATCH_CLASS"})
 _INSPECTING: Final = frozenset(
