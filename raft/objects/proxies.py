@@ -37,12 +37,8 @@ from raft.errors import (
 )
 from raft.interfaces import Value
 from raft.internal_interfaces import NO_CALL
+from raft.objects.base import PLAIN_ERRORS, ClassPlan, ClusterObject, PlannedCall, PlannedMethod
 from raft.objects.changes import QUERY, Change
-from raft.objects.frozen.calls import Call
-from raft.objects.frozen.coordinated import Coordinated
-from raft.objects.frozen.plan import Operation, Plan, plan_of
-from raft.objects.frozen.replicated import Replicated
-from raft.objects.frozen.shapes import PLAIN_ERRORS, from_plain
 from raft.objects.methods import Remote, ReturnsCoroutines, ReturnsDeferreds
 
 PAUSE_SECONDS: Final = 0.1
@@ -123,14 +119,14 @@ class _Proxy(Remote):
 
     def _connect(self, via: Any, timeout: float | None) -> None:
         bases = [each for each in type(self).__mro__ if not issubclass(each, Remote)]
-        kinds = [each for each in bases if issubclass(each, Replicated)]
+        kinds = [each for each in bases if issubclass(each, ClusterObject)]
         name = type(self).__name__
         if not kinds:
             raise BadConfiguration(f"write `class {name}(..., YourReplicatedClass): ...`")
         if getattr(via, "has_sessions", True) is False:
             raise BadConfiguration(f"{name} needs a client with sessions, as it has by default")
-        self._plan: Plan = plan_of(kinds[0])
-        self._is_coordinated = issubclass(kinds[0], Coordinated)
+        self._plan: ClassPlan = kinds[0]._raft_plan()
+        self._is_coordinated = kinds[0]._raft_has_coordination
         self._via, self._timeout = via, timeout
         self._options = () if timeout is None else (timeout,)
         if hasattr(via, "write_once"):
@@ -191,7 +187,7 @@ class _Proxy(Remote):
                 f"{name} is an attribute of this proxy object, and would be called without the "
                 "condition; override it as a method of the proxy's class"
             )
-        other: Any = Replicated.__new__(type(self))  # type: ignore[type-var]
+        other: Any = ClusterObject.__new__(type(self))  # type: ignore[type-var]
         other.__dict__.update(self.__dict__)
         other._connect(self._via, self._timeout if timeout is _UNCHANGED else timeout)
         other._using_hold = self._using_hold if holding is _UNCHANGED else holding
@@ -199,7 +195,7 @@ class _Proxy(Remote):
         other._is_conditional = (other._using_hold, other._using_item) != (None, None)
         return cast("Self", other)
 
-    def _operation_named(self, name: str) -> Operation:
+    def _operation_named(self, name: str) -> PlannedMethod:
         if (operation := self._plan.operations.get(name)) is None:
             raise BadConfiguration(
                 f"{self._plan.name}.{name} overrides a command or query without being one; write "
@@ -207,7 +203,7 @@ class _Proxy(Remote):
             )
         return operation
 
-    def _send(self, operation: Operation, call: Call) -> Any:
+    def _send(self, operation: PlannedMethod, call: PlannedCall) -> Any:
         if not operation.is_command:
             return self._read(call.request, *self._options)
         if not self._is_conditional:
@@ -219,7 +215,7 @@ class _Proxy(Remote):
         }
         return self._write([*call.request, terms], *self._options)
 
-    def _decode_result(self, result: object, operation: Operation) -> Any:
+    def _decode_result(self, result: object, operation: PlannedMethod) -> Any:
         if self._using_item is not None and operation.is_command:
             self._using_item._settle()  # type: ignore[attr-defined]
         try:
@@ -229,7 +225,7 @@ class _Proxy(Remote):
             text = f"the result of {operation.name}() does not fit this code: {error}"
             raise kind(text) from error
 
-    def _rewrite_call(self, error: CommandError, call: Call) -> None:
+    def _rewrite_call(self, error: CommandError, call: PlannedCall) -> None:
         """Prepare a refused call to be sent in another form, or raise its typed error."""
         if call.try_another_form(error):
             return
@@ -258,16 +254,10 @@ class _Proxy(Remote):
             return None
         if keys is None:
             return Change(revision, None, history)
-        fields = {each.stored_name: each for each in self._plan.fields}
         try:
-            typed = [
-                (field.name, from_plain(key, field.types[0]) if field.is_table else None)
-                for name, key in keys
-                if (field := fields.get(name)) is not None
-            ]
+            return Change(revision, self._plan.changed_keys(keys), history)
         except PLAIN_ERRORS:
             return Change(revision, None, history)
-        return Change(revision, tuple(typed), history)
 
     def _is_passing(self, error: RaftError, after: Change | None) -> bool:
         """Return whether `next_change` should retry after `error`.
@@ -305,17 +295,17 @@ class DeferredProxy(_Proxy, ReturnsDeferreds):
     def _call(self, name: str, /, *args: object, **named: object) -> Deferred[Any]:
         operation = self._operation_named(name)
         try:
-            return self._send_call(operation, operation.encoder.call(args, named, may_repeat=False))
+            return self._send_call(operation, operation.call(args, named, False))
         except BadCommand as error:
             return fail(error)
 
-    def _send_call(self, operation: Operation, call: Call) -> Deferred[Any]:
+    def _send_call(self, operation: PlannedMethod, call: PlannedCall) -> Deferred[Any]:
         sent: Deferred[Any] = self._send(operation, call)
         return sent.addCallbacks(
             self._decode_result, self._failed, (operation,), errbackArgs=(operation, call)
         )
 
-    def _failed(self, failure: Failure, operation: Operation, call: Call) -> Any:
+    def _failed(self, failure: Failure, operation: PlannedMethod, call: PlannedCall) -> Any:
         if not isinstance(error := failure.value, CommandError):
             return failure
         self._rewrite_call(error, call)
@@ -344,7 +334,7 @@ class AsyncProxy(_Proxy, ReturnsCoroutines):
 
     async def _call(self, name: str, /, *args: object, **named: object) -> Any:
         operation = self._operation_named(name)
-        call = operation.encoder.call(args, named, may_repeat=False)
+        call = operation.call(args, named, False)
         while True:
             try:
                 sent: Awaitable[Any] = self._send(operation, call)
@@ -380,7 +370,7 @@ class BlockingProxy(_Proxy):
 
     def _call(self, name: str, /, *args: object, **named: object) -> Any:
         operation = self._operation_named(name)
-        call = operation.encoder.call(args, named, not getattr(self._via, "_may_resume", False))
+        call = operation.call(args, named, not getattr(self._via, "_may_resume", False))
         while True:
             try:
                 return self._decode_result(self._send(operation, call), operation)

@@ -12,14 +12,17 @@ from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict, deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Final
 
 from attrs import Factory, define
 
-from raft.objects.timers import Timers
+from raft.interfaces import Value
+from raft.objects.timers import TIMER, Timers
 
+SILENCE_SECONDS: Final = 10.0
+"""The longest gap between entries while timers exist, as a new leader resumes from the last."""
 BATCH_SECONDS: Final = 0.025
 GROWTH: Final = 8
 """A command's timers in a batch start at one and grow by this factor, as its work may change."""
@@ -81,6 +84,24 @@ class TimerBatches:
     def start_small(self) -> None:
         """Forget the previous batches, because no timer is due."""
         self._previous.clear()
+
+    def commands(
+        self,
+        time: float,
+        clock: Callable[[], float],
+        most: int,
+        is_ready: bool,
+        idle_seconds: float,
+    ) -> tuple[list[Value], float | None]:
+        """See `ITimerMachine.timer_commands`. The last command was applied `idle_seconds` ago."""
+        first = self.timers.first_due
+        if first is None or first > time:
+            self.start_small()
+        if first is None or not is_ready:
+            return [], None
+        if first <= time and (names := self.choose(time, clock(), most)):
+            return [[TIMER, name] for name in names], first
+        return [[TIMER, ""]] if idle_seconds > SILENCE_SECONDS else [], first
 
     def choose(self, time: float, now: float, most: int) -> list[str]:
         """Return the names of up to `most` first attempts, and as many retries, due at `time`."""

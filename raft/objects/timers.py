@@ -26,10 +26,16 @@ from itertools import islice, takewhile
 from typing import Any, Final
 
 import msgspec
+from attrs import Factory, define
 
 from raft.errors import CommandError
-from raft.objects.frozen.values import encode_as_given, encode_sorted
 from raft.objects.table import Table
+
+TIMER: Final = "$timer"
+CANCEL: Final = "$cancel-timer"
+RESUME: Final = "$resume-timer"
+LIST: Final = "$timers"
+"""`[LIST, only failing ones, limit, after?]` gives a page of `Timers.listed`."""
 
 LIMIT_NAME: Final = "timers of the class"
 MOST_TIMERS: Final = 2_000_000
@@ -39,6 +45,8 @@ SKIPPED: Final = "Skipped"
 SCANNED_TIMERS: Final = 2000
 """The most timers that one search for due ones examines."""
 
+_encode_as_given: Final = msgspec.msgpack.Encoder().encode
+_encode_sorted: Final = msgspec.msgpack.Encoder(order="deterministic").encode
 _BEFORE_ALL: Final = (-math.inf, "")
 _decode_name: Final = msgspec.msgpack.Decoder(tuple[str, msgspec.Raw]).decode
 
@@ -46,10 +54,10 @@ _decode_name: Final = msgspec.msgpack.Decoder(tuple[str, msgspec.Raw]).decode
 def encoded(plain: Any) -> bytes:
     """Encode a value with sorted keys, because a dict that was made from a set has any order."""
     try:
-        return encode_sorted(plain)
+        return _encode_sorted(plain)
     except TypeError:
         # msgspec sorts only keys that are strings.
-        return encode_as_given(_sorted(plain))
+        return _encode_as_given(_sorted(plain))
 
 
 def _sorted(value: Any) -> Any:
@@ -60,6 +68,16 @@ def _sorted(value: Any) -> Any:
 
 def _order(key: Any) -> tuple[str, Any]:
     return type(key).__name__, tuple(map(_order, key)) if isinstance(key, tuple) else key
+
+
+@define
+class TimerFields:
+    """The hidden fields in which a class keeps its timers."""
+
+    _raft_timers: Table[str, tuple[float, bytes]] = Factory(Table)
+    _raft_agenda: Table[tuple[float, str], None] = Factory(Table)
+    _raft_failing: Table[str, tuple[int, str]] = Factory(Table)
+    _raft_offset: float = 0.0
 
 
 class Timers:

@@ -16,6 +16,7 @@ from typing import Any, Final
 from msgspec import UNSET, ValidationError, convert, defstruct
 
 from raft.errors import BadCommand, CommandError
+from raft.objects.base import BAD_ARGUMENT
 from raft.objects.frozen.shapes import PLAIN_ERRORS, Record, Shape, to_plain
 from raft.objects.frozen.values import (
     Use,
@@ -29,7 +30,6 @@ from raft.objects.frozen.values import (
     stands_for,
 )
 
-BAD_ARGUMENT: Final = "bad-argument"
 _REFUSED_NAME: Final = re.compile(r"\w+\((\w+)\) does not fit")
 _LEFT_OUT: Final = object()
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dis
 import inspect
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import date, time, timedelta
 from decimal import Decimal
 from itertools import pairwise
@@ -16,7 +16,7 @@ from zope.interface import providedBy
 
 from raft.errors import BadConfiguration
 from raft.interfaces import IStateMachine
-from raft.objects import migrations
+from raft.objects.frozen import migration_checks
 from raft.objects.frozen.plan import Plan, cached_names
 from raft.objects.frozen.retired import unusable_fields
 from raft.objects.frozen.schema import Schema
@@ -81,20 +81,6 @@ def is_descriptor(kind: type, name: str) -> bool:
     """
     member = inspect.getattr_static(kind, name, None)
     return not isinstance(member, Method) and inspect.ismethoddescriptor(member)
-
-
-def role_hook(instance: Any) -> Callable[[Any], str] | None:
-    """Return the object's method `role_of(command)`, which tells the role that a call needs.
-
-    A query of that name, or a helper with other parameters, belongs to the application.
-    """
-    member = inspect.getattr_static(instance, "role_of", None)
-    if not inspect.isfunction(function := getattr(member, "__func__", member)):
-        return None
-    # From CPython 3.14 on, `inspect.signature` would evaluate the annotations, which may fail.
-    code, method = inspect.unwrap(function).__code__, instance.role_of
-    names = code.co_varnames[inspect.ismethod(method) : code.co_argcount]
-    return method if names == ("command",) else None
 
 
 def check_retired(plan: Plan, kind: type, stored: Schema) -> None:
@@ -171,7 +157,7 @@ def check_retired_fields(plan: Plan, stored: Schema) -> None:
     erase what the migration writes to it.
     """
     unknown = {*plan.schema.retired} - {*stored.state, *stored.retired}
-    for each in plan.fields if migrations.due(stored, plan.schema) else ():
+    for each in plan.fields if migration_checks.due(stored, plan.schema) else ():
         if each.stored_name in unknown:
             raise BadConfiguration(
                 f"{plan.name}.{each.name} is retired, and the release that wrote the data left no "

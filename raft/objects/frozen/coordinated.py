@@ -5,26 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, ParamSpec
 
-from attrs import Factory, asdict, define
+from attrs import asdict
 
 from raft.errors import BadConfiguration
 from raft.objects.frozen.replicated import Replicated
-from raft.objects.table import Table
+from raft.objects.timers import TimerFields
 
 if TYPE_CHECKING:
     from raft.objects.frozen.coordinated_machine import CoordinatedMachine
 
 P = ParamSpec("P")
-
-
-@define
-class _TimerFields:
-    """The hidden fields of a `Coordinated` class, which `raft.objects.timers` describes."""
-
-    _raft_timers: Table[str, tuple[float, bytes]] = Factory(Table)
-    _raft_agenda: Table[tuple[float, str], None] = Factory(Table)
-    _raft_failing: Table[str, tuple[int, str]] = Factory(Table)
-    _raft_offset: float = 0.0
 
 
 class Coordinated(Replicated):
@@ -37,7 +27,8 @@ class Coordinated(Replicated):
     # It is no attrs class, so a class that changes its base to this one keeps its `attrs.fields`,
     # its `__init__` and its hash. Otherwise its commands could differ on the upgraded nodes.
     __slots__ = ()
-    _raft_hidden = _TimerFields
+    _raft_hidden = TimerFields
+    _raft_has_coordination = True
 
     def _adapted(self) -> CoordinatedMachine:
         # A program that has only proxies need not import the coordination machine.
@@ -45,7 +36,7 @@ class Coordinated(Replicated):
 
         if not isinstance(machine := self._machine, CoordinatedMachine):
             _check_bases(type(self))
-            for name, value in asdict(_TimerFields(), recurse=False).items():
+            for name, value in asdict(TimerFields(), recurse=False).items():
                 object.__setattr__(self, name, value)
             object.__setattr__(self, "_machine", machine := CoordinatedMachine(self))
         return machine

@@ -1,10 +1,5 @@
 """The state machine of a `Coordinated` class: the class and the coordination machine on one log.
 
-A call of the class is `[name]` or `[name, {arguments}]`. With `{"if": [...], "then": [...]}` as a
-third element, it runs only if the conditions are true, and the operations are applied with it, as
-in `commit`. Any other request that begins with a coordination verb goes to the coordination
-machine.
-
 Coordination is enabled while the active schema has the timers' tables, and always runs at version
 2. Its slices then follow those of the class in a snapshot.
 """
@@ -12,7 +7,6 @@ Coordination is enabled while the active schema has the timers' tables, and alwa
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
-from datetime import timedelta
 from functools import partial
 from itertools import chain
 from operator import attrgetter
@@ -27,10 +21,16 @@ from raft.codec import DEPTH_LIMIT
 from raft.errors import BadConfiguration, CommandError, NodeFailed
 from raft.interfaces import Context, Value
 from raft.internal_interfaces import ITimerMachine
-from raft.machines.coordination import CoordinationMachine, checks, transactions
-from raft.machines.coordination.machine import COMMANDS, QUERIES
-from raft.machines.coordination.state import Tables
+from raft.machines.coordination import checks
 from raft.machines.slices import one_by_one
+from raft.objects.coordination import (
+    VERBS,
+    BothViews,
+    ClassCoordination,
+    checked_name,
+    checked_seconds,
+    is_for_coordination,
+)
 from raft.objects.frozen.machine import ObjectMachine, named_call
 from raft.objects.frozen.plan import Operation, StateField
 from raft.objects.frozen.schema import Schema
@@ -38,78 +38,15 @@ from raft.objects.frozen.timer_arguments import TimerArguments
 from raft.objects.frozen.values import BadValue, plain_of, safe_detail
 from raft.objects.methods import Method
 from raft.objects.timer_batches import TimerBatches
-from raft.objects.timers import Timers
+from raft.objects.timers import CANCEL, LIST, RESUME, TIMER, Timers
 from raft.replica.error_facts import class_name, reason_of
 from raft.replica.outcomes import LOCAL_ERRORS, OWN_FILES, where
 
 _log = Logger()
 
-TIMER: Final = "$timer"
-CANCEL: Final = "$cancel-timer"
-RESUME: Final = "$resume-timer"
-LIST: Final = "$timers"
-"""`[LIST, only failing ones, limit, after?]` gives a page of `Timers.listed`."""
-
-SILENCE_SECONDS: Final = 10.0
-"""The longest gap between entries while timers exist, as a new leader resumes from the last."""
 RESERVED: Final = frozenset({"cancel_timer", "enqueue", "limits", "start_timer", "usage"})
 
-_VERBS: Final = frozenset({*COMMANDS.functions, *QUERIES.functions})
 _canonical: Final = canonical_encoder(None)
-
-
-def _name(word: object) -> str:
-    """Return the checked name of a timer or queue, which may be a member of a StrEnum."""
-    try:
-        return checks.name(str.__str__(word) if isinstance(word, str) else word)
-    except UnicodeError:
-        raise CommandError("bad-key", "a name must not have a lone surrogate") from None
-
-
-def _seconds(name: str, given: object) -> float:
-    """Return the checked delay of a timer or job."""
-    if type(given) not in (int, float):
-        remedy = "its total_seconds()" if isinstance(given, timedelta) else "an int or a float"
-        raise CommandError("bad-value", f"{name} is a {type(given).__name__}; give {remedy}")
-    return checks.seconds(name, given)
-
-
-class _Tables(Tables):
-    # The coordination machine itself would need a new version for this.
-    recovery_gap = 1 << 28
-
-
-class _Coordination(CoordinationMachine):
-    """The coordination state machine, with the extra checks that a `Coordinated` class needs."""
-
-    _tables_class = _Tables
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.active_version = 2
-        self._replaced_revision = 0
-
-    def restoring(self, chunks: Iterator[bytes]) -> Iterator[None]:
-        self._replaced_revision = self._state.head.revision
-        return super().restoring(chunks)
-
-    def continue_revisions(self) -> None:
-        """Stay above the revisions of the state that a backup has just replaced.
-
-        Otherwise a wrong clock could make fencing tokens fall, and watches wait for ever.
-        """
-        head = self._state.head
-        head.revision = max(head.revision, self._replaced_revision)
-
-    @property
-    def is_ready(self) -> bool:
-        return self._state.head.is_ready
-
-    def check(self, conditions: list[Any]) -> None:
-        """Raise `CommandError` unless all conditions are true; change nothing."""
-        # It is not ready after a restore or a recovery, which ends all leases.
-        if not (self.is_ready and transactions.are_true(self._current, conditions)):
-            raise CommandError("no-lease", "the lock or the job is no longer this caller's")
 
 
 @implementer(
@@ -129,7 +66,7 @@ class CoordinatedMachine(ObjectMachine):
 
     def __init__(self, instance: Any) -> None:
         """Take over `instance`; raise `BadConfiguration` if its class cannot be replicated."""
-        self.coordination = _Coordination()
+        self.coordination = ClassCoordination()
         self._operations: list[Any] = []
         self._last_time = 0.0
         self.record_exception: Callable[[int, BaseException], None] = lambda *_: None
@@ -149,7 +86,7 @@ class CoordinatedMachine(ObjectMachine):
                     f"{self.plan.name}.{each.name}: a Coordinated class needs this name itself; "
                     "choose another one"
                 )
-            if isinstance(each, Operation) and each.stored_name in RESERVED & _VERBS:
+            if isinstance(each, Operation) and each.stored_name in RESERVED & VERBS:
                 raise BadConfiguration(
                     f"{self.plan.name}.{each.name}: a Coordinated class needs its first name, "
                     f"{each.stored_name}, itself; add a method with another name, and remove this "
@@ -215,8 +152,8 @@ class CoordinatedMachine(ObjectMachine):
                 "arguments; a partial, a lambda or a method of super() cannot be stored"
             )
         arguments = self._timer_arguments[operation.stored_name].plain(args, named)
-        due = self.context.time + _seconds("seconds", seconds)
-        self.timers.start(_name(name), due, [operation.stored_name, arguments])
+        due = self.context.time + checked_seconds("seconds", seconds)
+        self.timers.start(checked_name(name), due, [operation.stored_name, arguments])
 
     def cancel_timer(self, name: object) -> bool:
         """See `Coordinated.cancel_timer`."""
@@ -242,10 +179,13 @@ class CoordinatedMachine(ObjectMachine):
         self._check_in_force()
         if self.is_migrating:
             self._state.fail("a migration cannot enqueue a job; let it start a timer that does")
-        options = {"delay": _seconds("delay", delay), "attempts": plain_of(attempts, "attempts", 1)}
+        options = {
+            "delay": checked_seconds("delay", delay),
+            "attempts": plain_of(attempts, "attempts", 1),
+        }
         # As for a client's `put`, the command around the value takes one level.
         job = plain_of(value, "a job", DEPTH_LIMIT - 1)
-        self._operations.append(["put", _name(queue), job, options])
+        self._operations.append(["put", checked_name(queue), job, options])
 
     def begin_nested(self) -> Callable[[], None]:
         """See `ObjectMachine`."""
@@ -260,10 +200,7 @@ class CoordinatedMachine(ObjectMachine):
     # Commands.
 
     def _is_for_coordination(self, words: Any, calls: Collection[str]) -> bool:
-        if type(words) is not list or not words or type(verb := words[0]) is not str:
-            return False
-        is_call = verb in calls if len(words) == 1 else type(words[1]) is dict and verb != "limits"
-        return verb in _VERBS and self.is_coordinated and not is_call
+        return self.is_coordinated and is_for_coordination(words, calls)
 
     def apply(self, command: Any, context: Context) -> Value:
         """Run a command of the class, of its timers, or of coordination."""
@@ -355,14 +292,7 @@ class CoordinatedMachine(ObjectMachine):
 
     def role_of(self, command: Any) -> str:
         """Return the role that a client with a certificate needs for `command`."""
-        verb = command[0] if type(command) is list and command else None
-        if verb in (TIMER, CANCEL, RESUME):
-            return "admin"
-        # The schema may change before the command is applied, so this does not ask for it.
-        is_call = verb is not None and (len(command) == 1 or type(command[1]) is dict)
-        if is_call and verb != "limits":
-            return self._role_of_call(command[:2])
-        return self.coordination.role_of(command)
+        return self.coordination.role_in_class(command, self._role_of_call)
 
     def only_queues(self, command: Any) -> bool:
         """See `IQueueingStateMachine`."""
@@ -392,14 +322,8 @@ class CoordinatedMachine(ObjectMachine):
 
     def timer_commands(self, time: float, most: int) -> tuple[list[Value], float | None]:
         """See `ITimerMachine`."""
-        first = self.timers.first_due
-        if first is None or first > time:
-            self._batches.start_small()
-        if first is None or not self.coordination.is_ready:
-            return [], None
-        if first <= time and (names := self._batches.choose(time, self._clock(), most)):
-            return [[TIMER, name] for name in names], first
-        return [[TIMER, ""]] if time - self._last_time > SILENCE_SECONDS else [], first
+        is_ready, idle_seconds = self.coordination.is_ready, time - self._last_time
+        return self._batches.commands(time, self._clock, most, is_ready, idle_seconds)
 
     def backup_restored(self, seconds: float, context: Context) -> None:
         """See `ITimerMachine`."""
@@ -444,7 +368,7 @@ class CoordinatedMachine(ObjectMachine):
     def snapshot(self) -> Iterator[bytes]:
         """See `IStateMachine`."""
         own = super().snapshot()
-        return _BothViews(own, self.coordination.snapshot()) if self.is_coordinated else own
+        return BothViews(own, self.coordination.snapshot()) if self.is_coordinated else own
 
     def restoring(self, chunks: Iterator[bytes]) -> Iterator[None]:
         """See `IGradualStateMachine`."""
@@ -455,23 +379,4 @@ class CoordinatedMachine(ObjectMachine):
         if (first := next(slices, b"")) or self._has_coordination:
             yield from self.coordination.restoring(chain([first], slices))
         else:
-            yield from self.coordination.restoring(_Coordination().snapshot())
-
-
-class _BothViews:
-    """The chunks of both snapshots. `close` releases coordination's view even if it is unread."""
-
-    def __init__(self, first: Iterator[bytes], view: Any) -> None:
-        self._chunks: Iterator[bytes] = chain(first, view)
-        self.close: Callable[[], None] = view.close
-        self._view = view
-
-    def give_up(self) -> None:
-        self._view.give_up()
-        self._chunks = self._view
-
-    def __iter__(self) -> _BothViews:
-        return self
-
-    def __next__(self) -> bytes:
-        return next(self._chunks)
+            yield from self.coordination.restoring(ClassCoordination().snapshot())

@@ -24,10 +24,10 @@ from raft.interfaces import Context, Value
 from raft.internal_interfaces import NO_CALL, IClassMachine, MigrationFailed, NewerState
 from raft.machines.slices import unpacked
 from raft.objects import changes, migrations
+from raft.objects.base import BAD_ARGUMENT
 from raft.objects.changes import ChangeLog
-from raft.objects.frozen import class_checks, format_1
+from raft.objects.frozen import class_checks, format_1, migration_checks
 from raft.objects.frozen.attributes import Attributes
-from raft.objects.frozen.calls import BAD_ARGUMENT
 from raft.objects.frozen.plan import Operation, plan_of
 from raft.objects.frozen.retired import unusable_fields
 from raft.objects.frozen.schema import FORMAT as SCHEMA_FORMAT
@@ -36,7 +36,7 @@ from raft.objects.frozen.shapes import PLAIN_ERRORS, Shape, from_plain, strict_t
 from raft.objects.frozen.state import END, FORMAT, NO_ROW, Content, State
 from raft.objects.frozen.validators import describe_validators
 from raft.objects.frozen.values import DECIMALS, BadValue, Converter, Use
-from raft.objects.methods import Refusal
+from raft.objects.methods import Refusal, role_hook
 
 _log = Logger()
 
@@ -161,7 +161,7 @@ class ObjectMachine:
         class_checks.check_instance(plan, instance)
         class_checks.check_version_guards(plan, type(instance))
         self.schema, self.active_schema = plan.schema.encode(), b""
-        self.abilities = plan.abilities.encode() + b"%d" % migrations.oldest(plan.migrations)
+        self.abilities = plan.abilities.encode() + b"%d" % migration_checks.oldest(plan.migrations)
         self.validators = describe_validators({it.stored_name: it.types[-1] for it in plan.fields})
         needs_format_2 = plan.migrations or any(each.is_hidden for each in plan.fields)
         self.compatible_schema = b"" if needs_format_2 else plan.schema.in_format(1).encode()
@@ -184,7 +184,7 @@ class ObjectMachine:
         self._last_refusal: CommandError | None = None
         self._logged: set[str] = set()
         self._activate_schema(plan.schema)
-        if (role_of := class_checks.role_hook(instance)) is not None:
+        if (role_of := role_hook(instance)) is not None:
             self._use_role_hook(role_of)
 
     def _use_role_hook(self, role_of: Callable[[Any], str]) -> None:
@@ -209,7 +209,7 @@ class ObjectMachine:
 
     def _check_replays(self, stored: Schema) -> None:
         self.plan.abilities.check_replays(stored, self.plan.name)
-        migrations.check_bodies(self.plan.name, self.plan.migrations, stored)
+        migration_checks.check_bodies(self.plan.name, self.plan.migrations, stored)
         class_checks.check_reused_names(self.plan, stored)
 
     def check_start(self, schema: bytes) -> None:
@@ -253,7 +253,7 @@ class ObjectMachine:
             )
 
     def _check_switch_from(self, stored: Schema) -> None:
-        migrations.check_versions(self.plan.name, self.plan.schema, stored)
+        migration_checks.check_versions(self.plan.name, self.plan.schema, stored)
         class_checks.check_retired_fields(self.plan, stored)
         class_checks.check_retired(self.plan, type(self._instance), stored)
 
@@ -280,9 +280,13 @@ class ObjectMachine:
     def migrates_to(self, schema: bytes, before: bytes | None = None) -> bool:
         """See `IClassMachine`."""
         if before is None:
-            return bool(self.active_schema and migrations.due(self.active, Schema.decode(schema)))
+            return bool(
+                self.active_schema and migration_checks.due(self.active, Schema.decode(schema))
+            )
         after = Schema.decode(schema)
-        return bool(migrations.due(Schema.decode(before), after) if before else after.migrations)
+        return bool(
+            migration_checks.due(Schema.decode(before), after) if before else after.migrations
+        )
 
     def switch_schema(self, schema: bytes) -> None:
         """See `ISchemaStateMachine`."""
@@ -291,11 +295,13 @@ class ObjectMachine:
     def switch_to(self, schema: bytes, context: Context | None) -> None:
         """See `IClassMachine`."""
         before, after, is_first = self.active, Schema.decode(schema), not self.active_schema
-        due = [] if is_first else migrations.due(before, after)
+        due = [] if is_first else migration_checks.due(before, after)
         self._state.put_back_fields()
         if before.format < after.format and not due:
             self._state.drop_unknown_fields()
-        effects = self._migrate(due, migrations.between(before, after), context) if due else b""
+        effects = (
+            self._migrate(due, migration_checks.between(before, after), context) if due else b""
+        )
         self._activate_schema(after)
         self._state.use_schema(after, resets=is_first)
         self._attributes.drop_cached()
@@ -349,7 +355,7 @@ class ObjectMachine:
             is_local = isinstance(error, MemoryError | RecursionError | OSError | NodeFailed)
             if is_local or not isinstance(error, Exception):
                 raise
-            raise MigrationFailed(migrations.failure_text(function, error)) from error
+            raise MigrationFailed(migration_checks.failure_text(function, error)) from error
         finally:
             self.context, self.is_migrating = None, False
             self._attributes.drop_cached()
@@ -611,7 +617,7 @@ class ObjectMachine:
     def is_covered(self, schema: bytes) -> bool:
         """See `IClassMachine`."""
         found = Schema.decode(schema)
-        is_current = bool(self.active_schema) and not migrations.due(found, self.active)
+        is_current = bool(self.active_schema) and not migration_checks.due(found, self.active)
         # A member may have a new field with the name of one that was deleted since.
         keeps_names = unusable_fields(found) <= {*self.active.retired}
         return is_current and keeps_names and self.active.covers(found)

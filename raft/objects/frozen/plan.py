@@ -15,9 +15,10 @@ from msgspec import NODEFAULT
 from msgspec import inspect as types
 
 from raft.errors import BadConfiguration, CommandError
-from raft.objects.frozen.calls import CallEncoder, result_decoder
+from raft.objects.base import RESERVED
+from raft.objects.frozen.calls import Call, CallEncoder, result_decoder
 from raft.objects.frozen.lossy_types import warn_of_lossy_types
-from raft.objects.frozen.refusals import RefusalType, refusals_of, subclasses
+from raft.objects.frozen.refusals import RefusalType, refusals_of
 from raft.objects.frozen.schema import FORMAT, Schema, Signature
 from raft.objects.frozen.shapes import (
     PLAIN_ERRORS,
@@ -26,17 +27,15 @@ from raft.objects.frozen.shapes import (
     Shape,
     constant,
     field_of,
+    from_plain,
     hints_of,
     record_of,
     shape_of,
 )
 from raft.objects.frozen.values import parts_of
-from raft.objects.methods import Method, Refusal
+from raft.objects.methods import Method, Refusal, subclasses
 from raft.objects.migrations import migrations_of
 from raft.objects.table import Table
-
-RESERVED: Final = frozenset("active_version changes context next_change observe using".split())
-"""The names that `Replicated` and the proxies use."""
 
 _UNORDERED: Final = frozenset({"None", "record", "union"})
 
@@ -68,6 +67,11 @@ class Operation:
     result: Shape
     encoder: CallEncoder
     decode_result: Callable[[object], Any]
+
+    @property
+    def call(self) -> Callable[[tuple[object, ...], Mapping[str, object], bool], Call]:
+        """See `PlannedMethod`."""
+        return self.encoder.call
 
 
 @frozen
@@ -114,6 +118,15 @@ class Plan:
         """Return the `RefusalType` for the class `kind`, even if the schema does not list it."""
         known = (each for each in self.refusals.values() if each.kind is kind)
         return next(known, None) or RefusalType.of(kind, kind.__name__)
+
+    def changed_keys(self, keys: Iterable[Any]) -> tuple[tuple[str, Any], ...]:
+        """See `ClassPlan`."""
+        fields = {each.stored_name: each for each in self.fields}
+        return tuple(
+            (field.name, from_plain(key, field.types[0]) if field.is_table else None)
+            for name, key in keys
+            if (field := fields.get(name)) is not None
+        )
 
     def typed(self, error: CommandError) -> Exception:
         """Return the `Refusal` that a node encoded in `error`, or else `error` itself."""

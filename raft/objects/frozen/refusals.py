@@ -228,10 +228,3 @@ def refusals_of(kind: type) -> list[type[Refusal]]:
         if issubclass(type(each), type) and issubclass(each, Refusal)
     }
     return [each for each in found if each is not Refusal]
-
-
-def subclasses(kind: type[Refusal] = Refusal) -> Iterator[type[Refusal]]:
-    """Yield all refusals that this process has defined."""
-    for each in kind.__subclasses__():
-        yield each
-        yield from subclasses(each)

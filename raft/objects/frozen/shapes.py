@@ -25,6 +25,7 @@ from msgspec import UNSET, Struct
 from msgspec import inspect as types
 
 from raft.errors import BadConfiguration
+from raft.objects.base import PLAIN_ERRORS as PLAIN_ERRORS
 from raft.objects.frozen.unions import check_unions
 from raft.objects.methods import Refusal
 
@@ -58,9 +59,6 @@ _json: Final = msgspec.json.Encoder(order="sorted").encode
 
 NOT_FINITE: Final = ("$inf", "$-inf", "$nan")
 """The strings that represent, in a stored default, the floats that JSON lacks."""
-
-PLAIN_ERRORS: Final = (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
-"""What the conversion or encoding of a wrong value raises."""
 
 
 class Shape(Struct, frozen=True, omit_defaults=True):

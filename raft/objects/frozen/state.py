@@ -8,7 +8,8 @@ Format, as the manual shows it:
 A snapshot is a sequence of slices (`raft.machines.slices`). The first is `"objects 1"` with the
 encoded `[schema, revision, history]`, followed by the names of `State.unreadable_fields` at the
 switch from format 1, if any. Each further slice is a field's name with its encoded value, or with
-the encoded pair of some keys and their rows. The last one is `["$end"]`. `raft/objects/frozen/schema.py`
+the encoded pair of some keys and their rows. The last one is `["$end"]`.
+`raft/objects/frozen/schema.py`
 has the schema's JSON.
 """
 
@@ -208,7 +209,7 @@ class State:
         last_row: caches the conversion of the last stored row, in case the command returns it.
         progress: counts the rows that migrations have read or written.
         failure: the error with which the running call has to end, even if it has caught it.
-        unusable: the names of the fields whose use fails; see `raft.objects.frozen.retired`.
+        unusable: the names of the fields whose use fails; see the module `retired`.
         thread: the id of the thread that runs that call.
     """
 
@@ -294,7 +295,7 @@ class State:
         self._values = self._read(self._instance)
 
     def check_usable(self, name: str) -> None:
-        """Fail the running call if the field `name` is retired; see `raft.objects.frozen.retired`."""
+        """Fail the running call if the field `name` is retired; see the module `retired`."""
         if name in self.unusable:
             self.fail(
                 f"{self._plan.name}.{name} is retired, and the class has a migration, so no method "

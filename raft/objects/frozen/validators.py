@@ -8,7 +8,6 @@ the same code. It does not cover the functions and constants that a class only r
 from __future__ import annotations
 
 import ast
-import linecache
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
@@ -16,6 +15,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from raft.objects.frozen.values import HOOKS, record_classes, runs_code
+from raft.objects.migrations import module_source
 
 _LIBRARIES: Final = frozenset({*sys.stdlib_module_names, "msgspec"})
 """The packages of base classes whose source differs between installations."""
@@ -38,14 +38,6 @@ def _description(kind: type) -> Iterator[str]:
     if kind.__module__.partition(".")[0] not in _LIBRARIES:
         with suppress(KeyError, SyntaxError, TypeError, ValueError):
             yield _classes_in(module_source(kind)).get(kind.__name__, "")
-
-
-def module_source(kind: type) -> str:
-    """Return the source of the module of a class; raise `KeyError` if that has no file."""
-    # Unlike `inspect`, this does not call the module's `__getattr__`.
-    names = vars(sys.modules[kind.__module__])
-    linecache.checkcache(names["__file__"])
-    return "".join(linecache.getlines(names["__file__"], names))
 
 
 @lru_cache(maxsize=32)

@@ -1,0 +1,160 @@
+"""What all base classes of `raft.objects` have in common, and what a proxy needs of them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Any, ClassVar, Final, Protocol, Self
+
+import msgspec
+
+from raft.errors import CommandError
+from raft.interfaces import Context, IStateMachine
+from raft.objects.changes import Change, ChangeLog
+from raft.objects.methods import Remote
+
+RESERVED: Final = frozenset("active_version changes context next_change observe using".split())
+"""The names that the base classes and the proxies use."""
+BAD_ARGUMENT: Final = "bad-argument"
+PLAIN_ERRORS: Final = (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
+"""What the conversion or encoding of a wrong value raises."""
+
+
+class PlannedCall(Protocol):
+    """One call of a proxy. `request` is the plain value to send."""
+
+    request: list[Any]
+
+    def try_another_form(self, error: CommandError) -> bool:
+        """Rewrite `request` if a node may accept another form; return whether there is one."""
+
+
+class PlannedMethod(Protocol):
+    """A command or a query."""
+
+    @property
+    def name(self) -> str:
+        """The method's name in this code."""
+
+    @property
+    def is_command(self) -> bool:
+        """Whether it may change the state."""
+
+    @property
+    def decode_result(self) -> Callable[[object], Any]:
+        """Converts a plain result to its annotated type, or raises one of `PLAIN_ERRORS`."""
+
+    @property
+    def call(self) -> Callable[[tuple[object, ...], Mapping[str, object], bool], PlannedCall]:
+        """Makes a call of the arguments, or raises `BadCommand` for a bad one.
+
+        The third parameter says whether a refused command may be sent again in another form.
+        """
+
+
+class ClassPlan(Protocol):
+    """The methods, fields and refusals of a class, as a proxy uses them."""
+
+    @property
+    def name(self) -> str:
+        """The name of the class."""
+
+    @property
+    def operations(self) -> Mapping[str, PlannedMethod]:
+        """The commands and queries, by their names in this code."""
+
+    @property
+    def refusals(self) -> Collection[str]:
+        """The reasons of errors that stand for a `Refusal` of the class."""
+
+    def typed(self, error: CommandError) -> Exception:
+        """Return the `Refusal` that a node has encoded in `error`, or else `error` itself."""
+
+    def changed_keys(self, keys: Iterable[Any]) -> tuple[tuple[str, Any], ...]:
+        """Convert the plain keys of a change, or raise one of `PLAIN_ERRORS`."""
+
+
+class ClusterObject:
+    """The base of `Durable` and `Replicated`."""
+
+    # The hidden fields of `Coordinated` have their slots here. Only one of a class's bases may add
+    # slots, and `@define` adds them to the application's own base class.
+    __slots__ = (
+        "__weakref__",
+        "_machine",
+        "_raft_agenda",
+        "_raft_failing",
+        "_raft_offset",
+        "_raft_timers",
+    )
+
+    _machine: Any
+    _version: ClassVar[int] = 1
+    _renamed: ClassVar[Mapping[str, str]] = {}
+    _retired: ClassVar[frozenset[str]] = frozenset()
+    _raft_hidden: ClassVar[type | None] = None
+    """An attrs class with further fields, which txraft keeps in the object for itself."""
+    _raft_has_coordination: ClassVar[bool] = False
+
+    def __init_subclass__(
+        cls,
+        *,
+        version: int | None = None,
+        renamed: Mapping[str, str] | None = None,
+        retired: Iterable[str] | None = None,
+    ) -> None:
+        super().__init_subclass__()
+        # attrs makes the class a second time, with its attributes and without these keywords.
+        if version is not None:
+            cls._version = version
+        if renamed is not None:
+            cls._renamed = dict(renamed)
+        if retired is not None:
+            cls._retired = frozenset([retired] if isinstance(retired, str) else retired)
+
+    def __new__(cls, *_: object, **__: object) -> Self:
+        """Make an object that no node serves yet."""
+        made = super().__new__(cls)
+        object.__setattr__(made, "_machine", None)
+        return made
+
+    def __conform__(self, interface: object) -> object:
+        """Adapt the object to `IStateMachine`; raise `BadConfiguration` for a bad class."""
+        return self._adapted() if interface is IStateMachine else None
+
+    def _adapted(self) -> Any:
+        """Return the state machine that serves this object, and make it if there is none."""
+        raise NotImplementedError
+
+    @classmethod
+    def _raft_plan(cls) -> ClassPlan:
+        """Return what a proxy needs to know of this class."""
+        raise NotImplementedError
+
+    @property
+    def context(self) -> Context:
+        """The index, the time and the random values of the running command."""
+        if self._machine is None or self._machine.context is None:
+            # For a proxy, any other error would break `inspect` and `mock`.
+            kind = AttributeError if isinstance(self, Remote) else TypeError
+            raise kind("self.context exists only in a command that a node or SimCluster runs")
+        context: Context = self._machine.context
+        return context
+
+    @property
+    def active_version(self) -> int:
+        """The `version` to behave as. It is the previous one until all nodes run the new code.
+
+        A proxy has only the version of its own code; ask the cluster through a query.
+        """
+        return self._version if self._machine is None else int(self._machine.active.version)
+
+    def observe(self, clock: Any, callback: Callable[[Change], object]) -> Callable[[], None]:
+        """Call `callback` after this node has changed the object. Return a function to unsubscribe.
+
+        It is called in a later turn of `clock`, the reactor, once for all commands since the last
+        call. Its exceptions are logged. After a restart it is also called for the replay of the
+        log, so it suits caches and push notifications, but not effects that must happen exactly
+        once.
+        """
+        changes: ChangeLog = self._adapted().changes
+        return changes.observe(clock, callback)
