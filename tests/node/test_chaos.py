@@ -1,11 +1,11 @@
-"""Three shells in a storm: what they told their callers is held against what they applied."""
+"""Three nodes under random faults: the results of calls are compared with what was applied."""
 
 from __future__ import annotations
 
 import pytest
 
 from raft.errors import NotApplied, OutcomeUnknown, Timeout
-from tests.node.faults import Storm
+from tests.node.faults import CallsUnderFaults
 from tests.node.world import Journal
 
 SEEDS = range(14)
@@ -18,11 +18,11 @@ def test_what_callers_were_told_is_what_was_applied(seed: int) -> None:
 
     sc-Q9, sc-Q10.
     """
-    storm = Storm(seed)
+    driver = CallsUnderFaults(seed)
     for _ in range(250):
-        storm.blow()
-    storm.calm()
-    nodes = storm.nodes
+        driver.inject_fault()
+    driver.recover()
+    nodes = driver.nodes
     assert [node.failures for node in nodes] == [[], [], []]
     assert all(node.divergence and node.divergence.agreed_index for node in nodes)
     journal = nodes[0].machine.applied
@@ -31,8 +31,8 @@ def test_what_callers_were_told_is_what_was_applied(seed: int) -> None:
     numbers = [command[1] for command in journal]
     assert len(set(numbers)) == len(numbers), "a command was applied twice"
     applied = set(numbers)
-    for number, _, told in storm.writes:
-        if number in storm.lost and not told.fired:
+    for number, _, told in driver.writes:
+        if number in driver.lost and not told.fired:
             continue
         value = told.value
         if isinstance(value, list):
@@ -42,22 +42,24 @@ def test_what_callers_were_told_is_what_was_applied(seed: int) -> None:
             assert number not in applied, f"{value!r}, but it was applied"
         else:
             assert isinstance(value, OutcomeUnknown | Timeout), value
-    for least, asked in storm.reads:
+    for least, asked in driver.reads:
         if asked.fired and isinstance(asked.value, int):
             assert asked.value >= least, "a stale read"
-    told_indexes = [t.value[0] for _, _, t in storm.writes if t.fired and isinstance(t.value, list)]
+    told_indexes = [
+        t.value[0] for _, _, t in driver.writes if t.fired and isinstance(t.value, list)
+    ]
     assert len(set(told_indexes)) == len(told_indexes)
     for node in nodes:
         node.stop()
-    storm.world.run(0.1)
-    assert storm.world.getDelayedCalls() == []
+    driver.world.run(0.1)
+    assert driver.world.getDelayedCalls() == []
 
 
-def test_the_storm_is_one(  # The tests above would pass in a dead calm.
-) -> None:
-    storm = Storm(1)
+def test_the_faults_have_effects() -> None:
+    """The test above would also pass if nothing went wrong."""
+    driver = CallsUnderFaults(1)
     for _ in range(250):
-        storm.blow()
-    assert storm.acknowledged() > 30
-    assert any(isinstance(t.values[0], Exception) for _, _, t in storm.writes if t.fired)
-    assert isinstance(storm.nodes[0].machine, Journal)
+        driver.inject_fault()
+    assert driver.acknowledged() > 30
+    assert any(isinstance(t.values[0], Exception) for _, _, t in driver.writes if t.fired)
+    assert isinstance(driver.nodes[0].machine, Journal)

@@ -1,4 +1,4 @@
-"""`RaftClient` before real nodes in a storm: what it tells is held against what was applied.
+"""`RaftClient` and real nodes under random faults: results are compared with what was applied.
 
 Clients and nodes are those of a process; the clock, the network and the disks are the test's.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from functools import cache
-from typing import Any
+from typing import Any, ClassVar
 from unittest.mock import patch
 
 import pytest
@@ -24,24 +24,12 @@ from raft.numbering import SessionCall
 from raft.testing import InProcessCluster
 from raft.testing.cluster.hosts import MemorySocket
 from raft.transport.arguments import unpack_results
+from tests.node.faults import FaultDriver
 from tests.node.world import Journal, Outcome
 from tests.tiers import ci_and_deep
 
 SEEDS = range(12)
-BLOWS = 220
-WEIGHTS = {
-    "isolate": 2,
-    "heal": 5,
-    "crash": 1,
-    "hang": 2,
-    "sync": 8,
-    "take": 2,
-    "break": 6,
-    "stall": 3,
-    "flow": 6,
-    "away": 1,
-    "nothing": 58,
-}
+STEPS = 220
 LIMITS = SessionLimits(timeout_us=6_000_000, sessions=5, results=8, results_bytes=1 << 20)
 
 
@@ -61,16 +49,16 @@ class Life:
 class Application:
     """Writes numbers, each once; sometimes it dies, and goes on with what it had saved."""
 
-    def __init__(self, name: int, storm: Storm) -> None:
-        self.name, self.storm, self.chance = name, storm, storm.chance
+    def __init__(self, name: int, driver: ClientsUnderFaults) -> None:
+        self.name, self.driver, self.rng = name, driver, driver.rng
         self.life = Life()
         self.outcomes: dict[int, list[Outcome]] = {}
         self.next_tag = name * 1_000_000
         self.client = self.connect()
 
     def connect(self, session: SavedSession | None = None) -> RaftClient:
-        chance = random.Random(self.chance.random())
-        return self.storm.cluster.client(chance=chance, timeout_seconds=3.0, session=session)
+        rng = random.Random(self.rng.random())
+        return self.driver.cluster.client(chance=rng, timeout_seconds=3.0, session=session)
 
     def write(self, tag: int, timeout: float) -> None:
         told = Outcome(self.client.write(["add", tag], timeout))
@@ -81,20 +69,20 @@ class Application:
     def act(self) -> None:
         if not self.life.is_open:
             self.life = Life(self.client.session)
-        match self.chance.choices(["write", "die", "cancel", "nothing"], [60, 5, 4, 30])[0]:
+        match self.rng.choices(["write", "die", "cancel", "nothing"], [60, 5, 4, 30])[0]:
             case "write":
-                timeout = self.chance.choice([0.3, 2.0, 6.0, 14.0])
+                timeout = self.rng.choice([0.3, 2.0, 6.0, 14.0])
                 if self.life.tags and self.life.saved is not None:
                     # What is saved is one turn's, so that all of it can be repeated.
                     self.life.saved = None
-                for _ in range(self.chance.choice([1, 1, 2, 5, 20])):
+                for _ in range(self.rng.choice([1, 1, 2, 5, 20])):
                     self.write(self.next_tag, timeout)
                     self.next_tag += 1
             case "die":
                 self.die()
             case "cancel":
                 if self.life.told:
-                    self.chance.choice(self.life.told).deferred.cancel()
+                    self.rng.choice(self.life.told).deferred.cancel()
                     self.life.saved = None
 
     def die(self) -> None:
@@ -123,21 +111,30 @@ def dialled_by(node: RaftService) -> list[MemorySocket]:
     return [each for each in node.reactor.sockets if each.address.port in ports]
 
 
-def sync(node: RaftService, is_automatic: bool) -> None:
-    """Let the node's disk hang, or complete all saves."""
-    node.components.storage.automatic = is_automatic
-    if is_automatic:
-        node.components.storage.complete()
+class ClientsUnderFaults(FaultDriver):
+    """Three nodes and four applications on an `InProcessCluster`."""
 
-
-class Storm:
-    """Three nodes and four applications."""
+    WEIGHTS: ClassVar = {
+        "isolate": 2,
+        "heal": 5,
+        "crash": 1,
+        "hang_disk": 2,
+        "resume_disks": 8,
+        "take_snapshot": 2,
+        "break_connection": 6,
+        "stall_connection": 3,
+        "resume_connections": 6,
+        "wait": 1,
+        "change_delay": 58,
+    }
+    LEADER_SHARE = 0.7
+    STEP_SECONDS = (0.0, 0.0001, 0.01, 0.03, 0.2)
 
     def __init__(self, seed: int) -> None:
-        self.chance = random.Random(seed)
+        super().__init__(seed)
         bounds = Bounds(
-            snapshot_entries=self.chance.choice([0, 15, 60]),
-            trailing_entries=self.chance.choice([0, 3]),
+            snapshot_entries=self.rng.choice([0, 15, 60]),
+            trailing_entries=self.rng.choice([0, 3]),
         )
         self.cluster = InProcessCluster(
             Journal, bounds=bounds, session_limits=LIMITS, forward=seed % 2 == 1
@@ -149,52 +146,53 @@ class Storm:
     def nodes(self) -> list[RaftService]:
         return [node for _, node in sorted(self.cluster.nodes.items())]
 
-    def blow(self) -> None:
-        chance, cluster = self.chance, self.cluster
-        id = chance.choice(self.nodes).id
-        node = cluster.nodes[(cluster.leader or id) if chance.random() < 0.7 else id]
-        host = chance.choice([node.reactor, *(each.client.reactor for each in self.applications)])
-        host.delay_seconds = chance.choice([0.0002, 0.001, 0.02])
-        sockets = dialled_by(node) if host is node.reactor else list(host.sockets)
-        match chance.choices(list(WEIGHTS), list(WEIGHTS.values()))[0]:
-            case "isolate":
-                cluster.cut_off(node.id)
-            case "heal":
-                cluster.heal()
-            case "crash":
-                cluster.crash(node.id)
-                cluster.restart(node.id)
-                sync(cluster.nodes[node.id], True)
-            case "hang":
-                sync(node, False)
-            case "sync":
-                self.sync()
-            case "take":
-                node.take_snapshot().addErrback(lambda _: 0)
-            case "break" if sockets:
-                chance.choice(sockets).break_off(delivers_sent=chance.random() < 0.7)
-            case "stall" if sockets:
-                self.stalled.append(chance.choice(sockets))
-                self.stalled[-1].stall(True)
-            case "flow":
-                self.flow()
-            case "away":
-                cluster.advance(chance.choice([2.0, 7.0]))
-        cluster.advance(chance.choice([0.0, 0.0001, 0.01, 0.03, 0.2]))
+    def advance(self, seconds: float) -> None:
+        self.cluster.advance(seconds)
 
-    def sync(self) -> None:
-        for each in self.nodes:
-            sync(each, True)
+    def isolate(self, node: RaftService) -> None:
+        self.cluster.cut_off(node.id)
 
-    def flow(self) -> None:
+    def heal(self, _: object = None) -> None:
+        self.cluster.heal()
+
+    def crash(self, node: RaftService) -> None:
+        self.cluster.crash(node.id)
+        self.cluster.restart(node.id)
+        self.resume_disk(self.cluster.nodes[node.id])
+
+    def any_host(self, node: RaftService) -> Any:
+        """Return the host of `node`, or that of an application."""
+        return self.rng.choice([node.reactor, *(each.client.reactor for each in self.applications)])
+
+    def any_sockets(self, node: RaftService) -> list[MemorySocket]:
+        host = self.any_host(node)
+        return dialled_by(node) if host is node.reactor else list(host.sockets)
+
+    def change_delay(self, node: RaftService) -> None:
+        self.any_host(node).delay_seconds = self.rng.choice([0.0002, 0.001, 0.02])
+
+    def break_connection(self, node: RaftService) -> None:
+        if sockets := self.any_sockets(node):
+            self.rng.choice(sockets).break_off(delivers_sent=self.rng.random() < 0.7)
+
+    def stall_connection(self, node: RaftService) -> None:
+        if sockets := self.any_sockets(node):
+            self.stalled.append(self.rng.choice(sockets))
+            self.stalled[-1].stall(True)
+
+    def resume_connections(self, _: object = None) -> None:
         while self.stalled:
             self.stalled.pop().stall(False)
 
+    def wait(self, _: RaftService) -> None:
+        """Let enough time pass for sessions to expire."""
+        self.advance(self.rng.choice([2.0, 7.0]))
+
     def end(self) -> None:
-        """Let all calm down, and every call come to its end."""
-        self.cluster.heal()
-        self.sync()
-        self.flow()
+        """End all faults, and wait until every call has ended."""
+        self.heal()
+        self.resume_disks()
+        self.resume_connections()
         self.cluster.advance(1.0)
         calls = [told for each in self.applications for told in each.life.told]
         self.cluster.until(lambda: self.cluster.leader and all(told.fired for told in calls), 30.0)
@@ -205,36 +203,36 @@ class Storm:
 
 @cache
 def outcomes_of(seed: int) -> Counter[str]:
-    """Run a storm and check it; return how often there was which outcome."""
+    """Run a seed and check it; return the number of outcomes of each kind."""
     # A node draws the seed of its election timeouts from the system.
     node_seeds = patch("secrets.randbits", random.Random(seed).getrandbits)
-    with node_seeds, (storm := Storm(seed)).cluster:
-        for _ in range(BLOWS):
-            for application in storm.applications:
-                if storm.chance.random() < 0.5:
+    with node_seeds, (driver := ClientsUnderFaults(seed)).cluster:
+        for _ in range(STEPS):
+            for application in driver.applications:
+                if driver.rng.random() < 0.5:
                     application.act()
-            storm.blow()
-        storm.end()
-        nodes = storm.nodes
+            driver.inject_fault()
+        driver.end()
+        nodes = driver.nodes
         assert [node.failure for node in nodes] == [None] * 3
         journals = [node.replica.machine.applied for node in nodes]
         assert journals == [journals[0]] * 3
         assert len({node.replica.digest for node in nodes}) == 1
         assert all(not node.components.pending.order.pending_sessions for node in nodes)
-        return check(storm)
+        return check(driver)
 
 
 def is_definite(value: Any) -> bool:
     return isinstance(value, NotApplied) or (isinstance(value, Timeout) and not value.appended)
 
 
-def check(storm: Storm) -> Counter[str]:
+def check(driver: ClientsUnderFaults) -> Counter[str]:
     """Hold every outcome against the journal; return how often there was which."""
-    journal = storm.nodes[0].replica.machine.applied
+    journal = driver.nodes[0].replica.machine.applied
     times = Counter(command[1] for command in journal)
     seen: Counter[str] = Counter()
     assert max(times.values()) == 1, "a command was applied twice"
-    for application in storm.applications:
+    for application in driver.applications:
         own = [tag for tag in times if application.name == tag // 1_000_000]
         assert own == sorted(own), "applied out of order"
         for tag, outcomes in application.outcomes.items():
@@ -264,7 +262,7 @@ def test_what_clients_were_told_is_what_was_applied(seed: int) -> None:
     assert outcomes_of(seed)["applied"]
 
 
-def test_the_storm_is_one() -> None:
+def test_the_faults_have_effects() -> None:
     """The test above would pass where nothing ever went wrong."""
     seen = sum(map(outcomes_of, (2, 3, 4, 5)), Counter())
     assert seen["applied"] > 300
@@ -312,7 +310,7 @@ def test_what_was_passed_on_over_a_link_that_breaks_is_unknown() -> None:
         pass_on(2)
         assert len(answers) == 2
         for node in cluster.nodes.values():
-            sync(node, False)
+            node.context.storage.automatic = False
         pass_on(3)
         break_off()
         assert [type(each) for each in answers[2:]] == [OutcomeUnknown]

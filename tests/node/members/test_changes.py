@@ -31,6 +31,7 @@ from raft.errors import (
 )
 from raft.node.requests.core_requests import CoreRequests
 from raft.node.service import RaftService
+from raft.testing import InProcessCluster
 from tests.node.running import Nodes, outcome, until
 
 IMPATIENT = Options(heartbeat_seconds=0.05, election_timeout_seconds=0.3, join_timeout_seconds=0.8)
@@ -284,26 +285,27 @@ async def test_a_server_that_moves_is_followed_by_an_address_in_the_log(nodes: N
         assert all(link.address.startswith("tcp:127.0.0.2:") for link in links)
 
 
-@pytest_twisted.ensureDeferred
-async def test_the_status_tells_what_each_member_is(nodes: Nodes) -> None:
-    await nodes.found()
-    leader = await nodes.leader()
-    d, e = nodes.start("d"), nodes.start("e")
-    await leader.add_learner(nodes.member(d))
-    e.network.set_peers({})
-    nodes.isolate("e")
-    added = leader.add(nodes.member(e))
-    added.addErrback(lambda _: None)
-    await until(lambda: leader.context.server.configuration.target)
-    status = leader.status()
-    rows: Any = status["members"]
-    roles = {row["id"]: row["role"] for row in rows}
-    assert roles == {**dict.fromkeys("abc", "voter"), "d": "learner", "e": "joining"}
-    assert status["joint"] is False
-    assert set(status["target"]) == set("abcde")
-    nodes.cut.clear()
-    await added
-    assert leader.status()["target"] == []
+def test_the_status_tells_what_each_member_is() -> None:
+    with InProcessCluster(nodes=5) as cluster:
+        leader = cluster.nodes[cluster.leader]
+        learner, joining, *others = (id for id in cluster.nodes if id != leader.id)
+        members = {each.id: each for each in leader.context.server.configuration.members}
+        for id in (learner, joining):
+            cluster.run(leader.remove(id))
+        cluster.run(leader.add_learner(members[learner]))
+        cluster.cut_off(joining)
+        added = leader.add(members[joining])
+        cluster.until(lambda: leader.context.server.configuration.target)
+        status = leader.status()
+        rows: Any = status["members"]
+        roles = {row["id"]: row["role"] for row in rows}
+        voting = dict.fromkeys([leader.id, *others], "voter")
+        assert roles == {**voting, learner: "learner", joining: "joining"}
+        assert status["joint"] is False
+        assert set(status["target"]) == set(cluster.nodes)
+        cluster.heal()
+        cluster.run(added)
+        assert leader.status()["target"] == []
 
 
 @pytest_twisted.ensureDeferred

@@ -22,6 +22,7 @@ from raft.node.members.directory_checks import durable_term
 from raft.node.service import RaftService
 from raft.storage.directory.starts import PEER_START_HISTORY_NAME, read_peers
 from raft.storage.files import RealFiles
+from raft.testing import InProcessCluster
 from raft.transport.handshake import Handshake
 from raft.transport.ports import address_of
 from tests.node.running import LOOPBACK, Nodes, until
@@ -328,24 +329,21 @@ async def test_a_greeting_from_before_a_server_was_a_member_is_noted_once_it_is(
     await nodes.stop()
 
 
-@ensureDeferred
-async def test_who_names_an_older_configuration_than_is_known_here_is_another(nodes: Nodes) -> None:
+def test_who_names_an_older_configuration_than_is_known_here_is_another() -> None:
     """M7: who was removed was a member once; a restart forgets what is committed, not the log."""
-    await nodes.found("ab")
-    leader = await nodes.leader()
-    (other,) = nodes.others(leader)
-    await until(lambda: leader.members.own_index and other.members.own_index)
-    server = leader.context.server
-    latest = server.log.configuration_index
-    assert leader.members.own_index == latest
-    stranger = evolve(handshake_of(other), incarnation="of another disk")
-    server.commit_index = 0
-    for index in (0, 1, latest):
-        rejection_reason = leader.members.is_another(evolve(stranger, member_index=index))
-        assert "is known as incarnation" in str(rejection_reason)
-    assert leader.members.is_another(evolve(stranger, member_index=latest + 1)) is None
-    server.commit_index = latest
-    await nodes.stop()
+    with InProcessCluster(nodes=2) as cluster:
+        cluster.until(lambda: all(node.members.own_index for node in cluster.nodes.values()))
+        leader = cluster.nodes[cluster.leader]
+        (other,) = (node for node in cluster.nodes.values() if node is not leader)
+        server = leader.context.server
+        latest = server.log.configuration_index
+        assert leader.members.own_index == latest
+        foreign = evolve(handshake_of(other), incarnation="of another disk")
+        server.commit_index = 0
+        for index in (0, 1, latest):
+            rejection_reason = leader.members.is_another(evolve(foreign, member_index=index))
+            assert "is known as incarnation" in str(rejection_reason)
+        assert leader.members.is_another(evolve(foreign, member_index=latest + 1)) is None
 
 
 @ensureDeferred

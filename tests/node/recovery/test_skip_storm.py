@@ -1,4 +1,4 @@
-"""Skips in a storm: cuts, crashes, held and running machines, in an order that a seed draws.
+"""Skips under random faults: partitions, crashes, and held and running machines.
 
 What must hold whatever is skipped and whenever: who has applied as much has the same digest, or one
 of them says that it executed what the log skips. Machines are in memory, so where no snapshot was
@@ -7,7 +7,7 @@ taken, all are well after a restart.
 
 from __future__ import annotations
 
-import random
+from typing import ClassVar
 
 import pytest
 
@@ -16,47 +16,36 @@ from raft.errors import Diverged, StateMachineFailed
 from raft.formats.records import Kind, encode_skip
 from raft.node.requests.batches import Batch
 from raft.testing.cluster.world import NeverHappened
-from tests.node.world import Node, cluster, leader_of
+from tests.node.faults import FaultDriver
+from tests.node.world import Node, leader_of
 
 STEPS = 60
 SEEDS = 12
 
 
-class Storm:
-    """One run: what a seed draws, and what is checked after each step."""
+class RandomSkips(FaultDriver):
+    """Writes, skips, partitions and restarts, with a check after each step."""
+
+    WEIGHTS: ClassVar = {"isolate": 1, "heal": 2, "crash": 2, "skip": 2, "write": 3}
+    LEADER_SHARE = 0.0
+    STEP_SECONDS = (0.02, 0.1, 0.2, 0.3, 0.4)
 
     def __init__(self, seed: int, snapshot_entries: int) -> None:
-        self.rng = random.Random(seed)
-        self.bounds = {"snapshot_entries": snapshot_entries, "trailing_entries": 2}
-        self.world, self.wire, _ = cluster(3, **self.bounds)
+        super().__init__(seed)
+        self.start(snapshot_entries=snapshot_entries, trailing_entries=2)
         self.skipped: set[int] = set()
         self.number = 0
 
-    @property
-    def nodes(self) -> list[Node]:
-        return list(self.wire.nodes.values())
+    def write(self, node: Node) -> None:
+        for _ in range(self.rng.randrange(1, 4)):
+            self.number += 1
+            node.write(["add", self.number], 0.5)
 
-    def step(self) -> None:
-        node = self.rng.choice(self.nodes)
-        match self.rng.randrange(10):
-            case 0:
-                self.wire.isolate(node.id)
-            case 1 | 2:
-                self.wire.heal()
-            case 3 | 4:
-                self.restart(node, self.rng.random() < 0.6)
-            case 5 | 6:
-                self.skip(node)
-            case _:
-                for _ in range(self.rng.randrange(1, 4)):
-                    self.number += 1
-                    node.write(["add", self.number], 0.5)
-        self.world.run(self.rng.uniform(0.0, 0.4))
-        self.check()
+    def crash(self, node: Node) -> None:
+        self.restart(node, self.rng.random() < 0.6)
 
     def restart(self, node: Node, held: bool) -> None:
-        again = node.restarted(**self.bounds)
-        again.hold(held)
+        node.restarted(**self.settings).hold(held)
 
     def skip(self, node: Node) -> None:
         """Let a leader that holds its machine skip something that it has not applied."""
@@ -87,7 +76,7 @@ class Storm:
 
     def end(self, wrong_snapshots: bool) -> None:
         """Heal, let all machines run: all come to the same, where nothing wrong was kept."""
-        self.wire.heal()
+        self.heal()
         for _ in range(2):
             # One start to learn of the skips, one to apply the log with them.
             for node in self.nodes:
@@ -121,9 +110,10 @@ def test_whatever_is_skipped_and_whenever_no_two_servers_differ_unseen(
     """sc-P14, I20."""
     skipped = 0
     for seed in range(SEEDS):
-        storm = Storm(seed, snapshot_entries)
+        driver = RandomSkips(seed, snapshot_entries)
         for _ in range(STEPS):
-            storm.step()
-        storm.end(wrong_snapshots=bool(snapshot_entries))
-        skipped += len(storm.skipped)
-    assert skipped > SEEDS // 2, "the storm skips too little to show anything"
+            driver.inject_fault()
+            driver.check()
+        driver.end(wrong_snapshots=bool(snapshot_entries))
+        skipped += len(driver.skipped)
+    assert skipped > SEEDS // 2, "too few entries were skipped to show anything"

@@ -1,4 +1,4 @@
-"""Clients with sessions in a storm: each command once, in order, and one result for all copies."""
+"""Sessions under random faults: each command once, in order, and one result for all copies."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from raft.formats.records import (
 )
 from raft.node.requests.batches import Batch, SequenceRange
 from raft.numbering import Numbering, OpenedSession, SessionCall
-from tests.node.faults import Storm
+from tests.node.faults import CallsUnderFaults
 from tests.node.world import Node, Told, leader_of
 
 SEEDS = range(6)
 CLIENTS = 3
-BLOWS = 250
+STEPS = 250
 
 
 @define(eq=False)
@@ -118,31 +118,31 @@ class Client:
                 self.send(node, self.rng.sample(self.open, len(self.open) // 2))
 
 
-def storm_of(seed: int) -> tuple[Storm, list[Client]]:
-    storm = Storm(seed)
-    leader = leader_of(storm.wire)
-    clients = [Client(name, leader, storm.rng) for name in range(1, CLIENTS + 1)]
-    for _ in range(BLOWS):
+def run_seed(seed: int) -> tuple[CallsUnderFaults, list[Client]]:
+    driver = CallsUnderFaults(seed)
+    leader = leader_of(driver.wire)
+    clients = [Client(name, leader, driver.rng) for name in range(1, CLIENTS + 1)]
+    for _ in range(STEPS):
         for client in clients:
-            client.act(storm.nodes)
-        storm.blow()
-    return storm, clients
+            client.act(driver.nodes)
+        driver.inject_fault()
+    return driver, clients
 
 
-def finish(storm: Storm, clients: list[Client]) -> None:
+def finish(driver: CallsUnderFaults, clients: list[Client]) -> None:
     """Let every client send what is open until it has an answer."""
-    storm.calm()
+    driver.recover()
     for _ in range(20):
-        leader = leader_of(storm.wire, seconds=10.0)
+        leader = leader_of(driver.wire, seconds=10.0)
         for client in clients:
             client.hear()
             client.send(leader, client.open)
-        storm.world.run(1.0)
+        driver.world.run(1.0)
         for client in clients:
             client.hear()
         if not any(client.open for client in clients):
             break
-    storm.world.run(3.0)
+    driver.world.run(3.0)
     assert not any(client.open for client in clients)
 
 
@@ -150,14 +150,14 @@ def finish(storm: Storm, clients: list[Client]) -> None:
 @pytest.mark.parametrize("seed", SEEDS)
 def test_each_command_of_a_session_is_applied_once_and_in_order(seed: int) -> None:
     """S2, S7, S8, S9, sc-Q2: whoever leads, whatever is lost, sent twice or sent too early."""
-    storm, clients = storm_of(seed)
-    finish(storm, clients)
-    nodes = storm.nodes
+    driver, clients = run_seed(seed)
+    finish(driver, clients)
+    nodes = driver.nodes
     assert [node.failures for node in nodes] == [[], [], []]
     journal = nodes[0].machine.applied
     assert all(node.machine.applied == journal for node in nodes)
     assert len({node.replica.digest for node in nodes}) == 1
-    # The storm itself writes beside them, without sessions.
+    # The driver itself writes beside them, without sessions.
     tags = [command[1] for command in journal if isinstance(command[1], int)]
     for client in clients:
         last = client.numbering.next_sequence
@@ -171,14 +171,14 @@ def test_each_command_of_a_session_is_applied_once_and_in_order(seed: int) -> No
     assert all(not node.pending.order.pending_sessions for node in nodes)
     for node in nodes:
         node.stop()
-    storm.world.run(0.1)
-    assert storm.world.getDelayedCalls() == []
+    driver.world.run(0.1)
+    assert driver.world.getDelayedCalls() == []
 
 
-def test_the_storm_is_one() -> None:
+def test_the_faults_have_effects() -> None:
     """The test above would pass where nothing is ever sent twice, joined or early."""
-    storm, clients = storm_of(3)
+    driver, clients = run_seed(3)
     boxes = [box for client in clients for box in client.boxes]
     assert len(boxes) > 60
     assert sum(box.copies > 1 for box in boxes) > 30
-    assert sum(node.pending.order.joined_count for node in storm.nodes) > 10
+    assert sum(node.pending.order.joined_count for node in driver.nodes) > 10
