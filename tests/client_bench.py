@@ -24,7 +24,7 @@ decode = msgspec.msgpack.decode
 
 
 class Asked:
-    """A question that has arrived at a node and has no answer yet."""
+    """A request that has arrived at a node and has no answer yet."""
 
     def __init__(
         self, kind: str, items: list[bytes], timeout_ms: int, call: SessionCall | None = None
@@ -160,7 +160,7 @@ class Connection:
         self.break_off()
 
     def break_off(self, sent: bool = True) -> None:
-        """The connection is lost, before or after its questions were sent."""
+        """The connection is lost, before or after its requests were sent."""
         if not self.connected:
             return
         self.connected = 0

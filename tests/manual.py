@@ -295,7 +295,7 @@ def metrics() -> str:
 # -- the wire ------------------------------------------------------------------------------------
 
 
-def questions_of_clients() -> str:
+def requests_of_clients() -> str:
     return "\n\n".join(map(command_on_the_wire, commands.QUESTIONS))
 
 
@@ -544,7 +544,7 @@ PARTS: Mapping[str, Callable[[], str]] = {
         ((f"`{at}`", text) for at, text in (ROUTES | {"/v1/...": JSON_API}).items()),
     ),
     "wire-bounds": wire_bounds,
-    "questions": questions_of_clients,
+    "questions": requests_of_clients,
     "messages": messages_of_nodes,
     "formats": formats,
     "rules": rules,

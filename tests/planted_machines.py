@@ -1,4 +1,4 @@
-"""A machine that is right, and the same with one bug planted in each: a table of who works at what.
+"""A correct machine that assigns jobs, and copies of it with one bug injected into each.
 
 Commands are ["join", worker], ["leave", worker], ["assign", job] (the worker that got it) and
 ["finish", job] (how long it took).
@@ -92,7 +92,7 @@ class Jobs:
 
 
 class LooksAtTheClock(Jobs):
-    """Bug: the wall clock, which no two computers share."""
+    """Bug: the wall clock, which no two hosts share."""
 
     def clock(self, context: Context) -> float:
         return time.time()
@@ -106,7 +106,7 @@ class CountsSeconds(Jobs):
 
 
 class LooksAtTheDate(Jobs):
-    """Bug: the date, which two computers share most of the day."""
+    """Bug: the date, which two hosts share most of the day."""
 
     def clock(self, context: Context) -> float:
         return date.today().toordinal()  # noqa: DTZ011
@@ -136,7 +136,7 @@ class HashesStrings(Jobs):
 
 
 class DrawsLots(Jobs):
-    """Bug: chance that the log knows nothing of."""
+    """Bug: randomness that the log knows nothing of."""
 
     def pick(self) -> str:
         return random.choice(sorted(self.workers or {""}))
@@ -181,7 +181,7 @@ class SnapshotsWhatComesLater(Jobs):
 
 
 class RestoresLess(Jobs):
-    """Bug: what is restored lacks the jobs, of which no result tells."""
+    """Bug: what is restored lacks the jobs, which no result shows."""
 
     def apply(self, command: Any, context: Context) -> Value:
         super().apply(["assign", context.index] if self.workers else ["join", "ann"], context)
@@ -193,7 +193,7 @@ class RestoresLess(Jobs):
 
 
 class LivesInAZone(Jobs):
-    """Bug: the hour of day is another one where the computer stands elsewhere."""
+    """Bug: the hour of day is another one where the host stands elsewhere."""
 
     def clock(self, context: Context) -> float:
         return time.localtime(context.time).tm_hour
@@ -207,7 +207,7 @@ class RefusesItsOwn(Jobs):
 
 
 class ChangesWithQueries(Jobs):
-    """Bug: a query drops what it tells."""
+    """Bug: a query drops what it returns."""
 
     def query(self, query: Any) -> Value:
         return self.jobs.pop(query, None)

@@ -152,7 +152,7 @@ def commands(block: list[tuple[int, str]]) -> Iterator[Command]:
 
 
 def fits(shown: tuple[str, ...], printed: str) -> bool:
-    """Tell whether what was `printed` is what a document shows."""
+    """Return whether what was `printed` is what a document shows."""
     pattern = ""
     for line in _lines("\n".join(shown)):
         if line == "...":

@@ -164,7 +164,7 @@ def main() -> None:
     """Print all of it."""
 
     async def gathered() -> None:
-        told = {
+        description = {
             "names": names(),
             "command line": command_line(),
             "questions": questions(),
@@ -172,7 +172,7 @@ def main() -> None:
             "file": keys_of_a_file(),
             **await status(),
         }
-        json.dump(told, sys.stdout, indent=1, sort_keys=True)
+        json.dump(description, sys.stdout, indent=1, sort_keys=True)
 
     task.react(lambda _: Deferred.fromCoroutine(gathered()))
 

@@ -85,7 +85,7 @@ class Plan:
 
 
 @define
-class Judge:
+class Checker:
     """Sees every entry and exit. The names of a run have a prefix of their own."""
 
     plan: Plan
@@ -159,23 +159,25 @@ class AsyncProgram:
     """The callers as coroutines. Twisted and asyncio differ in `sleep`, `spawn` and `cancelled`."""
 
     c: Any
-    judge: Judge
+    checker: Checker
     sleep: Any
     spawn: Any
     cancelled: tuple[type[BaseException], ...]
     shared: dict[str, Any] = Factory(dict)
 
     async def run(self) -> dict[str, int]:
-        judge = self.judge
-        self.shared = {name: judge.lock(self.c, name) for name in SIZES}
-        for caller in judge.plan.callers:
+        checker = self.checker
+        self.shared = {name: checker.lock(self.c, name) for name in SIZES}
+        for caller in checker.plan.callers:
             if caller.form == "item":
-                await self.c.queue(judge.prefix + "jobs").put("job", attempts=1000)
-        supervisors = [self.spawn(self.supervise(each)) for each in judge.plan.callers]
-        await self.until(lambda: judge.have_ended, END_SECONDS)
-        await self.until(lambda: not judge.leaks(), 2 * LEASE_SECONDS if judge.have_ended else 0)
+                await self.c.queue(checker.prefix + "jobs").put("job", attempts=1000)
+        supervisors = [self.spawn(self.supervise(each)) for each in checker.plan.callers]
+        await self.until(lambda: checker.have_ended, END_SECONDS)
+        await self.until(
+            lambda: not checker.leaks(), 2 * LEASE_SECONDS if checker.have_ended else 0
+        )
         del supervisors
-        return judge.verdict()
+        return checker.verdict()
 
     async def until(self, condition: Any, seconds: float) -> None:
         deadline = time.monotonic() + seconds
@@ -194,14 +196,14 @@ class AsyncProgram:
         await task
 
     async def call(self, caller: Caller) -> None:
-        own = self.judge.lock(self.c, caller.lock)
-        with self.judge.caller(*self.cancelled):
+        own = self.checker.lock(self.c, caller.lock)
+        with self.checker.caller(*self.cancelled):
             await getattr(self, f"as_{caller.form}")(
                 caller, self.shared[caller.lock] if caller.shares_object else own
             )
 
     async def work(self, caller: Caller, hold: Any = None) -> None:
-        with nullcontext() if hold is None else self.judge.holding(caller.lock, hold):
+        with nullcontext() if hold is None else self.checker.holding(caller.lock, hold):
             for _ in range(caller.waits):
                 await self.sleep(0.001)
         if caller.ending == "raise":
@@ -230,7 +232,7 @@ class AsyncProgram:
     async def as_generator(self, caller: Caller, lock: Any) -> None:
         async def rows():
             async with lock as hold:
-                with self.judge.holding(caller.lock, hold):
+                with self.checker.holding(caller.lock, hold):
                     yield 1
                     yield 2
 
@@ -249,23 +251,23 @@ class AsyncProgram:
     async def as_nested(self, caller: Caller, lock: Any) -> None:
         async with self.shared["mutex"]:
             with suppress(AlreadyHeld):
-                async with self.judge.lock(self.c, "mutex"):
-                    self.judge.faults["two holders"] += not self.judge.revoked
+                async with self.checker.lock(self.c, "mutex"):
+                    self.checker.faults["two holders"] += not self.checker.revoked
 
     async def as_item(self, caller: Caller, lock: Any) -> None:
-        async with await self.c.queue(self.judge.prefix + "jobs").get():
+        async with await self.c.queue(self.checker.prefix + "jobs").get():
             await self.work(caller)
 
     async def as_lease(self, caller: Caller, lock: Any) -> None:
         async with self.c.lease() as lease:
-            await self.c.set(f"{self.judge.prefix}{lease.id}", 1, lease=lease)
+            await self.c.set(f"{self.checker.prefix}{lease.id}", 1, lease=lease)
             await lease.guard(self.work(caller))
 
     async def as_callback(self, caller: Caller, lock: Any) -> None:
         """Call the cluster from a callback of the lease's loss."""
         async with self.c.lease() as lease:
             hold, reads = (
-                await self.c.lock(f"{self.judge.prefix}{id(caller)}", lease=lease).acquire(),
+                await self.c.lock(f"{self.checker.prefix}{id(caller)}", lease=lease).acquire(),
                 [],
             )
             lost = hold.lost
@@ -283,31 +285,31 @@ class BlockingProgram:
     """The callers as threads. In place of a cancellation they get a KeyboardInterrupt."""
 
     c: Any
-    judge: Judge
+    checker: Checker
     shared: dict[str, Any] = Factory(dict)
 
     def run(self) -> dict[str, int]:
-        judge = self.judge
-        self.shared = {name: judge.lock(self.c, name) for name in SIZES}
-        for caller in judge.plan.callers:
+        checker = self.checker
+        self.shared = {name: checker.lock(self.c, name) for name in SIZES}
+        for caller in checker.plan.callers:
             if caller.form == "item":
-                self.c.queue(judge.prefix + "jobs").put("job", attempts=1000)
-        for caller in judge.plan.callers:
+                self.c.queue(checker.prefix + "jobs").put("job", attempts=1000)
+        for caller in checker.plan.callers:
             threading.Thread(target=self.call, args=(caller,), daemon=True).start()
-        until(lambda: judge.have_ended, END_SECONDS)
-        until(lambda: not judge.leaks(), 2 * LEASE_SECONDS if judge.have_ended else 0)
-        return judge.verdict()
+        until(lambda: checker.have_ended, END_SECONDS)
+        until(lambda: not checker.leaks(), 2 * LEASE_SECONDS if checker.have_ended else 0)
+        return checker.verdict()
 
     def call(self, caller: Caller) -> None:
         time.sleep(caller.delay)
-        own = self.judge.lock(self.c, caller.lock)
-        with self.judge.caller(KeyboardInterrupt):
+        own = self.checker.lock(self.c, caller.lock)
+        with self.checker.caller(KeyboardInterrupt):
             getattr(self, f"as_{caller.form}")(
                 caller, self.shared[caller.lock] if caller.shares_object else own
             )
 
     def work(self, caller: Caller, hold: Any = None) -> None:
-        with nullcontext() if hold is None else self.judge.holding(caller.lock, hold):
+        with nullcontext() if hold is None else self.checker.holding(caller.lock, hold):
             time.sleep(0.001 * caller.waits)
         if caller.ending != "return":
             raise Mistake if caller.ending == "raise" else KeyboardInterrupt
@@ -340,7 +342,7 @@ class BlockingProgram:
         """Another thread closes it, as a web server's pool does."""
 
         def rows():
-            with lock as hold, self.judge.holding(caller.lock, hold):
+            with lock as hold, self.checker.holding(caller.lock, hold):
                 yield from range(2)
 
         found = rows()
@@ -355,22 +357,22 @@ class BlockingProgram:
             time.sleep(0.01)
 
     def as_nested(self, caller: Caller, lock: Any) -> None:
-        with self.shared["mutex"], suppress(AlreadyHeld), self.judge.lock(self.c, "mutex"):
-            self.judge.faults["two holders"] += not self.judge.revoked
+        with self.shared["mutex"], suppress(AlreadyHeld), self.checker.lock(self.c, "mutex"):
+            self.checker.faults["two holders"] += not self.checker.revoked
 
     def as_item(self, caller: Caller, lock: Any) -> None:
-        with self.c.queue(self.judge.prefix + "jobs").get():
+        with self.c.queue(self.checker.prefix + "jobs").get():
             self.work(caller)
 
     def as_lease(self, caller: Caller, lock: Any) -> None:
         with self.c.lease() as lease:
-            self.c.set(f"{self.judge.prefix}{lease.id}", 1, lease=lease)
+            self.c.set(f"{self.checker.prefix}{lease.id}", 1, lease=lease)
             self.work(caller)
 
     def as_callback(self, caller: Caller, lock: Any) -> None:
         read = threading.Event()
         with self.c.lease() as lease:
-            hold = self.c.lock(f"{self.judge.prefix}{id(caller)}", lease=lease).acquire()
+            hold = self.c.lock(f"{self.checker.prefix}{id(caller)}", lease=lease).acquire()
             hold.lost.add_done_callback(lambda _: (self.c.get("anything"), read.set()))
         read.wait()
 
@@ -408,7 +410,7 @@ def interrupted_at(number: int):
         sys.setprofile(None)
 
 
-async def with_twisted(address: str, judge: Judge) -> dict[str, int]:
+async def with_twisted(address: str, checker: Checker) -> dict[str, int]:
     from twisted.internet import reactor
 
     client = RaftClient(address, timeout_seconds=END_SECONDS)
@@ -416,7 +418,7 @@ async def with_twisted(address: str, judge: Judge) -> dict[str, int]:
     try:
         return await AsyncProgram(
             c,
-            judge,
+            checker,
             sleep=lambda seconds: deferLater(reactor, seconds),
             spawn=defer.ensureDeferred,
             # A cancelled write says whether it may be applied.
@@ -427,18 +429,18 @@ async def with_twisted(address: str, judge: Judge) -> dict[str, int]:
         await client.close()
 
 
-async def with_asyncio(address: str, judge: Judge) -> dict[str, int]:
+async def with_asyncio(address: str, checker: Checker) -> dict[str, int]:
     client = AsyncClient(address, timeout_seconds=END_SECONDS)
     async with client, AsyncCoordination(client, lease_seconds=LEASE_SECONDS) as c:
         return await AsyncProgram(
-            c, judge, asyncio.sleep, asyncio.create_task, (asyncio.CancelledError,)
+            c, checker, asyncio.sleep, asyncio.create_task, (asyncio.CancelledError,)
         ).run()
 
 
-def with_threads(address: str, judge: Judge) -> dict[str, int]:
+def with_threads(address: str, checker: Checker) -> dict[str, int]:
     c = BlockingCoordination(address, lease_seconds=LEASE_SECONDS, timeout_seconds=END_SECONDS)
-    verdict = BlockingProgram(c, judge).run()
-    if judge.have_ended:
+    verdict = BlockingProgram(c, checker).run()
+    if checker.have_ended:
         c.close()
     return verdict
 
@@ -446,13 +448,13 @@ def with_threads(address: str, judge: Judge) -> dict[str, int]:
 async def faults_of(api: str, address: str, plan: Plan) -> dict[str, int]:
     """Run a plan; return how often each promise was broken."""
     with BlockingClient(address, timeout_seconds=END_SECONDS) as admin:
-        judge = Judge(plan, admin)
+        checker = Checker(plan, admin)
         if api == "twisted":
-            found = await with_twisted(address, judge)
+            found = await with_twisted(address, checker)
         elif api == "asyncio":
-            found = asyncio.run(with_asyncio(address, judge))
+            found = asyncio.run(with_asyncio(address, checker))
         else:
-            found = with_threads(address, judge)
+            found = with_threads(address, checker)
     return {fault: count for fault, count in found.items() if count}
 
 

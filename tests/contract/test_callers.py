@@ -45,7 +45,7 @@ async def test_a_block_that_ends_another_block_s_hold_is_found(address: str, mon
     async def as_early(self, _, lock):
         async with lock as hold:
             await hold.release()
-            await self.until(lambda: self.judge.entries, 30)
+            await self.until(lambda: self.checker.entries, 30)
 
     monkeypatch.setattr(blocks.LockUsers, "left", newest)
     monkeypatch.setattr(callers.AsyncProgram, "as_early", as_early)

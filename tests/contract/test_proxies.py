@@ -27,7 +27,7 @@ from tests.contract.callers import (
     AsyncProgram,
     BlockingProgram,
     Caller,
-    Judge,
+    Checker,
     Plan,
     interrupted_at,
     until,
@@ -56,22 +56,24 @@ def shops(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
 class Stock:
     """Judges the outcomes: each caller adds one piece of an item of its own."""
 
-    judge: Judge
+    checker: Checker
     answered: dict[str, int]
 
     def item(self) -> str:
-        return self.judge.prefix + secrets.token_hex(8)
+        return self.checker.prefix + secrets.token_hex(8)
 
     def faults(self) -> dict[str, int]:
-        shop, faults = BlockingShop(self.judge.admin), self.judge.faults
+        shop, faults = BlockingShop(self.checker.admin), self.checker.faults
         found = {
-            k: n for k, n in shop.page(self.judge.prefix, 99_999).items() if self.judge.prefix in k
+            k: n
+            for k, n in shop.page(self.checker.prefix, 99_999).items()
+            if self.checker.prefix in k
         }
         faults["applied twice"] += sum(
             count > 1 for count in [*found.values(), *self.answered.values()]
         )
         faults["lost"] += len(self.answered.keys() - found.keys())
-        faults["a caller never ends"] += len(self.judge.plan.callers) - self.judge.ended
+        faults["a caller never ends"] += len(self.checker.plan.callers) - self.checker.ended
         faults["nothing was answered"] += not self.answered
         return {fault: count for fault, count in faults.items() if count}
 
@@ -80,10 +82,10 @@ class AsyncCallers(AsyncProgram):
     stock: Stock
 
     async def run(self) -> dict[str, int]:
-        self.stock, following = Stock(self.judge, {}), self.c.changes()
+        self.stock, following = Stock(self.checker, {}), self.c.changes()
         assert (await anext(following)).keys is None
-        tasks = [self.spawn(self.supervise(each)) for each in self.judge.plan.callers]
-        await self.until(lambda: self.judge.have_ended, 60)
+        tasks = [self.spawn(self.supervise(each)) for each in self.checker.plan.callers]
+        await self.until(lambda: self.checker.have_ended, 60)
         change = await anext(following)
         assert change.keys is None or ("stock", next(iter(self.stock.answered))) in change.keys
         del tasks
@@ -91,7 +93,7 @@ class AsyncCallers(AsyncProgram):
 
     async def call(self, caller: Caller) -> None:
         shop, item = self.c if caller.shares_object else self.c.using(timeout=50), self.stock.item()
-        with self.judge.caller(*self.cancelled):
+        with self.checker.caller(*self.cancelled):
             if caller.form == "try":
                 with suppress(OutOfStock):
                     await shop.take([item])
@@ -103,18 +105,18 @@ class BlockingCallers(BlockingProgram):
     stock: Stock
 
     def run(self) -> dict[str, int]:
-        self.stock, following = Stock(self.judge, {}), self.c.changes()
+        self.stock, following = Stock(self.checker, {}), self.c.changes()
         assert next(following).keys is None
-        for caller in self.judge.plan.callers:
+        for caller in self.checker.plan.callers:
             threading.Thread(target=self.call, args=(caller,), daemon=True).start()
-        until(lambda: self.judge.have_ended, 60)
+        until(lambda: self.checker.have_ended, 60)
         keys = next(following).keys
         assert keys is None or ("stock", next(iter(self.stock.answered))) in keys
         return self.stock.faults()
 
     def call(self, caller: Caller) -> None:
         item, step = self.stock.item(), 1 + caller.step * 20 if caller.ending == "cancel" else -1
-        with self.judge.caller(KeyboardInterrupt), interrupted_at(step):
+        with self.checker.caller(KeyboardInterrupt), interrupted_at(step):
             self.stock.answered[item] = self.c.add(item)
             assert self.c.page(item, 1) == {item: 1}
 
@@ -123,19 +125,19 @@ async def faults_of(api: str, cluster: ProcessCluster, plan: Plan) -> dict[str, 
     async def with_asyncio() -> dict[str, int]:
         async with AsyncClient(cluster.addresses, timeout_seconds=50) as client:
             tools = asyncio.sleep, asyncio.create_task, (asyncio.CancelledError,)
-            return await AsyncCallers(AsyncShop(client), judge, *tools).run()
+            return await AsyncCallers(AsyncShop(client), checker, *tools).run()
 
     with BlockingClient(cluster.addresses, timeout_seconds=50) as admin:
-        judge = Judge(plan, admin)
+        checker = Checker(plan, admin)
         if api == "asyncio":
             return asyncio.run(with_asyncio())
         if api == "blocking":
-            return BlockingCallers(BlockingShop(admin), judge).run()
+            return BlockingCallers(BlockingShop(admin), checker).run()
         client = RaftClient(cluster.addresses, timeout_seconds=50)
         try:
             return await AsyncCallers(
                 DeferredShop(client),
-                judge,
+                checker,
                 sleep=lambda seconds: deferLater(reactor, seconds),
                 spawn=defer.ensureDeferred,
                 cancelled=(defer.CancelledError, NotAppended, OutcomeUnknown),

@@ -1,4 +1,4 @@
-"""The invariants that every command must keep, judged from the rows before and after it.
+"""The invariants that every command must keep, checked from the rows before and after it.
 
 Nothing here trusts the machine's indexes or its history.
 """
@@ -145,21 +145,21 @@ class Audit:
         for name, count in new.items():
             self.expect("bounded", count <= max(old[name], after.head.limits[name]), name)
 
-    def watched(self, name: str, prefix: str, span: tuple[int, int], told: list[Any]) -> None:
+    def watched(self, name: str, prefix: str, span: tuple[int, int], received: list[Any]) -> None:
         """Compare (revision, items) of a watch with what changed within `span`."""
         true = {}
         for revision, changed in self.changes:
             items = {key: value for key, value in changed.items() if key.startswith(prefix)}
             if items and span[0] < revision <= span[1]:
                 true[revision] = items
-        self.counts["watched"] += len(told)
-        self.expect(name, [revision for revision, _ in told] == list(true), span)
-        for revision, items in told:
+        self.counts["watched"] += len(received)
+        self.expect(name, [revision for revision, _ in received] == list(true), span)
+        for revision, items in received:
             self.expect("one-revision", dict(items) == true.get(revision, dict(items)), revision)
 
 
 def was_unseen(rows: Any, item: Any) -> bool:
-    """Tell whether an item went to a worker that did not confirm it, or that was long silent."""
+    """Return whether an item went to a worker that did not confirm it, or that was long silent."""
     taker = rows.takers.get(item.taker)
     heard = taker and max(taker.asked, rows.leases[taker.lease].heard)
     return bool(taker) and (taker.confirms or heard < item.lost)
@@ -175,7 +175,7 @@ def counted(rows: Any) -> dict[str, int]:
 
 
 class AuditedMachine(CoordinationMachine):
-    """Tells its audit of each command, while its simulated process lives."""
+    """Reports to its audit each command, while its simulated process runs."""
 
     process: Any = SimpleNamespace(is_alive=True)
 

@@ -81,9 +81,9 @@ class Watcher:
             self.audit.counts[error.reason] += 1
             self.after = int(error.detail)
             return
-        told = [(at, [(*item, GONE)[:2] for item in items]) for at, items in found]
+        received = [(at, [(*item, GONE)[:2] for item in items]) for at, items in found]
         name = "gap-told" if self.after < machine._state.head.cut else "watch-complete"
-        self.audit.watched(name, "a/", (self.after, following), told)
+        self.audit.watched(name, "a/", (self.after, following), received)
         self.audit.expect("watch-any-replica", following >= self.after, following)
         self.after = following
 

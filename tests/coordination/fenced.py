@@ -19,12 +19,12 @@ from raft.tap import make_node
 async def main(reactor: Any, path: str, journal: str, lease_seconds: str) -> None:
     config = read_config(path)
     node = make_node(config, reactor, CoordinationMachine())
-    door = Coordination(RaftClient([member.clients for member in config.members]))
+    coordination = Coordination(RaftClient([member.clients for member in config.members]))
     effects = os.open(journal, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 
     def act(hold: Hold) -> None:
         # This one is not checked, on purpose: only its proof protects it.
-        fenced = door.commit([hold.proof], [["set", "fence", hold.token]])
+        fenced = coordination.commit([hold.proof], [["set", "fence", hold.token]])
         fenced.addErrback(lambda failure: failure.trap(RaftError))
         with suppress(RaftError):
             hold.check()
@@ -35,7 +35,7 @@ async def main(reactor: Any, path: str, journal: str, lease_seconds: str) -> Non
 
     node.startService()
     SingletonService(
-        child, door, "s", float(lease_seconds), overdue=lambda: print("overdue", flush=True)
+        child, coordination, "s", float(lease_seconds), overdue=lambda: print("overdue", flush=True)
     ).startService()
     await defer.Deferred()
 

@@ -84,7 +84,7 @@ FAULTS: dict[str, tuple[Any, str, str]] = {
 
 
 @contextmanager
-def planted(name: str | None = None) -> Iterator[None]:
+def injected(name: str | None = None) -> Iterator[None]:
     """Let the function of a fault have other code, wherever it is referred to."""
     if name is None:
         yield

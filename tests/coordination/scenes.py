@@ -1,4 +1,4 @@
-"""For each invariant that chance meets too seldom, the situation that puts it to the test."""
+"""For each invariant that random runs seldom reach, the situation that puts it to the test."""
 
 from __future__ import annotations
 
@@ -89,27 +89,29 @@ class Child(Service):
 def singletons(cluster: Any, stop_seconds: float, **named: Any) -> tuple[list[Any], Any, Any]:
     """Start two; return the active children, the first one's coordination, and both services."""
     active: list[Any] = []
-    doors, services = [cluster.coordination(), cluster.coordination()], []
-    for door in doors:
+    clients, services = [cluster.coordination(), cluster.coordination()], []
+    for coordination in clients:
         services.append(
-            SingletonService(Child(active, door.clock, stop_seconds), door, "s", **named)
+            SingletonService(
+                Child(active, coordination.clock, stop_seconds), coordination, "s", **named
+            )
         )
         services[-1].startService()
         cluster.advance(0.2)
     assert services[0].hold
-    return active, doors[0], services
+    return active, clients[0], services
 
 
 @scene()
 def time_not_faster(cluster: Any, audit: Audit) -> bool:
-    door, first = cluster.coordination(), cluster.leader
+    coordination, first = cluster.coordination(), cluster.leader
     cluster.advance(10)
     transfer_leadership(cluster, follower(cluster))
     begun = cluster.seconds
-    cluster.run(door.set("k", 1))
+    cluster.run(coordination.set("k", 1))
     time = audit.last.head.time
     transfer_leadership(cluster, first)
-    cluster.run(door.set("k", 2))
+    cluster.run(coordination.set("k", 2))
     return audit.last.head.time - time <= cluster.seconds - begun
 
 
@@ -122,14 +124,14 @@ def token_across_lives(cluster: Any, audit: Audit) -> bool:
     with tempfile.TemporaryDirectory() as directory:
         cluster.run(cluster.client().backup(f"{directory}/b"))
         date = cluster.date
-        # The first life is the longer one, so that its indexes are the higher ones.
+        # The first run is the longer one, so that its indexes are the higher ones.
         for writes in (20, 0):
             with InProcessCluster() as another:
                 another.date = date
                 another.run(another.client().restore(f"{directory}/b"))
-                door = another.coordination()
+                coordination = another.coordination()
                 for number in range(writes):
-                    another.run(door.set("k", number))
+                    another.run(coordination.set("k", number))
                 tokens.append(token(another))
                 date = another.date
     return tokens[0] < tokens[1] < tokens[2] < 2**53
@@ -137,15 +139,15 @@ def token_across_lives(cluster: Any, audit: Audit) -> bool:
 
 @scene()
 def no_early_end(cluster: Any, audit: Audit) -> bool:
-    door = cluster.coordination()
-    lease = cluster.run(door.lock("l").acquire()).lease
+    coordination = cluster.coordination()
+    lease = cluster.run(coordination.lock("l").acquire()).lease
     audit.owners = lambda: [lease]
     cluster.until(lambda: audit.counts["renew"])
-    cluster.pause(door)
+    cluster.pause(coordination)
     cluster.advance(4)
     cluster.heal()
     cluster.run(lease.renewed)
-    cluster.cut_off(door)
+    cluster.cut_off(coordination)
     return happens(cluster, lambda: audit.counts["expiry"], 12)
 
 
@@ -163,18 +165,18 @@ def fenced_effects(cluster: Any, audit: Audit) -> bool:
 
 @scene()
 def no_ghost(cluster: Any, audit: Audit) -> bool:
-    door = cluster.coordination()
-    cluster.run((lease := door.lease()).open())
-    Outcome(door.lock("l", lease=lease).acquire()).deferred.cancel()
+    coordination = cluster.coordination()
+    cluster.run((lease := coordination.lease()).open())
+    Outcome(coordination.lock("l", lease=lease).acquire()).deferred.cancel()
     cluster.advance(1)
     return audit.counts["acquire"] == 1 and not audit.last.places
 
 
 @scene(1)
 def cancel_leaves_nothing(cluster: Any, audit: Audit) -> bool:
-    door = cluster.coordination(3)
-    cluster.run(door.lock("l").acquire())
-    requests = [Outcome(door.lock("l").acquire()), Outcome(door.queue("q").get())]
+    coordination = cluster.coordination(3)
+    cluster.run(coordination.lock("l").acquire())
+    requests = [Outcome(coordination.lock("l").acquire()), Outcome(coordination.queue("q").get())]
     cluster.until(lambda: audit.last.takers)
     cluster.crash("n1")
     for request in requests:
@@ -208,12 +210,12 @@ def elections_do_not_feed(cluster: Any, audit: Audit) -> bool:
 
 @scene(1, 3)
 def stall_forgiven(cluster: Any, audit: Audit) -> bool:
-    door = cluster.coordination()
-    hold = cluster.run(door.lock("l").acquire())
+    coordination = cluster.coordination()
+    hold = cluster.run(coordination.lock("l").acquire())
     cluster.advance(3)
     for id in cluster.nodes:
         cluster.pause(id)
-    cluster.cut_off(door)
+    cluster.cut_off(coordination)
     cluster.advance(60)
     for node in cluster.nodes.values():
         node.reactor.resume()
@@ -225,27 +227,27 @@ def stall_forgiven(cluster: Any, audit: Audit) -> bool:
 
 @scene()
 def watch_complete(cluster: Any, audit: Audit) -> bool:
-    door = cluster.coordination()
-    told = collected(cluster.coordination().watch("a/", after=0))
+    coordination = cluster.coordination()
+    received = collected(cluster.coordination().watch("a/", after=0))
     for id in list(cluster.nodes):
         cluster.crash(id)
         for number in range(5):
-            door.set(f"a/{number}", id)
+            coordination.set(f"a/{number}", id)
         cluster.advance(2)
         cluster.restart(id)
     cluster.advance(3)
-    audit.watched("watch-complete", "a/", (0, 999), [(c.revision, c.items) for c in told])
-    return len(told) == 15
+    audit.watched("watch-complete", "a/", (0, 999), [(c.revision, c.items) for c in received])
+    return len(received) == 15
 
 
 @scene(
     bounds=Bounds(trailing_entries=0, trailing_bytes=0), options=Options(election_timeout_seconds=3)
 )
 def watch_after_snapshot(cluster: Any, audit: Audit) -> bool:
-    door, node = cluster.coordination(), cluster.nodes[follower(cluster)]
-    hold = cluster.run(door.lock("l").acquire())
+    coordination, node = cluster.coordination(), cluster.nodes[follower(cluster)]
+    hold = cluster.run(coordination.lock("l").acquire())
     cluster.advance(0.2)
-    told = Outcome(node.wait(["changes", "k", 0, 9], 60))
+    received = Outcome(node.wait(["changes", "k", 0, 9], 60))
     freed = Outcome(node.wait(["holders", "l", hold.token], 60))
     cluster.advance(0.2)
     for socket in list(node.reactor.sockets):
@@ -253,43 +255,43 @@ def watch_after_snapshot(cluster: Any, audit: Audit) -> bool:
     cluster.cut_off(node.id)
     cluster.run(hold.release())
     for key in "klm":
-        cluster.run(door.set(key, 1))
+        cluster.run(coordination.set(key, 1))
         cluster.run(cluster.nodes[cluster.leader].take_snapshot())
     cluster.heal()
     cluster.until(lambda: node.replica.copied_index)
-    are_woken = happens(cluster, lambda: told.fired and freed.fired, 1)
-    return are_woken and told.value[1][0][1] == [["k", 1]]
+    are_woken = happens(cluster, lambda: received.fired and freed.fired, 1)
+    return are_woken and received.value[1][0][1] == [["k", 1]]
 
 
 @scene()
 def quiet_watch_lives(cluster: Any, audit: Audit) -> bool:
-    door = cluster.coordination()
+    coordination = cluster.coordination()
     cluster.run(cluster.client().write(["limits", {"history": 5}]))
-    told = collected(door.watch("quiet"))
+    received = collected(coordination.watch("quiet"))
     for number in range(40):
         if number % 10 == 0:
             cluster.advance(0.4)
-        door.set("loud", number)
-    door.set("quiet", 1)
-    cluster.until(lambda: told)
-    return getattr(told[0], "items", None) == [("quiet", 1)]
+        coordination.set("loud", number)
+    coordination.set("quiet", 1)
+    cluster.until(lambda: received)
+    return getattr(received[0], "items", None) == [("quiet", 1)]
 
 
 @scene(1)
 def quiet_watch_outlives_node(cluster: Any, audit: Audit) -> bool:
-    door, found = cluster.coordination(), []
+    coordination, found = cluster.coordination(), []
     for limits in ({"history": 10}, {"history": 1000, "history_bytes": 1000}):
         cluster.run(cluster.client().write(["limits", limits]))
-        told = collected(door.watch("quiet"))
+        received = collected(coordination.watch("quiet"))
         for _ in range(15):
             cluster.advance(0.1)
-            door.set("loud", bytes(100))
+            coordination.set("loud", bytes(100))
         cluster.advance(0.1)
         cluster.crash("n1")
         cluster.restart("n1")
-        cluster.run(door.set("quiet", 1))
-        cluster.until(told.__len__)
-        found.append(getattr(told[0], "items", None))
+        cluster.run(coordination.set("quiet", 1))
+        cluster.until(received.__len__)
+        found.append(getattr(received[0], "items", None))
     return found == [[("quiet", 1)]] * 2
 
 
@@ -302,21 +304,21 @@ def leader_not_older(cluster: Any, audit: Audit) -> bool:
         socket.pauseProducing()
     cluster.run(old.release())
     cluster.run(election.lead("new").acquire())
-    told = [collected(cluster.coordination().election("e").follow()) for _ in range(30)]
+    received = [collected(cluster.coordination().election("e").follow()) for _ in range(30)]
     cluster.advance(0.5)
-    return all([leader.value for leader in each] == ["new"] for each in told)
+    return all([leader.value for leader in each] == ["new"] for each in received)
 
 
 @scene()
 def no_herd(cluster: Any, audit: Audit) -> bool:
-    door = cluster.coordination()
-    hold = cluster.run(door.lock("l").acquire())
-    waiting = [Outcome(door.lock("l").acquire()) for _ in range(10)]
-    waiting += [Outcome(door.queue("q").get()) for _ in range(10)]
+    coordination = cluster.coordination()
+    hold = cluster.run(coordination.lock("l").acquire())
+    waiting = [Outcome(coordination.lock("l").acquire()) for _ in range(10)]
+    waiting += [Outcome(coordination.queue("q").get()) for _ in range(10)]
     cluster.advance(0.5)
     looked = audit.counts["looked"]
     hold.release()
-    door.queue("q").put(1)
+    coordination.queue("q").put(1)
     cluster.advance(0.5)
     return audit.counts["looked"] - looked == sum(each.fired for each in waiting) == 2
 
@@ -342,9 +344,9 @@ def singleton_returns(cluster: Any, audit: Audit) -> bool:
 
 @scene()
 def idle_is_free(cluster: Any, audit: Audit) -> bool:
-    door = cluster.coordination()
-    cluster.run(door.lock("l").run(door.set, "k", 1))
-    cluster.run(door.close())
+    coordination = cluster.coordination()
+    cluster.run(coordination.lock("l").run(coordination.set, "k", 1))
+    cluster.run(coordination.close())
     collected(cluster.coordination().watch("k"))
     cluster.advance(0.5)
     replica = cluster.nodes[cluster.leader].replica

@@ -13,9 +13,9 @@ import pytest
 from raft.machines.coordination.machine import COMMANDS
 from tests.coordination.audit import Audit
 from tests.coordination.drill import drill
-from tests.coordination.planted import FAULTS, planted
+from tests.coordination.planted import FAULTS, injected
 from tests.coordination.scenes import SCENES
-from tests.coordination.storm import RandomProgram, Storm, finding_seed
+from tests.coordination.storm import FaultRun, RandomProgram, finding_seed
 from tests.coordination.wall_clock import STILL_RUNS
 from tests.simulators.whole.process import Died
 from tests.tiers import ci_and_deep
@@ -42,7 +42,7 @@ def test_the_invariants_hold_under_random_commands(seed: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", ci_and_deep(range(4), 1))
 def test_the_invariants_hold_under_all_troubles(seed: int, logged_errors: Any) -> None:
-    Storm(audit := Audit(), seed).run()
+    FaultRun(audit := Audit(), seed).run()
     # A simulated process dies by an exception, which its Deferreds log when they are collected.
     audit.owners = list
     gc.collect()
@@ -53,7 +53,7 @@ def test_the_invariants_hold_under_all_troubles(seed: int, logged_errors: Any) -
 
 @pytest.mark.slow
 def test_random_commands_under_all_troubles_break_only_planted_code(logged_errors: Any) -> None:
-    Storm(audit := Audit(), 1, RandomProgram).run()
+    FaultRun(audit := Audit(), 1, RandomProgram).run()
     found = [finding_seed(name, range(6)) for name in ("one-holder", "refused-unchanged")]
     gc.collect()
     logged_errors.flush(Died)
@@ -64,7 +64,7 @@ def test_random_commands_under_all_troubles_break_only_planted_code(logged_error
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in FAULTS if name != REAL])
 def test_a_planted_fault_breaks_its_invariant(name: str) -> None:
-    with planted(name):
+    with injected(name):
         SCENES.get(name, drill)(audit := Audit())
     assert name in audit.broken
 

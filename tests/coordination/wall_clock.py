@@ -12,7 +12,7 @@ from twisted.internet import task
 
 import raft
 from raft.coordination import Coordination, CoordinationMachine, SingletonService
-from tests.coordination.planted import planted
+from tests.coordination.planted import injected
 from tests.coordination.scenes import Child
 
 STILL_RUNS = 7
@@ -29,7 +29,7 @@ async def main(reactor: Any) -> None:
         await task.deferLater(client.reactor, 0.01)
     behind = 3600
     await raft.stop_node(name)
-    # The planted fault takes an hour, so a short wait shows it. A loaded computer may need long.
+    # The injected fault takes an hour, so a short wait shows it. A loaded host may need long.
     timer = threading.Timer(3 if sys.argv[1:] else 60, os._exit, [STILL_RUNS])
     timer.start()
     while active:
@@ -38,5 +38,5 @@ async def main(reactor: Any) -> None:
 
 
 if __name__ == "__main__":
-    with planted(*sys.argv[1:]):
+    with injected(*sys.argv[1:]):
         task.react(main)

@@ -1,6 +1,6 @@
 """Builders for the paper tests: a server with any history, and a cluster moved by hand.
 
-No mocks: everything here is a real `Server`, driven through its one door `step`.
+No mocks: everything here is a real `Server`, driven through its one entry point `step`.
 `build` makes one server with a given log; `Cluster` makes several, whose network and
 disks do only what a test says: nothing is delivered, saved or dropped by itself.
 """
@@ -207,7 +207,7 @@ def leader(id: str = "a", terms: Iterable[int] = (1,), **keywords: Any) -> Serve
 
 @frozen
 class Packet:
-    """A message on its way."""
+    """A message in flight."""
 
     sender: str
     receiver: str
@@ -360,7 +360,7 @@ class Cluster:
         self.step(id, Saved(ticket))
 
     def deliver(self, which: Callable[[Packet], bool] = lambda _: True) -> int:
-        """Deliver the messages that are on their way at the moment, in order."""
+        """Deliver the messages that are in flight at the moment, in order."""
         going = [packet for packet in self.network if which(packet)]
         self.network = [packet for packet in self.network if not which(packet)]
         for packet in going:
@@ -379,7 +379,7 @@ class Cluster:
         self.step(packet.receiver, Received(packet.sender, message))
 
     def drop(self, which: Callable[[Packet], bool] = lambda _: True) -> list[Packet]:
-        """Lose messages that are on their way; return them, to be delivered late."""
+        """Lose messages that are in flight; return them, to be delivered late."""
         gone = [packet for packet in self.network if which(packet)]
         self.network = [packet for packet in self.network if not which(packet)]
         return gone

@@ -59,7 +59,7 @@ def _lines(run: Callable[[bytes], object], octets: bytes) -> set[tuple[str, int]
 
 
 def keep(target: str, inputs: Iterable[bytes]) -> int:
-    """Keep `inputs` besides those that are kept, as far as there is room; return how many."""
+    """Keep `inputs` besides those that are kept, up to the limit; return how many."""
     chosen = set(kept(target))
     size_bytes = sum(map(len, chosen))
     for each in inputs:

@@ -35,7 +35,7 @@ from raft.storage.wal import segments as segment_files
 from raft.storage.wal.log import WriteAheadLog
 from raft.storage.wal.marks import decode_hard_state, decode_mark
 from tests.fuzz.oracle import Source, check
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 
 DIRECTORY = "/imagined"
 GOLDEN = Path(__file__).parent.parent / "storage" / "golden"
@@ -45,7 +45,7 @@ META = SnapshotMeta(4, 2, CONFIGURATION, 2, 1_500_000, "kv", 1)
 SESSION = bytes(range(16))
 
 
-def _nobody_told(*_: object) -> None:
+def _ignore(*_: object) -> None:
     """Take the news of a session that ended."""
 
 
@@ -117,7 +117,7 @@ def record_seeds() -> list[bytes]:
 # -- Payloads of entries, and other small forms --------------------------------------------
 
 
-class _Noted:
+class _WithMetadata:
     """A machine that keeps what it is opened with."""
 
     def __init__(self, notes: dict[bytes, bytes]) -> None:
@@ -176,8 +176,8 @@ def _vote(content: bytes) -> object:
 
 
 def _notes(content: bytes) -> object:
-    machine: Any = _Noted({PROGRESS_KEY: content})
-    sessions = Sessions(_nobody_told)
+    machine: Any = _WithMetadata({PROGRESS_KEY: content})
+    sessions = Sessions(_ignore)
     try:
         return MachineNotes(machine, sessions, Skips()).open(1)
     except StateMachineFailed:
@@ -261,7 +261,7 @@ SEGMENT_NAME = segment_files.name(1)
 
 def _recovered(files: dict[str, bytes]) -> tuple[object, dict[str, bytes]] | None:
     """Return what a log holds, entry by entry, and what is on disk then; None if it is refused."""
-    disk = ImaginedDisk.holding(files)
+    disk = SimulatedDisk.holding(files)
     log = WriteAheadLog(DIRECTORY, disk, SEGMENT_BYTES)
     try:
         found = log.recover()
@@ -337,7 +337,7 @@ def snapshots(octets: bytes) -> object:
     source = Source(octets)
     mend, rest = source.byte() & 1, source.rest()
     content = mended_snapshot(rest) if mend else rest
-    disk = ImaginedDisk.holding({snapshot_files.name(META.index, META.term): content})
+    disk = SimulatedDisk.holding({snapshot_files.name(META.index, META.term): content})
     files = SnapshotFiles(disk, DIRECTORY, 0, lambda error: None)
     files.load()
     try:
@@ -354,7 +354,7 @@ def snapshots(octets: bytes) -> object:
 
 
 def snapshot_seeds() -> list[bytes]:
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     made = SnapshotFiles(disk, DIRECTORY, 0, lambda error: None).create(META)
     made.write(b"first chunk")
     made.write(b"second")
@@ -382,7 +382,7 @@ def contents(octets: bytes) -> object:
 
 def content_seeds() -> list[bytes]:
     machine = KeyValueStore()
-    sessions = Sessions(_nobody_told)
+    sessions = Sessions(_ignore)
     sessions.register(4, bytes(8), 5, None)
     made = b"".join(
         wrap(
@@ -397,13 +397,13 @@ def content_seeds() -> list[bytes]:
 
 def sessions(octets: bytes) -> object:
     """The sessions of a snapshot come back as themselves, or are refused."""
-    found = Sessions(_nobody_told)
+    found = Sessions(_ignore)
     slices = octets.split(b"\xfc\n")
     try:
         found.restore(slices)
     except StateMachineFailed:
         return None
-    again = Sessions(_nobody_told)
+    again = Sessions(_ignore)
     written = list(found.view())
     again.restore(written)
     check(list(again.view()) == written, "other sessions come back")
@@ -411,10 +411,10 @@ def sessions(octets: bytes) -> object:
 
 
 def session_seeds() -> list[bytes]:
-    made = Sessions(_nobody_told)
+    made = Sessions(_ignore)
     made.register(4, bytes(8), 5, None)
     made.register(5, bytes(range(8)), 6, entries.SessionLimits(results=3))
-    return [b"\xfc\n".join(made.view()), b"\xfc\n".join(Sessions(_nobody_told).view())]
+    return [b"\xfc\n".join(made.view()), b"\xfc\n".join(Sessions(_ignore).view())]
 
 
 # -- Backups -------------------------------------------------------------------------------

@@ -60,7 +60,7 @@ SEPARATOR = b"\xfe\n"
 
 
 def fields(octets: bytes) -> list[tuple[bytes, bytes]]:
-    """Read `key=value` pieces as the fields of a box."""
+    """Read `key=value` items as the fields of a box."""
     found = []
     for chunk in octets.split(SEPARATOR):
         key, _, value = chunk.partition(b"=")

@@ -88,7 +88,7 @@ def search(name: str, seconds: int, is_keeping: bool) -> tuple[int, bool]:
         for finding in findings:
             print(f"  {finding.name}: {finding.read_bytes()!r}")
         if ended.returncode:
-            print(told(ended.stdout))
+            print(summary_of(ended.stdout))
         if is_keeping and any(found.iterdir()):
             known_ones = [*target.seeds(), *corpora.kept(name)]
             new = [each.read_bytes() for each in found.iterdir()]
@@ -97,7 +97,7 @@ def search(name: str, seconds: int, is_keeping: bool) -> tuple[int, bool]:
         return inputs, not ended.returncode
 
 
-def told(output: str) -> str:
+def summary_of(output: str) -> str:
     """Return what a search says of its end: the traceback where there is one."""
     _, there, trace = output.rpartition("=== Uncaught Python exception: ===")
     return trace.partition("==ERROR")[0][:6000] if there else output[-3000:]

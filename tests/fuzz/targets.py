@@ -37,7 +37,7 @@ TARGETS: dict[str, Target] = {
     "boxes": Target(wire_targets.boxes, wire_targets.box_seeds),
     "messages": Target(wire_targets.messages, wire_targets.message_seeds, wire_targets.WORDS),
     "peers": Target(wire_targets.peers, wire_targets.peer_seeds, wire_targets.WORDS),
-    "questions": Target(wire_targets.requests, wire_targets.question_seeds, wire_targets.WORDS),
+    "questions": Target(wire_targets.requests, wire_targets.request_seeds, wire_targets.WORDS),
     "answers": Target(wire_targets.answers, wire_targets.answer_seeds, wire_targets.WORDS),
     "codec": Target(wire_targets.codec, wire_targets.codec_seeds),
     "records": Target(disk_targets.records, disk_targets.record_seeds),

@@ -133,7 +133,7 @@ clients = "127.0.0.1:8001"
     return [text, b"[node]\nid = 'a'\n"]
 
 
-# -- Requests to the HTTP door -------------------------------------------------------------
+# -- Requests to the HTTP server -----------------------------------------------------------
 
 HTTP_WORDS = (
     b"GET ", b"HEAD ", b"POST ", b" HTTP/1.1\r\n", b" HTTP/1.0\r\n", b"Host: localhost\r\n",
@@ -174,7 +174,7 @@ class Node:
 
 
 class _Socket(StringTransport):
-    """As a real one, it does not mind to be told twice that nobody produces."""
+    """As a real one, it allows unregistering its producer twice."""
 
     def unregisterProducer(self) -> None:
         self.producer = None
@@ -189,9 +189,9 @@ def http(octets: bytes) -> object:
     step, rest = 1 + 8 * source.byte(), source.rest()
     clock: Any = Clock()
     node: Any = Node()
-    door = HttpServer(node, clock)
+    server = HttpServer(node, clock)
     address = IPv4Address("TCP", "127.0.0.1", 9001)
-    protocol: Any = door._server.buildProtocol(address)
+    protocol: Any = server._server.buildProtocol(address)
     transport = _Socket(address, address)
     with no_failure_logged():
         protocol.makeConnection(transport)

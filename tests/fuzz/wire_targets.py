@@ -162,7 +162,7 @@ HELLO = encode_handshake(Identity("cluster", "b", "i-b"), "peer", "a", b"1")
 
 
 def peers(octets: bytes) -> object:
-    """A connection takes messages of who has greeted, or ends; what it gathers is bounded."""
+    """A connection takes messages after a handshake, or ends; what it gathers is bounded."""
     source = Source(octets)
     choice = source.byte()
     received: list[Any] = []
@@ -229,7 +229,7 @@ def peer_seeds() -> list[bytes]:
     ]
 
 
-# -- Questions of clients ------------------------------------------------------------------
+# -- Requests of clients -------------------------------------------------------------------
 
 
 @implementer(IClientService, IRescueService)
@@ -301,7 +301,7 @@ class Service:
 
 
 def requests(octets: bytes) -> object:
-    """Each question has one answer, and none is a failure of the node."""
+    """Each request has one answer, and none is a failure of the node."""
     source = Source(octets)
     is_raw = source.byte() & 1
     limits = ClientLimits(box_bytes=1 << 16)
@@ -333,7 +333,7 @@ def _asked(request: type[commands.Question], **arguments: Any) -> Box:
     return {b"_command": request.commandName, b"_ask": b"1", **box}
 
 
-def question_seeds() -> list[bytes]:
+def request_seeds() -> list[bytes]:
     id, session = bytes(range(16)), bytes(16)
     asked = [
         _asked(commands.Write, commands=pack_commands([b"a", b"b"]), timeout_ms=50),
@@ -404,7 +404,7 @@ _ASKED: list[Any] = [
 
 
 def answers(octets: bytes) -> object:
-    """A client's question ends with a value or a `RaftError`, whatever the node answers."""
+    """A client's request ends with a value or a `RaftError`, whatever the node answers."""
     source = Source(octets)
     choice = source.byte()
     clock = Clock()

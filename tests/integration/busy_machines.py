@@ -17,7 +17,7 @@ def own_id() -> str:
 
 
 def work(request: list[Any]) -> None:
-    """Carry out `["slow", seconds, name, ids...]` on these nodes, or all; note it in a file."""
+    """Carry out `["slow", seconds, name, ids...]` on these nodes, or all; record it in a file."""
     _, seconds, name, *ids = request
     if not ids or own_id() in ids:
         with open(f"{own_id()}.work", "a") as file:

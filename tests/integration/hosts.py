@@ -1,9 +1,9 @@
 """A workstation and hosts on a network of their own, made of Linux namespaces.
 
 Each host has its own address, processes, `/etc/raft`, `/opt/raft` and a small disk at
-`/var/lib/raft`. All share the working directory, which stands in for copying files between them.
+`/var/lib/raft`. All share the working directory, which replaces copying files between them.
 They live in one user namespace, so the tests need no privileges and change nothing outside; the
-user `raft` is a second name for root there. `systemctl`, `runuser` and `pip` are stand-ins.
+user `raft` is a second name for root there. `systemctl`, `runuser` and `pip` are fakes.
 
 Every namespace is held by a process that reads from the test's process, so all end with it.
 """
@@ -104,8 +104,8 @@ class Site:
         """Return a site with only its workstation; raise `NoNamespaces` if there can be none."""
         (root / "work").mkdir()
         _write_programs(root / "bin", {"raft": f'exec {RAFT} "$@"'})
-        stand_in = shlex.quote(str(Path(__file__).with_name("systemctl.py")))
-        programs = {"systemctl": f'exec {PYTHON} -I {stand_in} "$@"', "runuser": RUNUSER}
+        fake = shlex.quote(str(Path(__file__).with_name("systemctl.py")))
+        programs = {"systemctl": f'exec {PYTHON} -I {fake} "$@"', "runuser": RUNUSER}
         _write_programs(root / "host-bin", programs)
         network = (
             "ip link add name switch type bridge; ip address add 10.0.0.254/24 dev switch\n"

@@ -1,4 +1,4 @@
-"""Clients that write to a cluster of processes while something is done to it, and the reckoning."""
+"""Clients that write to a cluster of processes during a fault, and the check of their writes."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Load:
     """Some clients, each of which writes one key after another until `stop`.
 
     Attributes:
-        ledger: what they were told, all of them together.
+        ledger: the outcomes of all their writes.
     """
 
     cluster: ProcessCluster
@@ -61,18 +61,18 @@ class Load:
         """Wait until so many more writes are acknowledged."""
         before = len(self.ledger.acknowledged)
 
-        async def told() -> bool:
+        async def has_progressed() -> bool:
             return len(self.ledger.acknowledged) >= before + count
 
-        await self.cluster.until(told, PROGRESS_SECONDS, "no write was acknowledged")
+        await self.cluster.until(has_progressed, PROGRESS_SECONDS, "no write was acknowledged")
 
     async def stop(self) -> None:
-        """Write no more; what is under way ends."""
+        """Write no more; what is in flight ends."""
         self._goes_on = False
         await gatherResults(self._running)
 
     async def settle(self, client: RaftClient | None = None) -> None:
-        """Stop, wait until all nodes of the cluster are equal, and hold them to what was told."""
+        """Stop, wait until all nodes are equal, and check the acknowledged writes."""
         await self.stop()
         await self.cluster.wait_until_equal(1)
         found = await read_everything(client or self.clients[0], 10.0)

@@ -1,4 +1,4 @@
-"""A stand-in for systemctl on the hosts of `hosts.py`.
+"""A fake systemctl on the hosts of `hosts.py`.
 
 It runs the ExecStart of an installed template unit. As with `Type=notify`, a start returns when the
 process says that it is ready. It restarts nothing by itself, and applies no sandbox.

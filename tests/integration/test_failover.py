@@ -138,7 +138,7 @@ async def deferred_turns(count: int) -> None:
 async def test_a_ledger_tells_every_difference() -> None:
     """The comparison above is worth something: each kind of difference is seen."""
 
-    class Told:
+    class RecordedAnswers:
         def __init__(self, outcome: object) -> None:
             self.outcome = outcome
 
@@ -153,7 +153,7 @@ async def test_a_ledger_tells_every_difference() -> None:
     ledger = Ledger()
     outcomes = {"a": None, "b": OutcomeUnknown(), "c": NotApplied(), "d": Timeout(True)}
     for key, outcome in outcomes.items():
-        assert await ledger.write(Told(outcome), key, 1) == (outcome is None)  # type: ignore[arg-type]
+        assert await ledger.write(RecordedAnswers(outcome), key, 1) == (outcome is None)  # type: ignore[arg-type]
     assert ledger.count == 4
     assert list(ledger.differences({"a": 1})) == []
     assert list(ledger.differences({"a": 1, "b": 1, "d": 1})) == []

@@ -20,7 +20,7 @@ from raft.ops.chronicle import Chronicle
 from raft.security.access import hashed
 from raft.security.private_files import write_private
 from raft.testing.processes import ProcessCluster
-from tests.ops.statuses import TROUBLES, status_with
+from tests.ops.statuses import PROBLEMS, status_with
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
@@ -189,7 +189,7 @@ def test_every_problem_is_shown_and_names_stay_text(shared: ProcessCluster) -> N
     name, body = "<img src=x onerror=alert(1)>", ""
     with browsing(shared, "node1") as page:
         page.route("**/events", lambda to: to.fulfill(body=body, content_type="text/event-stream"))
-        for kind in TROUBLES:
+        for kind in PROBLEMS:
             chronicle = Chronicle(1e9)
             chronicle.take(status_with("", name), 1e9 + 1)
             chronicle.take(status_with(kind, name), 1e9 + 100)

@@ -19,5 +19,5 @@ def node(tmp_path: Path) -> Iterator[Node]:
 
 @pytest.fixture
 def patient_queries(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let no query end for lack of time: a busy computer must not hide the other bounds."""
+    """Let no query end for lack of time: a busy host must not hide the other bounds."""
     monkeypatch.setattr("raft.machines.sqlite.machine.QUERY_SECONDS", 60.0)

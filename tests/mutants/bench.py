@@ -27,7 +27,7 @@ from tests.mutants.living import graft
 
 MEMORY_BYTES = 4 << 30
 UNCHANGED = "the change changes no function"
-"""The trouble with what is no mutant, such as an assertion for a type checker."""
+"""The error for a change that is no mutant, such as an assertion for a type checker."""
 
 
 @frozen
@@ -51,12 +51,12 @@ class Order:
 class Outcome:
     """What became of an order: `killer` is the test that failed, or empty.
 
-    `trouble` says why nothing was learnt: a test that there is not, a change that changed nothing.
+    `error` says why nothing was learnt: a test that there is not, a change that changed nothing.
     """
 
     name: str
     killer: str = ""
-    trouble: str = ""
+    error: str = ""
     seconds: float = 0.0
     """What it took of a processor."""
     called: dict[str, tuple[float, tuple[str, ...]]] = Factory(dict)
@@ -71,7 +71,7 @@ class Bench:
     report: Callable[[Outcome], None]
     children: int = 1
     watch: str = ""
-    """Where given, orders run here, and what they call in modules of this name is told."""
+    """Where given, orders run here, and what they call in modules of this name is reported."""
 
     def pytest_runtestloop(self, session: pytest.Session) -> bool:
         """Serve the orders, with so many children at a time."""
@@ -81,7 +81,7 @@ class Bench:
             order = evolve(order, tests=tuple(_chosen(order.tests, items)))
             missing = [test for test in order.tests if test not in items]
             if missing or not order.tests:
-                self.report(Outcome(order.name, trouble=f"there is no test {missing or ''}"))
+                self.report(Outcome(order.name, error=f"there is no test {missing or ''}"))
                 continue
             if self.watch:
                 self.report(_watched(order, items, self.watch))
@@ -105,12 +105,12 @@ class Bench:
             if pipe not in ready and not late:
                 continue
             with os.fdopen(pipe) as stream:
-                told = stream.read()
+                message = stream.read()
             _, _, used = os.wait4(pid, 0)
             del running[pipe]
             seconds = used.ru_utime + used.ru_stime
-            if told:
-                self.report(Outcome(order.name, **json.loads(told), seconds=seconds))
+            if message:
+                self.report(Outcome(order.name, **json.loads(message), seconds=seconds))
             else:
                 self.report(Outcome(order.name, killer="it did not end", seconds=seconds))
 
@@ -135,8 +135,8 @@ def _forked(order: Order, items: dict[str, pytest.Item]) -> tuple[int, int]:
             os.dup2(null, each)
         resource.setrlimit(resource.RLIMIT_CPU, (order.cpu_seconds, order.cpu_seconds + 1))
         resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES, MEMORY_BYTES))
-        told = json.dumps(_run(order, items))
-        os.write(writing, told.encode())
+        message = json.dumps(_run(order, items))
+        os.write(writing, message.encode())
     except BaseException as error:
         # Whatever a mutant does to its process, it was noticed.
         os.write(writing, json.dumps({"killer": f"{type(error).__name__}"}).encode())
@@ -146,7 +146,7 @@ def _forked(order: Order, items: dict[str, pytest.Item]) -> tuple[int, int]:
 
 def _run(order: Order, items: dict[str, pytest.Item]) -> dict[str, str]:
     if order.module and not graft(order.module, order.source):
-        return {"trouble": UNCHANGED}
+        return {"error": UNCHANGED}
     signal.signal(signal.SIGPROF, _late)
     for test, limit in zip_longest(order.tests, order.limits, fillvalue=order.cpu_seconds):
         signal.setitimer(signal.ITIMER_PROF, float(limit))
@@ -161,7 +161,7 @@ def _late(*_: object) -> NoReturn:
 
 
 def passes(item: pytest.Item) -> bool:
-    """Run one test; tell whether it passes."""
+    """Run one test; return whether it passes."""
     return not any(report.failed for report in runtestprotocol(item, nextitem=None, log=False))
 
 
@@ -212,9 +212,9 @@ def main(stdin: IO[str], stdout: IO[str]) -> int:
 
     def orders() -> Iterator[Order]:
         for line in stdin:
-            told = json.loads(line)
-            lists = {name: tuple(told.get(name, ())) for name in ("tests", "limits")}
-            yield Order(**{**told, **lists})
+            message = json.loads(line)
+            lists = {name: tuple(message.get(name, ())) for name in ("tests", "limits")}
+            yield Order(**{**message, **lists})
 
     def report(outcome: Outcome) -> None:
         stdout.write(f"{json.dumps(asdict(outcome))}\n")

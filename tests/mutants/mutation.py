@@ -60,10 +60,10 @@ STORAGE_TESTS = (
         "tests/replica/test_versions.py",
     ),
 )
-ROOMS: dict[str, tuple[str, ...]] = {
+MODULES: dict[str, tuple[str, ...]] = {
     **{
-        f"raft.core.{room}": CORE_TESTS
-        for room in (
+        f"raft.core.{name}": CORE_TESTS
+        for name in (
             *("replication", "elections", "log", "server", "membership", "reads"),
             *("snapshots", "transfer", "progress", "configuration", "founding", "ordinary"),
         )
@@ -71,8 +71,8 @@ ROOMS: dict[str, tuple[str, ...]] = {
     "raft.replica.sessions": SESSION_TESTS,
     "raft.formats.records": STORAGE_TESTS,
     **{
-        f"raft.storage.{room}": STORAGE_TESTS
-        for room in (
+        f"raft.storage.{name}": STORAGE_TESTS
+        for name in (
             *("wal.writer", "wal.recovery", "wal.index", "wal.frames", "wal.reading"),
             *("wal.segments", "snapshots", "wal.log", "wal.thread", "wal.marks", "wal.brief_wait"),
         )
@@ -95,12 +95,12 @@ class Results:
         results = cls(path)
         if path.exists():
             for line in path.read_text(encoding="utf-8").splitlines():
-                told = json.loads(line)
-                results.killers[told["name"]] = told["killer"]
+                message = json.loads(line)
+                results.killers[message["name"]] = message["killer"]
         return results
 
     def add(self, name: str, killer: str) -> None:
-        """Note one more, at once."""
+        """Record one more result, and save it."""
         self.killers[name] = killer
         with self.path.open("a", encoding="utf-8") as stream:
             stream.write(f"{json.dumps({'name': name, 'killer': killer})}\n")
@@ -116,15 +116,15 @@ def bench(arguments: Sequence[str], **settings: object) -> subprocess.Popen[str]
         text=True,
         cwd=HERE.parent.parent,
     )
-    tell(process, {"arguments": list(arguments), "children": 1, "watch": "", **settings})
+    send(process, {"arguments": list(arguments), "children": 1, "watch": "", **settings})
     return process
 
 
-def tell(process: subprocess.Popen[str], told: dict[str, object]) -> None:
+def send(process: subprocess.Popen[str], message: dict[str, object]) -> None:
     """Write one line to a bench."""
     if process.stdin is None:
         raise ValueError("a bench takes orders")
-    process.stdin.write(f"{json.dumps(told)}\n")
+    process.stdin.write(f"{json.dumps(message)}\n")
     process.stdin.flush()
 
 
@@ -151,7 +151,7 @@ def calls(tests: Sequence[str], package: str) -> dict[str, tuple[float, list[str
     )
     names = [line for line in collected.stdout.splitlines() if "::" in line]
     process = bench(tests, watch=package)
-    tell(process, {"name": "calls", "tests": names})
+    send(process, {"name": "calls", "tests": names})
     if process.stdin is not None:
         process.stdin.close()
     (answer,) = answers(process)
@@ -200,28 +200,28 @@ def run(
     """Run mutants until the time `end`, two at a time."""
     process = bench(tests, children=2)
     orders = orders_for(mutants, called, results)
-    told = answers(process)
+    answered = answers(process)
     waiting = 0
     for order in orders:
         if not order["tests"]:
             results.add(str(order["name"]), "")
             continue
-        tell(process, order)
+        send(process, order)
         waiting += 1
         if waiting >= 4:
-            _note(next(told), results)
+            _record(next(answered), results)
             waiting -= 1
         if time.monotonic() > end:
             break
     if process.stdin is not None:
         process.stdin.close()
-    for answer in told:
-        _note(answer, results)
+    for answer in answered:
+        _record(answer, results)
     process.wait()
 
 
-def _note(answer: dict[str, object], results: Results) -> None:
-    results.add(str(answer["name"]), str(answer["killer"] or answer["trouble"]))
+def _record(answer: dict[str, object], results: Results) -> None:
+    results.add(str(answer["name"]), str(answer["killer"] or answer["error"]))
 
 
 def table(modules: Sequence[str], results: Results) -> Iterator[str]:
@@ -259,8 +259,8 @@ def page(modules: Sequence[str], results: Results) -> str:
     head = (HERE / "page.md").read_text(encoding="utf-8")
     lines = [head.rstrip(), "", "## Scores", "", *table(modules, results), "", "## Survivors", ""]
     for mutant in survivors(modules, results):
-        number, _, told = mutant.name.partition(" ")
-        lines.append(f"- `{told}`: {reasons.get(number, 'not looked at yet')}")
+        number, _, description = mutant.name.partition(" ")
+        lines.append(f"- `{description}`: {reasons.get(number, 'not looked at yet')}")
     return "\n".join(lines) + "\n"
 
 
@@ -275,25 +275,25 @@ def main(
 ) -> None:
     """Run mutants of the core, the log and the sessions, and print the scores."""
     end = time.monotonic() + minutes * 60
-    chosen = list(modules or ROOMS)
+    chosen = list(modules or MODULES)
     results = Results.read(Path(path))
-    for tests in dict.fromkeys(ROOMS[module] for module in chosen):
-        rooms = [module for module in chosen if ROOMS[module] == tests]
+    for tests in dict.fromkeys(MODULES[module] for module in chosen):
+        group = [module for module in chosen if MODULES[module] == tests]
         mutants = [
             mutant
-            for room in rooms
-            for mutant in mutants_of(room, source_of(room))
+            for module in group
+            for mutant in mutants_of(module, source_of(module))
             if mutant.name not in results.killers
         ]
         if mutants and time.monotonic() < end:
             called = calls(tests, "raft")
-            quick = {test: told for test, told in called.items() if told[0] <= longest}
+            quick = {test: found for test, found in called.items() if found[0] <= longest}
             run(tests, mutants, quick, results, end)
     click.echo("\n".join(table(chosen, results)))
     for mutant in survivors(chosen, results):
         click.echo(f"survives: line {mutant.line}: {mutant.name}")
     if writes_page:
-        PAGE.write_text(page(list(ROOMS), results), encoding="utf-8")
+        PAGE.write_text(page(list(MODULES), results), encoding="utf-8")
 
 
 if __name__ == "__main__":

@@ -57,8 +57,8 @@ class Mutant:
     @property
     def name(self) -> str:
         """A name that lasts as long as what was changed stays as it is."""
-        told = f"{self.module}:{self.function}: {self.before} -> {self.after}"
-        return f"{hashlib.sha256(told.encode()).hexdigest()[:12]} {told}"
+        description = f"{self.module}:{self.function}: {self.before} -> {self.after}"
+        return f"{hashlib.sha256(description.encode()).hexdigest()[:12]} {description}"
 
 
 def mutants_of(module: str, source: str, *, with_source: bool = True) -> Iterator[Mutant]:

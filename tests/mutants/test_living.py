@@ -7,7 +7,7 @@ import pytest
 from raft.core.configuration import Configuration, Member
 from raft.formats.records import BadRecord
 from tests.mutants.living import graft, source_of
-from tests.mutants.mutation import answers, bench, tell
+from tests.mutants.mutation import answers, bench, send
 from tests.mutants.mutators import Mutant, mutants_of
 
 SOURCE = '''
@@ -127,11 +127,11 @@ def test_a_bench_tells_what_was_killed_what_lived_and_what_was_no_order() -> Non
 def _served(arguments: list[str], orders: list[dict[str, object]]) -> dict[str, tuple[str, str]]:
     process = bench(arguments, children=2)
     for order in orders:
-        tell(process, order)
+        send(process, order)
     if process.stdin is not None:
         process.stdin.close()
     told = {
-        str(each["name"]): (str(each["killer"]), str(each["trouble"])) for each in answers(process)
+        str(each["name"]): (str(each["killer"]), str(each["error"])) for each in answers(process)
     }
     process.wait()
     return told

@@ -11,13 +11,13 @@ import pytest
 from attrs import frozen
 
 from tests.mutants.living import source_of
-from tests.mutants.mutation import answers, bench, tell
+from tests.mutants.mutation import answers, bench, send
 from tests.mutants.sentinels import SENTINELS
 from tests.mutants.watches import WATCHERS, watches
 from tests.simulation.broken_promises import BROKEN
 from tests.simulation.monitor_rules import ONCE, RULES
 
-ROOMS = sorted({each.room for each in SENTINELS})
+MODULES = sorted({each.room for each in SENTINELS})
 SPEAKS = "tests/simulation/test_monitors.py::test_"
 KILLERS = {
     place: f"{SPEAKS}{test}[{place}]"
@@ -46,10 +46,10 @@ def told_by_a_bench(planted: list[Planted]) -> dict[str, str]:
     tests = sorted({each.killer for each in planted})
     process = bench(tests, children=2)
     for test in tests:
-        tell(process, {"name": test, "tests": [test], "cpu_seconds": 60})
+        send(process, {"name": test, "tests": [test], "cpu_seconds": 60})
     for each in planted:
         order = {"name": each.name, "module": each.module, "source": each.source}
-        tell(process, {**order, "tests": [each.killer], "cpu_seconds": 60})
+        send(process, {**order, "tests": [each.killer], "cpu_seconds": 60})
     if process.stdin is not None:
         process.stdin.close()
     wrong: dict[str, str] = {}
@@ -57,8 +57,8 @@ def told_by_a_bench(planted: list[Planted]) -> dict[str, str]:
     for answer in answers(process):
         count += 1
         name = str(answer["name"])
-        if answer["trouble"]:
-            wrong[name] = str(answer["trouble"])
+        if answer["error"]:
+            wrong[name] = str(answer["error"])
         elif name in tests and answer["killer"]:
             wrong[name] = "it fails without any bug"
         elif name not in tests and not answer["killer"]:
@@ -77,7 +77,7 @@ def test_each_sentinel_still_fits_its_place() -> None:
 
 @pytest.mark.slow
 @pytest.mark.deadline(300)
-@pytest.mark.parametrize("room", ROOMS)
+@pytest.mark.parametrize("room", MODULES)
 def test_each_sentinel_is_killed_by_its_test(room: str) -> None:
     """And that test passes without it."""
     planted = [

@@ -22,29 +22,29 @@ WATCHERS = (
 
 @frozen
 class Watch:
-    """A place that tells of a broken rule: `source` is the module without it."""
+    """A place that reports a broken rule: `source` is the module without it."""
 
     module: str
     place: str
-    """The function and the rule, and where it tells of that more than once, which time it is."""
+    """The function and the rule, and where it reports that more than once, which time it is."""
     source: str
 
 
 def watches(module: str) -> Iterator[Watch]:
-    """Yield the places in `module` that tell of broken rules, in the order of its lines."""
+    """Yield the places in `module` that report broken rules, in the order of its lines."""
     source = source_of(module)
     lines = source.splitlines(keepends=True)
     seen: dict[str, int] = {}
     for owner, function in _functions(ast.parse(source)):
-        for told in _statements(function):
-            rule = _rule(told)
+        for statement in _statements(function):
+            rule = _rule(statement)
             if not rule:
                 continue
             place = f"{owner}{function.name} {rule}"
             seen[place] = count = seen.get(place, 0) + 1
-            off = f"{' ' * told.col_offset}pass\n"
-            rest = lines[told.end_lineno or told.lineno :]
-            whole = "".join([*lines[: told.lineno - 1], off, *rest])
+            off = f"{' ' * statement.col_offset}pass\n"
+            rest = lines[statement.end_lineno or statement.lineno :]
+            whole = "".join([*lines[: statement.lineno - 1], off, *rest])
             yield Watch(module, place if count == 1 else f"{place} ({count})", whole)
 
 
@@ -66,7 +66,7 @@ def _statements(node: ast.AST) -> Iterator[ast.stmt]:
 
 
 def _rule(node: ast.stmt) -> str:
-    """Return the rule that a statement tells of, or nothing."""
+    """Return the rule that a statement reports, or nothing."""
     match node:
         case ast.Expr(
             ast.Call(

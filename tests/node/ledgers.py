@@ -1,4 +1,4 @@
-"""A machine in three releases, for upgrades: each command's result tells how it was understood."""
+"""A machine in three releases, for upgrades: each command's result shows how it was understood."""
 
 from __future__ import annotations
 

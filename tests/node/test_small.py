@@ -26,7 +26,7 @@ from raft.node.requests.writes import Writes
 from raft.node.turn.alarm import Alarm
 from raft.node.turn.sending import Sending
 from tests.core.cluster import leader
-from tests.node.world import Outcome, Told, a_context
+from tests.node.world import Outcome, RecordedAnswers, a_context
 
 
 class Lines:
@@ -37,9 +37,11 @@ class Lines:
         self.writes = Writes(self.answers)
         self.number = 0
 
-    def batch(self, count: int, start: int, term: int = 1, deadline: float = 9.0) -> Told:
+    def batch(
+        self, count: int, start: int, term: int = 1, deadline: float = 9.0
+    ) -> RecordedAnswers:
         """Append a batch of `count` at `start`."""
-        told = Told()
+        told = RecordedAnswers()
         self.writes.queue(told.batch(*[b"x"] * count, deadline=deadline))
         (group,) = groups_of(self.writes.take_queued())
         self.number += 1
@@ -123,7 +125,7 @@ def test_giving_up_brings_deadlines_forward_and_never_back() -> None:
 
 def test_the_end_is_definite_for_what_was_queued_only() -> None:
     lines = Lines()
-    appended, queued, proposed = lines.batch(1, 5), Told(), Told()
+    appended, queued, proposed = lines.batch(1, 5), RecordedAnswers(), RecordedAnswers()
     lines.writes.queue(proposed.batch(b"x"))
     lines.writes.proposed[99] = groups_of(lines.writes.take_queued())[0]
     lines.writes.queue(queued.batch(b"x"))
@@ -136,10 +138,10 @@ def test_the_end_is_definite_for_what_was_queued_only() -> None:
 
 def test_answered_batches_leave_long_before_their_deadlines() -> None:
     deadlines: Deadlines[Batch] = Deadlines()
-    waiting = Told().batch(b"x")
+    waiting = RecordedAnswers().batch(b"x")
     deadlines.add(1.0, waiting)
     for _ in range(20_000):
-        batch = Told().batch(b"x")
+        batch = RecordedAnswers().batch(b"x")
         deadlines.add(86_400.0, batch)
         batch.close()
     assert len(deadlines) < 3000
@@ -152,7 +154,7 @@ def test_reads_of_a_turn_share_one_request_and_wait_for_its_index() -> None:
     """R4, R5, sc-O6."""
     answers = Answers()
     reads = Reads(answers)
-    batches = [ReadBatch([b"q"], 5.0, Told().answers.append) for _ in range(3)]
+    batches = [ReadBatch([b"q"], 5.0, RecordedAnswers().answers.append) for _ in range(3)]
     for batch in batches:
         reads.queue(batch)
     batches[1].finish(NodeStopped())
@@ -171,10 +173,10 @@ def test_reads_of_a_turn_share_one_request_and_wait_for_its_index() -> None:
 def test_requests_that_nobody_waits_for_are_given_back() -> None:
     answers = Answers()
     reads = Reads(answers)
-    late = Told()
+    late = RecordedAnswers()
     reads.queue(ReadBatch([b"q"], 1.0, late.answers.append))
     reads.ask(1)
-    forgotten = ReadBatch([b"q"], 9.0, Told().answers.append)
+    forgotten = ReadBatch([b"q"], 9.0, RecordedAnswers().answers.append)
     reads.queue(forgotten)
     reads.ask(2)
     forgotten.finish(NodeStopped())

@@ -31,8 +31,8 @@ __all__ = [
     "Node",
     "Outcome",
     "Pool",
+    "RecordedAnswers",
     "Recording",
-    "Told",
     "Wire",
     "World",
     "a_context",
@@ -41,8 +41,8 @@ __all__ = [
     "others",
 ]
 
-TOLD = ("world", "clock", "codec", "options")
-"""What a node is told itself; all else are its bounds."""
+NODE_ARGUMENTS = ("world", "clock", "codec", "options")
+"""The settings that are arguments of a node; all others are its bounds."""
 
 
 @implementer(IStateMachine)
@@ -79,7 +79,7 @@ class Journal:
 
 
 class Node(WholeNode):
-    """A whole node with a journal for a machine, unless told otherwise."""
+    """A whole node with a journal for a machine, unless another is given."""
 
     def __init__(
         self,
@@ -90,10 +90,17 @@ class Node(WholeNode):
         machine: Any = None,
         **settings: Any,
     ) -> None:
-        told = {name: settings.pop(name) for name in TOLD if name in settings}
+        arguments = {name: settings.pop(name) for name in NODE_ARGUMENTS if name in settings}
         bounds = Bounds(**{"snapshot_entries": 0, **settings})
         super().__init__(
-            wire, id, machine or Journal(), founders, storage, bounds=bounds, guarded=True, **told
+            wire,
+            id,
+            machine or Journal(),
+            founders,
+            storage,
+            bounds=bounds,
+            guarded=True,
+            **arguments,
         )
         self.port.keeps_sent = True
 
@@ -116,7 +123,7 @@ class Node(WholeNode):
         return Node(self.wire, self.id, (), self.storage.crash(), machine, **settings)
 
 
-class Told:
+class RecordedAnswers:
     """What a batch was answered, each time."""
 
     def __init__(self) -> None:

@@ -3,7 +3,7 @@
     python -m tests.objects.ticket_drill --minutes 10 --seed 7
 
 Customers pay at about the moment at which their reservations expire. In the end each order must be
-paid or expired, as its customer was told, and its job must have been finished exactly once. The
+paid or expired, as its customer saw, and its job must have been finished exactly once. The
 seed decides the faults and the customers' choices, but not how the processes interleave.
 """
 
@@ -59,7 +59,7 @@ class Drill:
         self.tickets, self.mails = RemoteTickets(self.client), Path(directory, "mails")
         self.seed, self.rng = seed, random.Random(seed)
         self.workers: list[subprocess.Popen[bytes]] = []
-        self.told: dict[str, str] = {}
+        self.expected_ends: dict[str, str] = {}
         self.counts: Counter[str] = Counter()
         self.is_over = threading.Event()
 
@@ -95,13 +95,13 @@ class Drill:
                 return
             seconds, began = rng.uniform(0.1, 1.5), time.monotonic()
             order = self.tickets.reserve(f"{customer}/{number}", "ada@example.com", seconds)
-            self.told[order] = "expired"
+            self.expected_ends[order] = "expired"
             if rng.random() < 0.2:
                 continue
             time.sleep(max(0, seconds + rng.gauss(-0.01, 0.03)))
             try:
                 self.tickets.pay(order)
-                self.told[order] = "paid"
+                self.expected_ends[order] = "paid"
             except Unavailable:
                 assert time.monotonic() - began >= seconds, f"{order} has expired early"
 
@@ -162,7 +162,7 @@ class Drill:
         for line in self.mails.read_text().splitlines():
             order, _, text = line.partition(" ")
             sent[order].append(text)
-        for order, end in self.told.items():
+        for order, end in self.expected_ends.items():
             history = self.tickets.history(order)
             assert history == ("reserved", end, "mailed"), f"{order}: told {end}, has {history}"
             assert set(sent[order]) == {TEXTS[end]}, f"{order} is {end}, and got {sent[order]}"

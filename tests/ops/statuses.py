@@ -17,7 +17,7 @@ def refused(kind: str, stale_node: str) -> dict[str, str]:
 
 TLS = {"expires_seconds": 86_400, "expires_soon": False, "reload_error": ""}
 
-TROUBLES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
+PROBLEMS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "no-majority": ({"voters_up": 1, "leader": ""}, {"state": "unreachable"}),
     "founding": (
         {"voters_up": 1, "leader": "", "founding_waits_for": ["b", "c"]},
@@ -65,7 +65,7 @@ TROUBLES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
 
 def status_with(kind: str = "", name: str = "c") -> dict[str, Any]:
     """Return the status of the leader `a`; the cluster and its third member are called `name`."""
-    own, third = TROUBLES.get(kind, ({}, {}))
+    own, third = PROBLEMS.get(kind, ({}, {}))
     if kind == "failed":
         return {"id": "a", **own}
     well = asdict(Condition())

@@ -9,5 +9,5 @@ from raft.replica import Replica
 
 @pytest.fixture(autouse=True)
 def _still_clock(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Give a replica without a clock one that stands: a busy computer must end no slice."""
+    """Give a replica without a clock one that stands: a busy host must end no slice."""
     monkeypatch.setitem(Replica.__init__.__kwdefaults__, "clock", lambda: 0.0)

@@ -12,12 +12,12 @@ from tests.security.secured import SECONDS
 
 LOOPBACK = x509.IPAddress(ipaddress.ip_address("127.0.0.1"))
 
-PATIENT = {"timeout_seconds": SECONDS, "connect_timeout_seconds": SECONDS}
+LONG_TIMEOUTS = {"timeout_seconds": SECONDS, "connect_timeout_seconds": SECONDS}
 
 
 def call(address, method, *arguments, **options):
     def work():
-        with BlockingClient(address, **PATIENT, **options) as client:
+        with BlockingClient(address, **LONG_TIMEOUTS, **options) as client:
             return getattr(client, method)(*arguments)
 
     return deferToThread(work)

@@ -86,7 +86,7 @@ class SecuredNodes(Nodes):
         return await self.leader()
 
     async def dial(self, node: RaftService, who: Any, token: str = "") -> ClientConnection:
-        """Connect and greet as `who`: a name, credentials, a dialler, or None for plaintext."""
+        """Connect and log in as `who`: a name, credentials, a dialler, or None for plaintext."""
         who = self.issue(who) if isinstance(who, str) else who
         tls = client_tls(who, token) if isinstance(who, Credentials) else who
         connection = await dial(node.reactor, address_of(node.client_port), SECONDS, tls=tls)
@@ -94,7 +94,7 @@ class SecuredNodes(Nodes):
         return connection
 
     async def connect(self, port: Any, who: Credentials | None) -> ClientConnection:
-        """Connect without a greeting, and take any node of the authority."""
+        """Connect without a handshake, and take any node of the CA."""
         from twisted.internet import endpoints, reactor
 
         connection = ClientConnection(reactor)
@@ -136,7 +136,7 @@ async def ask(connection: ClientConnection, command: str, **pairs: str) -> Any:
     return await outcome(connection.ask([box], dict, False, SECONDS))
 
 
-async def greet_as_peer(connection: ClientConnection, id: str, **pairs: str) -> Any:
+async def handshake_as_peer(connection: ClientConnection, id: str, **pairs: str) -> Any:
     said = {"version": "1", "cluster_id": "", "incarnation": "ab" * 8, "role": "peer"}
     said |= {"oldest_machine": "1", "newest_machine": "2"} | pairs
     return await ask(connection, "Hello", server_id=id, **said)

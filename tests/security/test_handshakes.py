@@ -27,7 +27,7 @@ from raft.transport.boxes import encode_box
 from raft.transport.ports import address_of
 from raft.transport.tls.client_side import ClientTls
 from tests.node.running import outcome, until
-from tests.security.secured import SECONDS, ask, greet_as_peer
+from tests.security.secured import SECONDS, ask, handshake_as_peer
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(60)]
 
@@ -44,7 +44,7 @@ async def refused_in_the_handshake(nodes, texts, who, cause):
     for port in (node.peer_port, node.client_port):
         texts.clear()
         assert "certificate" in (
-            told := str(await greet_as_peer(await nodes.connect(port, who), "b"))
+            told := str(await handshake_as_peer(await nodes.connect(port, who), "b"))
         )
         assert cause[0] in told
         await logged(texts, "TLS with 127.0.0.1", cause[1])
@@ -76,12 +76,12 @@ async def test_a_certificate_outside_its_dates_is_refused(nodes, logged_texts, d
 
 async def refused_by_name(nodes, texts, who, id, cause):
     node = await nodes.alone()
-    refusal = await greet_as_peer(await nodes.connect(node.peer_port, who), id)
+    refusal = await handshake_as_peer(await nodes.connect(node.peer_port, who), id)
     assert isinstance(refusal, PeerRefused)
     assert cause in str(refusal)
     await logged(texts, f"calls itself {id}", cause)
     right = await nodes.connect(node.peer_port, nodes.issue(f"peer/{id}"))
-    assert (await greet_as_peer(right, id))[b"server_id"] == b"a"
+    assert (await handshake_as_peer(right, id))[b"server_id"] == b"a"
     return node
 
 
@@ -115,7 +115,7 @@ async def test_a_right_certificate_does_not_stand_for_the_data_directory(nodes):
     a, b = await nodes.found("ab")
     await until(lambda: a.context.server.configuration.member("b").incarnation)
     connection = await nodes.connect(a.peer_port, nodes.issue("peer/b"))
-    refusal = await greet_as_peer(connection, "b", cluster_id=b.identity.cluster_id)
+    refusal = await handshake_as_peer(connection, "b", cluster_id=b.identity.cluster_id)
     assert isinstance(refusal, PeerRefused)
     assert "directory" in str(refusal)
 
@@ -206,7 +206,7 @@ async def test_an_authority_of_clients_makes_no_peer(nodes):
     node = await nodes.alone(tls=nodes.files(nodes.issue("peer/a"), client_authorities=path))
     await nodes.dial(node, nodes.issue("writer/x", by=other))
     connection = await nodes.connect(node.peer_port, nodes.issue("peer/b", by=other))
-    assert "unknown authority" in str(await greet_as_peer(connection, "b"))
+    assert "unknown authority" in str(await handshake_as_peer(connection, "b"))
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")

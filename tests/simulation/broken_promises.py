@@ -35,7 +35,7 @@ from tests.simulators.cores.swarm import Swarm
 from tests.simulators.cores.workload import Workload
 
 TERM, LAST = 2, 5
-STRANGERS = Configuration((Member("n9"),))
+NON_MEMBERS = Configuration((Member("n9"),))
 ANSWER = AppendEntriesResult(TERM, True, LAST, 1, 0, 0, LAST)
 
 
@@ -99,10 +99,10 @@ class Run:
         """Have `one` install a snapshot up to entry 3, right but for `changes`."""
         members = self.leader.server.configuration
         right = {"index": 3, "term": TERM, "configuration": members}
-        told = {name: value for name, value in changes.items() if name in right}
+        given = {name: value for name, value in changes.items() if name in right}
         content = {"configuration_index": 1, "digest": 7, "keep_log": True, **changes}
         snapshot = StoredSnapshot(
-            *(told.get(name, value) for name, value in right.items()),
+            *(given.get(name, value) for name, value in right.items()),
             content["configuration_index"],
             content["digest"],
         )
@@ -117,7 +117,7 @@ BROKEN: dict[str, tuple[str, Break]] = {}
 """By the place of the watcher: what its reason says, and what it is to notice."""
 
 
-def told_as(place: str, reason: str = "") -> Callable[[Break], Break]:
+def reported_as(place: str, reason: str = "") -> Callable[[Break], Break]:
     """Enter what breaks a promise."""
 
     def enter(broken: Break) -> Break:
@@ -135,31 +135,31 @@ def enter(place: str, reason: str, broken: Break) -> None:
 # Steps
 
 
-@told_as("Monitors.stepped I3")
+@reported_as("Monitors.stepped I3")
 def a_term_falls(run: Run) -> None:
     run.one.term += 1
     run.monitors.stepped(run.one, [], run.outputs(run.one))
 
 
-@told_as("Monitors.stepped I4")
+@reported_as("Monitors.stepped I4")
 def a_leader_truncates(run: Run) -> None:
     outputs = run.outputs(run.leader, save=Save(99, truncate_from=LAST))
     run.monitors.stepped(run.leader, [], outputs)
 
 
-@told_as("Monitors._answered I22", "neither takes nor refuses")
+@reported_as("Monitors._answered I22", "neither takes nor refuses")
 def a_write_is_swallowed(run: Run) -> None:
     run.monitors.stepped(run.leader, [Propose(1, 1, 10)], run.outputs(run.leader))
 
 
-@told_as("Monitors._answered I22 (2)", "leaves reads [1]")
+@reported_as("Monitors._answered I22 (2)", "leaves reads [1]")
 def a_read_outlives_its_term(run: Run) -> None:
     run.monitors.stepped(run.one, [Read(1)], run.outputs(run.one))
     run.one.term -= 1
     run.monitors.stepped(run.one, [], run.outputs(run.one))
 
 
-@told_as("Monitors.stepped L5")
+@reported_as("Monitors.stepped L5")
 def a_sound_server_is_shut_out(run: Run) -> None:
     outputs = run.outputs(run.leader, changes=(Quarantined(run.one.id, LAST, LAST),))
     run.monitors.stepped(run.leader, [], outputs)
@@ -172,7 +172,7 @@ enter(
 )
 
 
-@told_as("Monitors._elected I6", "without committed entry 5")
+@reported_as("Monitors._elected I6", "without committed entry 5")
 def a_leader_lacks_what_is_committed(run: Run) -> None:
     run.elect(run.one, 99)
     run.one.records.truncate(LAST)
@@ -180,38 +180,38 @@ def a_leader_lacks_what_is_committed(run: Run) -> None:
     run.monitors._elected(run.one, 99)
 
 
-@told_as("Monitors._campaigns I15")
+@reported_as("Monitors._campaigns I15")
 def a_stranger_campaigns(run: Run) -> None:
-    run.one.server.commit_index = run.configure(run.one, STRANGERS)
+    run.one.server.commit_index = run.configure(run.one, NON_MEMBERS)
     run.monitors._campaigns(run.one)
 
 
-@told_as("Monitors._chosen I15", "leads term 2 by")
+@reported_as("Monitors._chosen I15", "leads term 2 by")
 def a_leader_has_no_votes(run: Run) -> None:
     run.monitors.votes.clear()
     run.monitors._chosen(run.leader, TERM)
 
 
-@told_as("Monitors._unleased R9", "has a lease to")
+@reported_as("Monitors._unleased R9", "has a lease to")
 def another_is_elected_during_a_lease(run: Run) -> None:
     run.patch.setattr(reads, "lease_end", lambda *_: math.inf)
     run.monitors._unleased(run.one, 99)
 
 
-@told_as("Monitors._replaced R9", "99 was elected")
+@reported_as("Monitors._replaced R9", "99 was elected")
 def a_lease_outlives_an_election(run: Run) -> None:
     run.patch.setattr(reads, "lease_end", lambda *_: math.inf)
     run.monitors.newest_term = 99
     run.monitors.stepped(run.leader, [], run.outputs(run.leader))
 
 
-@told_as("Monitors._matched I10", "beyond its own log")
+@reported_as("Monitors._matched I10", "beyond its own log")
 def a_match_is_beyond_the_log(run: Run) -> None:
     run.progress.match_index = 99
     run.monitors._matched(run.leader, run.one.id, ANSWER)
 
 
-@told_as("Monitors._matched I10 (2)", "not durable there")
+@reported_as("Monitors._matched I10 (2)", "not durable there")
 def a_match_is_not_on_the_disk(run: Run) -> None:
     run.one.disk.records.truncate(LAST)
     run.monitors._matched(run.leader, run.one.id, ANSWER)
@@ -232,20 +232,20 @@ enter(
 )
 
 
-@told_as("Monitors._commit I13")
+@reported_as("Monitors._commit I13")
 def what_is_not_verified_is_committed(run: Run) -> None:
     run.one.commit_index = 1
     run.monitors._commit(run.one, LAST, 3)
 
 
-@told_as("Monitors._commit I7", "committed is")
+@reported_as("Monitors._commit I7", "committed is")
 def another_entry_is_committed(run: Run) -> None:
     run.one.commit_index = 1
     run.one.records.entries[2] = (TERM, 99, 10)
     run.monitors._commit(run.one, LAST, LAST)
 
 
-@told_as("Monitors._commit I7 (2)", "commits 5 before 4")
+@reported_as("Monitors._commit I7 (2)", "commits 5 before 4")
 def a_commit_leaves_a_gap(run: Run) -> None:
     del run.monitors.committed[4:]
     run.one.commit_index = 4
@@ -259,25 +259,25 @@ enter(
 )
 
 
-@told_as("Monitors._counted I8 (2)", "hold it of")
+@reported_as("Monitors._counted I8 (2)", "hold it of")
 def a_minority_commits(run: Run) -> None:
     for node in (run.one, run.other):
         node.disk.records.truncate(LAST)
     run.monitors._counted(run.leader, LAST, TERM)
 
 
-@told_as("Monitors._ordered I12", "believes in 5, holds 4")
+@reported_as("Monitors._ordered I12", "believes in 5, holds 4")
 def a_core_mistakes_its_log(run: Run) -> None:
     run.one.records.truncate(LAST)
     run.monitors._ordered(run.one, run.outputs(run.one), LAST)
 
 
-@told_as("Monitors._ordered I12 (2)", "applies 98 of 5 committed")
+@reported_as("Monitors._ordered I12 (2)", "applies 98 of 5 committed")
 def what_is_not_committed_is_applied(run: Run) -> None:
     run.monitors._ordered(run.one, run.outputs(run.one, apply_end=99), LAST)
 
 
-@told_as("Monitors._ordered I12 (3)", "applies 5 before it is saved")
+@reported_as("Monitors._ordered I12 (3)", "applies 5 before it is saved")
 def what_is_not_saved_is_applied(run: Run) -> None:
     run.one.applied = LAST - 1
     run.one.disk.records.truncate(LAST)
@@ -299,7 +299,7 @@ enter(
 )
 
 
-@told_as("LogMonitors.appended I5 (2)", "known is")
+@reported_as("LogMonitors.appended I5 (2)", "known is")
 def two_entries_have_one_name(run: Run) -> None:
     run.monitors.created[LAST + 1, TERM] = (TERM, (TERM, 78, 10))
     run.monitors.appended(run.one, LAST + 1, [(TERM, 77, 10)], False)
@@ -313,11 +313,11 @@ enter(
 enter(
     "LogMonitors._configured I14",
     "before it committed",
-    lambda run: run.monitors._configured(run.leader, LAST + 1, 99, STRANGERS),
+    lambda run: run.monitors._configured(run.leader, LAST + 1, 99, NON_MEMBERS),
 )
 
 
-@told_as("LogMonitors._configured I14 (2)", "two uncommitted")
+@reported_as("LogMonitors._configured I14 (2)", "two uncommitted")
 def a_change_follows_a_change(run: Run) -> None:
     index = run.configure(run.leader, run.leader.server.configuration)
     members = run.leader.server.configuration
@@ -327,18 +327,18 @@ def a_change_follows_a_change(run: Run) -> None:
 enter(
     "LogMonitors._configured I14 (3)",
     "goes from",
-    lambda run: run.monitors._configured(run.leader, LAST + 1, TERM, STRANGERS),
+    lambda run: run.monitors._configured(run.leader, LAST + 1, TERM, NON_MEMBERS),
 )
 enter("LogMonitors.compared M4", "", lambda run: run.monitors.compared(run.leader, 6, 5))
 
 
-@told_as("LogMonitors.synced I2")
+@reported_as("LogMonitors.synced I2")
 def a_second_vote_is_saved(run: Run) -> None:
     for candidate in ("n1", "n2"):
         run.monitors.synced(run.one, Write(hard_state=HardState(99, candidate)))
 
 
-@told_as("LogMonitors.restarted I3")
+@reported_as("LogMonitors.restarted I3")
 def a_disk_is_not_believed(run: Run) -> None:
     run.one.disk.hard_state = HardState(99)
     run.monitors.restarted(run.one)
@@ -349,7 +349,7 @@ RESTORED = {
     "I12": ("goes back from 5", {"applied": LAST}),
     "I7 (2)": ("which is not committed", {"term": 1}),
     "I20": ("another state", {"digest": 8}),
-    "I14": ("with other members", {"asked": {"configuration": STRANGERS}}),
+    "I14": ("with other members", {"asked": {"configuration": NON_MEMBERS}}),
     "I14 (2)": ("committed is", {"configuration_index": 2}),
     "N6": ("the wrong log", {"keep_log": False}),
 }
@@ -378,13 +378,13 @@ enter(
 )
 
 
-@told_as("LogMonitors._acknowledged I11 (2)", "which differs from")
+@reported_as("LogMonitors._acknowledged I11 (2)", "which differs from")
 def another_entry_is_acknowledged(run: Run) -> None:
     run.leader.records.entries[LAST - 1] = (1, 99, 10)
     run.monitors._acknowledged(run.one, TERM, LAST)
 
 
-@told_as("LogMonitors._bounded I21")
+@reported_as("LogMonitors._bounded I21")
 def a_window_has_no_end(run: Run) -> None:
     run.progress._inflight.extend([(LAST, 1)] * 1000)
     run.monitors._bounded(run.leader, run.one.id)
@@ -402,7 +402,7 @@ enter(
 )
 
 
-@told_as("LogMonitors._kept I9", "hold committed entry 5")
+@reported_as("LogMonitors._kept I9", "hold committed entry 5")
 def two_disks_lose_what_is_committed(run: Run) -> None:
     run.one.disk.records.truncate(LAST)
     run.monitors.synced(run.one, Write(truncate_from=LAST))
@@ -410,32 +410,32 @@ def two_disks_lose_what_is_committed(run: Run) -> None:
     run.monitors.synced(run.other, Write(truncate_from=LAST))
 
 
-@told_as("LogMonitors.check_all I12", "starts its log at")
+@reported_as("LogMonitors.check_all I12", "starts its log at")
 def a_log_begins_elsewhere(run: Run) -> None:
     run.one.records.prev_term = 9
     run.monitors.check_all()
 
 
-@told_as("LogMonitors.check_all I12 (2)", "mistakes the term of entry 6")
+@reported_as("LogMonitors.check_all I12 (2)", "mistakes the term of entry 6")
 def a_core_mistakes_a_term(run: Run) -> None:
     run.append(run.one, (1, 99, 10))
     run.one.server.log.append(LAST + 2, TERM, 10)
     run.monitors.check_all()
 
 
-@told_as("LogMonitors.check_all I7", "another committed entry 3")
+@reported_as("LogMonitors.check_all I7", "another committed entry 3")
 def a_committed_entry_is_another(run: Run) -> None:
     run.one.records.entries[2] = (TERM, 99, 10)
     run.monitors.check_all()
 
 
-@told_as("LogMonitors.check_all I14", "goes by another configuration")
+@reported_as("LogMonitors.check_all I14", "goes by another configuration")
 def a_core_goes_by_others(run: Run) -> None:
-    run.one.server.log.configurations = [(1, STRANGERS)]
+    run.one.server.log.configurations = [(1, NON_MEMBERS)]
     run.monitors.check_all()
 
 
-@told_as("LogMonitors.check_all I5", "differ below")
+@reported_as("LogMonitors.check_all I5", "differ below")
 def logs_differ_below_one_name(run: Run) -> None:
     for payload, node in enumerate((run.one, run.other)):
         run.append(node, (TERM, 99 + payload, 10))
@@ -446,14 +446,14 @@ def logs_differ_below_one_name(run: Run) -> None:
 # Clients
 
 
-@told_as("Workload.payloads I17")
+@reported_as("Workload.payloads I17")
 def an_answered_write_is_appended(run: Run) -> None:
     number = run.workload.write(run.one)
     run.workload.requests[number].outcome = "refused"
     run.workload.payloads(run.leader, number, LAST + 1, LAST + 2, TERM)
 
 
-@told_as("Workload.answered I18", "was answered before it was asked")
+@reported_as("Workload.answered I18", "was answered before it was asked")
 def a_read_goes_back(run: Run) -> None:
     number = run.workload.read(run.leader)
     run.workload.answered(
@@ -461,7 +461,7 @@ def a_read_goes_back(run: Run) -> None:
     )
 
 
-@told_as("Workload.answered I18 (2)", "not committed")
+@reported_as("Workload.answered I18 (2)", "not committed")
 def a_read_is_ahead(run: Run) -> None:
     number = run.workload.read(run.leader)
     run.workload.answered(
@@ -469,14 +469,14 @@ def a_read_is_ahead(run: Run) -> None:
     )
 
 
-@told_as("Workload._end I22")
+@reported_as("Workload._end I22")
 def a_request_is_answered_twice(run: Run) -> None:
     number = run.workload.read(run.leader)
     for _ in range(2):
         run.workload.answered(run.leader, run.outputs(run.leader, lost=(number,)))
 
 
-@told_as("Workload.applied I18")
+@reported_as("Workload.applied I18")
 def a_write_stands_before_what_was_answered(run: Run) -> None:
     number = run.workload.write(run.leader)
     run.workload.requests[number].floor = 99

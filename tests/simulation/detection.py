@@ -1,4 +1,4 @@
-"""How many seeds find each planted bug: `python -m tests.simulation.detection --minutes 10`.
+"""How many seeds find each injected bug: `python -m tests.simulation.detection --minutes 10`.
 
 A rate says how many seeds a run needs: to see a bug that a seed shows with rate p, with 95 %
 certainty, run 3/p seeds. Every seed here runs until the bug shows, or to its end.
@@ -44,10 +44,10 @@ class Detection:
 
 
 def detect(name: str, seeds: int, seconds: float) -> Detection:
-    """Run seeds from 0 on under one planted bug, for so many seconds at most."""
+    """Run seeds from 0 on under one injected bug, for so many seconds at most."""
     detection, end = Detection(name), time.monotonic() + seconds
     with pytest.MonkeyPatch.context() as patch:
-        BUGS[name].plant(patch)
+        BUGS[name].inject(patch)
         for seed in range(seeds):
             if time.monotonic() > end:
                 break
@@ -78,7 +78,7 @@ def rows(seeds: int, minutes: float, processes: int) -> Iterator[str]:
 @click.option("--minutes", default=10.0, show_default=True, help="For all bugs together.")
 @click.option("--processes", default=os.cpu_count() or 1, help="How many cores to use.")
 def main(seeds: int, minutes: float, processes: int) -> None:
-    """Print how many seeds find each planted bug, as a table."""
+    """Print how many seeds find each injected bug, as a table."""
     for row in rows(seeds, minutes, processes):
         click.echo(row)
 

@@ -1,4 +1,4 @@
-"""Bugs that Raft implementations have had, to be planted into the real core.
+"""Bugs that Raft implementations have had, to be injected into the real core.
 
 Each is one wrong line, put in place by patching the function that holds the right one.
 A simulator that does not find them proves nothing when it finds nothing.
@@ -38,25 +38,25 @@ Patch = Callable[[pytest.MonkeyPatch], None]
 class Bug:
     """One wrong line, and the rules whose monitors may see it first."""
 
-    plant: Patch
+    inject: Patch
     rules: frozenset[str]
 
 
 BUGS: dict[str, Bug] = {}
 
 
-def planted(*rules: str) -> Callable[[Patch], Patch]:
+def injected(*rules: str) -> Callable[[Patch], Patch]:
     """Enter a bug under its function's name; `raised` stands for the core's own checks."""
 
-    def enter(plant: Patch) -> Patch:
-        @wraps(plant)
+    def enter(inject: Patch) -> Patch:
+        @wraps(inject)
         def in_the_general_way(patch: pytest.MonkeyPatch) -> None:
-            # The comparison with the short way would find most bugs before their own monitors.
+            # The comparison with the fast path would find most bugs before their own monitors.
             patch.setattr(Server, "fast_step", lambda *_: None)
-            plant(patch)
+            inject(patch)
 
-        BUGS[plant.__name__] = Bug(in_the_general_way, frozenset(rules))
-        return plant
+        BUGS[inject.__name__] = Bug(in_the_general_way, frozenset(rules))
+        return inject
 
     return enter
 
@@ -76,7 +76,7 @@ def changed_messages(
     patch.setattr(Server, "send", changed)
 
 
-@planted("I8")
+@injected("I8")
 def an_older_terms_entry_commits_by_counting(patch: pytest.MonkeyPatch) -> None:
     """Figure 8 [L4]."""
 
@@ -89,7 +89,7 @@ def an_older_terms_entry_commits_by_counting(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(replication, "advance", advance)
 
 
-@planted("I2")
+@injected("I2")
 def a_vote_leaves_before_it_is_saved(patch: pytest.MonkeyPatch) -> None:
     """[E1]."""
 
@@ -99,7 +99,7 @@ def a_vote_leaves_before_it_is_saved(patch: pytest.MonkeyPatch) -> None:
     changed_messages(patch, change)
 
 
-@planted("I2")
+@injected("I2")
 def a_candidate_asks_before_its_own_vote_is_saved(patch: pytest.MonkeyPatch) -> None:
     """[E1]."""
 
@@ -109,7 +109,7 @@ def a_candidate_asks_before_its_own_vote_is_saved(patch: pytest.MonkeyPatch) -> 
     changed_messages(patch, change)
 
 
-@planted("I2", "I1", "raised")
+@injected("I2", "I1", "raised")
 def a_vote_is_never_saved(patch: pytest.MonkeyPatch) -> None:
     """[E1]: the term is written, the vote is not."""
     step = Server.step
@@ -124,7 +124,7 @@ def a_vote_is_never_saved(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Server, "step", forgetful)
 
 
-@planted("I11")
+@injected("I11")
 def entries_are_acknowledged_before_they_are_saved(patch: pytest.MonkeyPatch) -> None:
     """[L1, L8]."""
 
@@ -140,7 +140,7 @@ def entries_are_acknowledged_before_they_are_saved(patch: pytest.MonkeyPatch) ->
     changed_messages(patch, change)
 
 
-@planted("I11", "I10", "raised")
+@injected("I11", "I10", "raised")
 def the_own_last_index_is_acknowledged(patch: pytest.MonkeyPatch) -> None:
     """[L1]: what stands behind the leader's entries may be another leader's."""
 
@@ -152,7 +152,7 @@ def the_own_last_index_is_acknowledged(patch: pytest.MonkeyPatch) -> None:
     changed_messages(patch, change)
 
 
-@planted("I10", "I8")
+@injected("I10", "I8")
 def what_was_received_counts_as_saved(patch: pytest.MonkeyPatch) -> None:
     """[L5]: the leader takes a follower's last entry for its match."""
     receive_result = replication.receive_result
@@ -165,7 +165,7 @@ def what_was_received_counts_as_saved(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(replication, "receive_result", trusting)
 
 
-@planted("I7", "I12", "I13", "raised")
+@injected("I7", "I12", "I13", "raised")
 def a_follower_commits_what_it_did_not_verify(patch: pytest.MonkeyPatch) -> None:
     """[L2]: commit without the minimum."""
     receive_entries = replication.receive_entries
@@ -178,7 +178,7 @@ def a_follower_commits_what_it_did_not_verify(patch: pytest.MonkeyPatch) -> None
     patch.setattr(replication, "receive_entries", eager)
 
 
-@planted("I18")
+@injected("I18")
 def a_read_is_confirmed_without_a_round(patch: pytest.MonkeyPatch) -> None:
     """[R3]: a deposed leader answers from the past."""
 
@@ -197,7 +197,7 @@ def a_read_is_confirmed_without_a_round(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(reads, "advance", advance)
 
 
-@planted("I18")
+@injected("I18")
 def an_answer_sent_before_the_read_confirms_it(patch: pytest.MonkeyPatch) -> None:
     """[R3]: the round's number is that of a message already sent."""
     advance = reads.advance
@@ -211,7 +211,7 @@ def an_answer_sent_before_the_read_confirms_it(patch: pytest.MonkeyPatch) -> Non
     patch.setattr(reads, "advance", early)
 
 
-@planted("I18")
+@injected("I18")
 def a_read_is_served_before_the_terms_no_op_commits(patch: pytest.MonkeyPatch) -> None:
     """[R1]: a new leader does not know yet what its predecessor committed."""
     advance = reads.advance
@@ -227,7 +227,7 @@ def a_read_is_served_before_the_terms_no_op_commits(patch: pytest.MonkeyPatch) -
     patch.setattr(reads, "advance", hasty)
 
 
-@planted("I1", "I5", "I6", "I15", "raised")
+@injected("I1", "I5", "I6", "I15", "raised")
 def votes_are_counted_by_number(patch: pytest.MonkeyPatch) -> None:
     """[E3]: a vote that arrives twice counts twice."""
     count_vote = elections.count_vote
@@ -243,7 +243,7 @@ def votes_are_counted_by_number(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(elections, "count_vote", by_number)
 
 
-@planted("I1", "I5", "I6", "I15", "raised")
+@injected("I1", "I5", "I6", "I15", "raised")
 def a_vote_of_an_older_term_counts(patch: pytest.MonkeyPatch) -> None:
     """[E3]: only grants of the current term do."""
     count_vote = elections.count_vote
@@ -254,7 +254,7 @@ def a_vote_of_an_older_term_counts(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(elections, "count_vote", lax)
 
 
-@planted("I1", "I5", "I6", "I7", "I8", "I15", "I18", "raised")
+@injected("I1", "I5", "I6", "I7", "I8", "I15", "I18", "raised")
 def a_quorum_is_one_short(patch: pytest.MonkeyPatch) -> None:
     """[E3]: half is not a majority."""
 
@@ -271,7 +271,7 @@ def a_quorum_is_one_short(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Configuration, "agreed", agreed)
 
 
-@planted("I6", "I7", "raised")
+@injected("I6", "I7", "raised")
 def a_longer_log_is_up_to_date(patch: pytest.MonkeyPatch) -> None:
     """[E2]: by index only."""
 
@@ -281,7 +281,7 @@ def a_longer_log_is_up_to_date(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Log, "is_up_to_date", is_up_to_date)
 
 
-@planted("I6", "I8", "I9", "I10", "I11", "L5", "raised")
+@injected("I6", "I8", "I9", "I10", "I11", "L5", "raised")
 def a_follower_always_truncates(patch: pytest.MonkeyPatch) -> None:
     """[L3]: a late message removes what was acknowledged since."""
     receive_entries = replication.receive_entries
@@ -300,7 +300,7 @@ def a_follower_always_truncates(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(replication, "receive_entries", eager)
 
 
-@planted("I5", "I7", "I11", "I13", "N6", "raised")
+@injected("I5", "I7", "I11", "I13", "N6", "raised")
 def the_previous_term_is_not_checked(patch: pytest.MonkeyPatch) -> None:
     """5.3: a gap is noticed, a conflict is not."""
 
@@ -310,7 +310,7 @@ def the_previous_term_is_not_checked(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Log, "matches", matches)
 
 
-@planted("I12")
+@injected("I12")
 def entries_are_applied_before_they_are_saved(patch: pytest.MonkeyPatch) -> None:
     """[L8]: committed by the others, not yet on the own disk."""
     step = Server.step
@@ -322,7 +322,7 @@ def entries_are_applied_before_they_are_saved(patch: pytest.MonkeyPatch) -> None
     patch.setattr(Server, "step", hasty)
 
 
-@planted("I2", "I3")
+@injected("I2", "I3")
 def a_term_is_forgotten(patch: pytest.MonkeyPatch) -> None:
     """[I3]: a pre-vote's refusal of an older term is adopted."""
 
@@ -335,7 +335,7 @@ def a_term_is_forgotten(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(elections, "count_pre_vote", adopting)
 
 
-@planted("L1")
+@injected("L1")
 def a_refused_pre_vote_hides_the_newer_term(patch: pytest.MonkeyPatch) -> None:
     """[E5]: safe, and without a leader for ever where logs and terms are unequal."""
 
@@ -347,7 +347,7 @@ def a_refused_pre_vote_hides_the_newer_term(patch: pytest.MonkeyPatch) -> None:
     changed_messages(patch, change)
 
 
-@planted("L3", "L2", "L1", "L6")
+@injected("L3", "L2", "L1", "L6")
 def a_lost_message_is_never_sent_again(patch: pytest.MonkeyPatch) -> None:
     """[L7]: the leader believes in what it sent."""
 
@@ -359,13 +359,13 @@ def a_lost_message_is_never_sent_again(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(replication, "receive_result", deaf)
 
 
-@planted("I21")
+@injected("I21")
 def the_window_has_no_end(patch: pytest.MonkeyPatch) -> None:
     """[L7]: a follower that is slow to answer is sent more and more."""
     patch.setattr(Progress, "inflight_count", property(lambda _: 0))
 
 
-@planted("I14", "raised")
+@injected("I14", "raised")
 def a_truncated_configuration_stays(patch: pytest.MonkeyPatch) -> None:
     """[M1]: with the entry, what it said is reverted."""
     truncate = Log.truncate
@@ -378,7 +378,7 @@ def a_truncated_configuration_stays(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Log, "truncate", keeping)
 
 
-@planted("I14")
+@injected("I14")
 def members_change_while_a_change_is_uncommitted(patch: pytest.MonkeyPatch) -> None:
     """[M2]: one at a time."""
 
@@ -389,7 +389,7 @@ def members_change_while_a_change_is_uncommitted(patch: pytest.MonkeyPatch) -> N
     patch.setattr(membership, "may_change", may_change)
 
 
-@planted("I14")
+@injected("I14")
 def members_change_before_the_term_commits(patch: pytest.MonkeyPatch) -> None:
     """[M2]: first an entry of the own term."""
 
@@ -400,7 +400,7 @@ def members_change_before_the_term_commits(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(membership, "may_change", may_change)
 
 
-@planted("I14", "I8", "raised")
+@injected("I14", "I8", "raised")
 def two_voters_change_in_a_single_step(patch: pytest.MonkeyPatch) -> None:
     """[M3]: the target at once, whatever the difference."""
 
@@ -410,7 +410,7 @@ def two_voters_change_in_a_single_step(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(membership, "_towards", towards)
 
 
-@planted("I8", "I15")
+@injected("I8", "I15")
 def a_joint_configuration_takes_a_majority_of_the_union(patch: pytest.MonkeyPatch) -> None:
     """[M3]: both halves must agree, each by itself."""
 
@@ -426,7 +426,7 @@ def a_joint_configuration_takes_a_majority_of_the_union(patch: pytest.MonkeyPatc
     patch.setattr(Configuration, "agreed", agreed)
 
 
-@planted("I8")
+@injected("I8")
 def a_leader_counts_itself_after_its_removal(patch: pytest.MonkeyPatch) -> None:
     """[M6]: it replicates to a majority that it does not belong to."""
 
@@ -440,7 +440,7 @@ def a_leader_counts_itself_after_its_removal(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(replication, "advance", advance)
 
 
-@planted("I8", "I15")
+@injected("I8", "I15")
 def learners_count_as_voters(patch: pytest.MonkeyPatch) -> None:
     """[M5]: they are there to catch up first."""
 
@@ -450,7 +450,7 @@ def learners_count_as_voters(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Configuration, "voters", property(voters))
 
 
-@planted("I8", "I14", "I15", "L1", "L6", "raised")
+@injected("I8", "I14", "I15", "L1", "L6", "raised")
 def a_configuration_counts_from_its_commit(patch: pytest.MonkeyPatch) -> None:
     """[M1]: it counts from its append."""
 
@@ -460,13 +460,13 @@ def a_configuration_counts_from_its_commit(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Server, "configuration", property(configuration))
 
 
-@planted("I15")
+@injected("I15")
 def a_removed_server_campaigns(patch: pytest.MonkeyPatch) -> None:
-    """[E8]: it was told that it is out."""
+    """[E8]: it has learnt that it is removed."""
     patch.setattr(Server, "may_campaign", property(lambda _: True))
 
 
-@planted("M4")
+@injected("M4")
 def a_change_follows_any_configuration(patch: pytest.MonkeyPatch) -> None:
     """[M4]: what the caller had in mind may have changed since."""
     change = membership.change
@@ -477,7 +477,7 @@ def a_change_follows_any_configuration(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(membership, "change", careless)
 
 
-@planted("L6", "L2")
+@injected("L6", "L2")
 def a_joint_configuration_is_left_only_by_its_author(patch: pytest.MonkeyPatch) -> None:
     """[M3]: a new leader does not finish what another began."""
     advance = membership.advance
@@ -492,7 +492,7 @@ def a_joint_configuration_is_left_only_by_its_author(patch: pytest.MonkeyPatch) 
     patch.setattr(membership, "advance", idle)
 
 
-@planted("L6", "L2")
+@injected("L6", "L2")
 def a_newcomer_is_waited_for_without_an_end(patch: pytest.MonkeyPatch) -> None:
     """[M5]: who cannot catch up makes the change end where it began."""
     patch.setattr(membership, "_reason_to_give_up", lambda *_: None)

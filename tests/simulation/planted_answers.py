@@ -1,4 +1,4 @@
-"""Bugs that swallow answers, or drop what others count on; see `planted`."""
+"""Bugs that swallow answers, or drop what others count on; see `injected`."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from raft.core.events import Propose
 from raft.core.outputs import Refusal
 from raft.core.roles import Leader
 from raft.core.server import Server
-from tests.simulation.planted import planted
+from tests.simulation.planted import injected
 
 
-@planted("I22")
+@injected("I22")
 def reads_are_forgotten_with_the_role(patch: pytest.MonkeyPatch) -> None:
     """[R6]: whoever asked waits for an answer that nobody is going to give."""
     fail_all = reads.fail_all
@@ -25,9 +25,9 @@ def reads_are_forgotten_with_the_role(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(reads, "fail_all", silent)
 
 
-@planted("I22")
+@injected("I22")
 def a_write_during_a_transfer_is_swallowed(patch: pytest.MonkeyPatch) -> None:
-    """[M10]: it is not appended, and nobody is told so."""
+    """[M10]: it is not appended, and nobody is notified."""
     propose = replication.propose
 
     def deaf(server: Server, proposal: Propose) -> None:
@@ -41,7 +41,7 @@ def a_write_during_a_transfer_is_swallowed(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(replication, "propose", deaf)
 
 
-@planted("I9", "I8", "I6", "raised")
+@injected("I9", "I8", "I6", "raised")
 def a_new_term_drops_what_is_not_known_as_committed(patch: pytest.MonkeyPatch) -> None:
     """[L3]: a follower hears of a commit late, and was counted for it before."""
     adopt_term = Server.adopt_term
@@ -54,7 +54,7 @@ def a_new_term_drops_what_is_not_known_as_committed(patch: pytest.MonkeyPatch) -
     patch.setattr(Server, "adopt_term", tidy)
 
 
-@planted("L4")
+@injected("L4")
 def a_leader_resigns_after_a_while(patch: pytest.MonkeyPatch) -> None:
     """Safe, and served again soon; but nobody who is well has a reason to."""
     check_deadlines = replication.check_deadlines

@@ -1,4 +1,4 @@
-"""Bugs of leases, to be planted into the real core [RULES R9]."""
+"""Bugs of leases, to be injected into the real core [RULES R9]."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from raft.core import elections, reads
 from raft.core.progress import Progress
 from raft.core.roles import Leader
 from raft.core.server import Server
-from tests.simulation.planted import planted
+from tests.simulation.planted import injected
 
 
-@planted("R9", "I18")
+@injected("R9", "I18")
 def a_lease_is_kept_after_a_timeout_now(patch: pytest.MonkeyPatch) -> None:
     """[R9]: it lets its target campaign in spite of all promises."""
     lease_end = reads.lease_end
@@ -27,7 +27,7 @@ def a_lease_is_kept_after_a_timeout_now(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(reads, "lease_end", kept)
 
 
-@planted("R9", "I18")
+@injected("R9", "I18")
 def a_lease_counts_from_the_answer(patch: pytest.MonkeyPatch) -> None:
     """[R9]: the voter's promise began when it was sent to, not when its answer arrived."""
 
@@ -37,13 +37,13 @@ def a_lease_counts_from_the_answer(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(reads, "note_answer", note_answer)
 
 
-@planted("R9", "I18")
+@injected("R9", "I18")
 def a_restarted_voter_forgets_its_promise(patch: pytest.MonkeyPatch) -> None:
     """[R9]: it may have heard a leader just before it lost its memory."""
     patch.setattr(elections, "_may_have_promised", lambda _: False)
 
 
-@planted("R9", "I18")
+@injected("R9", "I18")
 def a_lease_trusts_all_clocks(patch: pytest.MonkeyPatch) -> None:
     """[R9]: the promise is counted by a clock that may run faster than the leader's."""
     lease_end = reads.lease_end
@@ -55,7 +55,7 @@ def a_lease_trusts_all_clocks(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(reads, "lease_end", trusting)
 
 
-@planted("R9", "I18")
+@injected("R9", "I18")
 def a_lease_never_ends(patch: pytest.MonkeyPatch) -> None:
     """[R9]: who has once had it has it for the whole term."""
     lease_end = reads.lease_end

@@ -1,4 +1,4 @@
-"""Bugs of what stands around the core, to be planted into whole nodes and their clients.
+"""Bugs of what stands around the core, to be injected into whole nodes and their clients.
 
 Each is one wrong line of the log, the snapshots, the connections, the sessions or the client: what
 a simulator of cores alone cannot see.
@@ -47,7 +47,7 @@ from raft.transport.client.retry_rules import Meaning, meaning
 from tests.simulation import planted_leases
 from tests.simulation.planted import Bug, Patch
 from tests.simulators import twin
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 from tests.simulators.whole.scenes import SCENES
 from tests.simulators.whole.swarm import Swarm
 from tests.simulators.whole.writer import ClockedWriter
@@ -57,51 +57,51 @@ WORLDS: dict[str, Callable[[Swarm], bool]] = {}
 """Where a bug can show at all; everywhere if it does not stand here."""
 
 
-def planted(
+def injected(
     *rules: str, where: Callable[[Swarm], object] | None = None
 ) -> Callable[[Patch], Patch]:
     """Enter a bug under its function's name; it can show in the worlds `where` that is so."""
 
-    def enter(plant: Patch) -> Patch:
+    def enter(inject: Patch) -> Patch:
         def uncompared(patch: pytest.MonkeyPatch) -> None:
             # The comparison of both ways would find a bug of the core before its own monitor.
             patch.setattr(twin, "fast_step", lambda server, *given: server.fast_step(*given[:2]))
-            plant(patch)
+            inject(patch)
 
-        NODE_BUGS[plant.__name__] = Bug(uncompared, frozenset(rules))
+        NODE_BUGS[inject.__name__] = Bug(uncompared, frozenset(rules))
         if where is not None:
-            WORLDS[plant.__name__] = lambda swarm: bool(where(swarm))
-        return plant
+            WORLDS[inject.__name__] = lambda swarm: bool(where(swarm))
+        return inject
 
     return enter
 
 
 def where_members_change(swarm: Swarm) -> object:
-    """Tell whether an operator changes the members of this world."""
+    """Return whether an operator changes the members of this world."""
     return swarm.change_seconds
 
 
 def where_leases_are_hard(swarm: Swarm) -> object:
-    """Tell whether this world reads by lease, and little else befalls it than what shows one."""
-    return swarm.lease_share and set(swarm.troubles) <= set(SCENES) and swarm.clock_skew
+    """Return whether this world reads by lease, and little else befalls it than what shows one."""
+    return swarm.lease_share and set(swarm.faults) <= set(SCENES) and swarm.clock_skew
 
 
 def where_some_stay_sick(swarm: Swarm) -> object:
-    """Tell whether a minority stays silent after the healing."""
+    """Return whether a minority stays silent after the healing."""
     return swarm.minority in ("down", "paused", "mute")
 
 
 # The log.
 
 
-@planted("I11")
+@injected("I11")
 def frames_are_not_synced(patch: pytest.MonkeyPatch) -> None:
     """[D5]: what is acknowledged stands in the page cache alone."""
-    patch.setattr(ImaginedDisk, "pwrite_synced", ImaginedDisk.pwrite)
+    patch.setattr(SimulatedDisk, "pwrite_synced", SimulatedDisk.pwrite)
     patch.setattr(raft.storage.wal.writer, "sync", lambda *_: None)
 
 
-@planted("I11")
+@injected("I11")
 def a_failed_sync_passes_for_done(patch: pytest.MonkeyPatch) -> None:
     """[D3]: after the first failure the pages are clean, and not on the disk."""
 
@@ -109,11 +109,11 @@ def a_failed_sync_passes_for_done(patch: pytest.MonkeyPatch) -> None:
         with contextlib.suppress(OSError):
             sync(files, fd)
 
-    patch.setattr(ImaginedDisk, "pwrite_synced", lambda *_: 0)
+    patch.setattr(SimulatedDisk, "pwrite_synced", lambda *_: 0)
     patch.setattr(raft.storage.wal.writer, "sync", forgiving)
 
 
-@planted("I11")
+@injected("I11")
 def saves_are_reported_before_they_are_written(patch: pytest.MonkeyPatch) -> None:
     """[L8]: the acknowledgement overtakes the disk."""
     wake = ClockedWriter._wake
@@ -138,7 +138,7 @@ def saves_are_reported_before_they_are_written(patch: pytest.MonkeyPatch) -> Non
     patch.setattr(ClockedWriter, "_wake", eager)
 
 
-@planted("I11")
+@injected("I11")
 def recovery_drops_the_last_frame(patch: pytest.MonkeyPatch) -> None:
     """[D1]: a valid frame passes for a torn one."""
     replay = Recovery._replay_entries
@@ -152,7 +152,7 @@ def recovery_drops_the_last_frame(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Recovery, "_replay_entries", forgetful)
 
 
-@planted("I11", "I2", "I3")
+@injected("I11", "I2", "I3")
 def recovery_forgets_the_vote(patch: pytest.MonkeyPatch) -> None:
     """[E1]: the term is read, and whom it voted for in it is not."""
     run = Recovery.run
@@ -167,13 +167,13 @@ def recovery_forgets_the_vote(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Recovery, "run", forgetful)
 
 
-@planted("I11", "raised")
+@injected("I11", "raised")
 def truncations_are_not_written(patch: pytest.MonkeyPatch) -> None:
     """[D2]: after a restart the entries that were replaced stand in front of their successors."""
     patch.setattr(raft.storage.wal.writer, "encode_truncate", lambda *_: b"")
 
 
-@planted("I11")
+@injected("I11")
 def hard_state_is_written_when_entries_are(patch: pytest.MonkeyPatch) -> None:
     """[E1]: a vote without entries waits in memory."""
     write = LogWriter.write
@@ -184,7 +184,7 @@ def hard_state_is_written_when_entries_are(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(LogWriter, "write", lazy)
 
 
-@planted("I11", "raised")
+@injected("I11", "raised")
 def snapshots_are_marked_before_they_are_synced(patch: pytest.MonkeyPatch) -> None:
     """[N1]: the log is dropped for a file that power can take."""
     commit = SnapshotWriter.commit
@@ -199,7 +199,7 @@ def snapshots_are_marked_before_they_are_synced(patch: pytest.MonkeyPatch) -> No
 # The connections.
 
 
-@planted("I11", "I2")
+@injected("I11", "I2")
 def messages_do_not_wait_for_the_disk(patch: pytest.MonkeyPatch) -> None:
     """[L1, E1]: votes and acknowledgements leave before what they promise is saved."""
     carry_out = Sending.carry_out
@@ -210,9 +210,9 @@ def messages_do_not_wait_for_the_disk(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Sending, "carry_out", hasty)
 
 
-@planted("I16", "I17", "I18", "raised")
+@injected("I16", "I17", "I18", "raised")
 def answers_are_taken_in_the_order_of_the_questions(patch: pytest.MonkeyPatch) -> None:
-    """An answer belongs to the question whose tag it carries."""
+    """An answer belongs to the request whose tag it carries."""
     received = ClientConnection.box_received
 
     def oldest(connection: ClientConnection, box: Box) -> None:
@@ -223,7 +223,7 @@ def answers_are_taken_in_the_order_of_the_questions(patch: pytest.MonkeyPatch) -
     patch.setattr(ClientConnection, "box_received", oldest)
 
 
-@planted("L1", "L2", "L3", "L4")
+@injected("L1", "L2", "L3", "L4")
 def a_lost_connection_is_not_dialled_again(patch: pytest.MonkeyPatch) -> None:
     """After a reset two servers never speak again."""
     from raft.transport.peer.outgoing import PeerLink
@@ -239,7 +239,7 @@ def a_lost_connection_is_not_dialled_again(patch: pytest.MonkeyPatch) -> None:
 # Reads and answers.
 
 
-@planted("I18")
+@injected("I18")
 def reads_are_answered_without_a_quorum(patch: pytest.MonkeyPatch) -> None:
     """[R3]: a leader that was deposed answers from its own state."""
     ask = Reads.ask
@@ -253,13 +253,13 @@ def reads_are_answered_without_a_quorum(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Reads, "ask", hasty)
 
 
-@planted("R9", "I18", where=where_leases_are_hard)
+@injected("R9", "I18", where=where_leases_are_hard)
 def a_lease_trusts_all_clocks(patch: pytest.MonkeyPatch) -> None:
     """[R9]: it is counted on the leader's clock, and not divided by the bound of the drift."""
     planted_leases.a_lease_trusts_all_clocks(patch)
 
 
-@planted("R9", "I18", where=where_leases_are_hard)
+@injected("R9", "I18", where=where_leases_are_hard)
 def a_lease_counts_from_the_answer(patch: pytest.MonkeyPatch) -> None:
     """[R9]: answers that wait on a connection make it longer than it is."""
     planted_leases.a_lease_counts_from_the_answer(patch)
@@ -268,13 +268,13 @@ def a_lease_counts_from_the_answer(patch: pytest.MonkeyPatch) -> None:
 # Sessions and the client.
 
 
-@planted("I16", "I17", "I20", "I7")
+@injected("I16", "I17", "I20", "I7")
 def sessions_are_no_part_of_snapshots(patch: pytest.MonkeyPatch) -> None:
     """[S4]: who restores one executes copies again, or knows nobody."""
     patch.setattr(Sessions, "is_untouched", property(lambda _: True))
 
 
-@planted("I16", "I17", "I7")
+@injected("I16", "I17", "I7")
 def copies_are_executed_again(patch: pytest.MonkeyPatch) -> None:
     """[S2]: a retry is no retry."""
 
@@ -293,7 +293,7 @@ def copies_are_executed_again(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Sessions, "touch", touched)
 
 
-@planted("I16", "I17")
+@injected("I16", "I17")
 def a_client_repeats_without_a_session(patch: pytest.MonkeyPatch) -> None:
     """[S7]: what may be applied is sent again, and nobody knows it again."""
 
@@ -303,7 +303,7 @@ def a_client_repeats_without_a_session(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(raft.batching.request_queues.WriteQueue, "_may_repeat", bold)
 
 
-@planted("I16", "I17", "raised")
+@injected("I16", "I17", "raised")
 def a_resumed_session_gets_new_numbers(patch: pytest.MonkeyPatch) -> None:
     """[S7]: a batch that comes back is numbered anew."""
     call = raft.batching.session_writes.ClientSession.call
@@ -315,13 +315,13 @@ def a_resumed_session_gets_new_numbers(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(raft.batching.session_writes.ClientSession, "call", anew)
 
 
-@planted("I16", "I17")
+@injected("I16", "I17")
 def an_application_resumes_without_its_session(patch: pytest.MonkeyPatch) -> None:
     """[S7]: what it repeats after its restart is new to the cluster."""
     patch.setattr(SessionKeeper, "resume", lambda *_: None)
 
 
-@planted("I17")
+@injected("I17")
 def a_time_out_passes_for_a_clear_no(patch: pytest.MonkeyPatch) -> None:
     """What was sent may be applied, whatever the clock says."""
     begin = Timeout.__init__
@@ -335,7 +335,7 @@ def a_time_out_passes_for_a_clear_no(patch: pytest.MonkeyPatch) -> None:
 # What ends well for everybody else.
 
 
-@planted("L1", "L2", "L4", where=where_some_stay_sick)
+@injected("L1", "L2", "L4", where=where_some_stay_sick)
 def a_majority_is_everybody(patch: pytest.MonkeyPatch) -> None:
     """L5: all is well as long as all are."""
     patch.setattr(
@@ -343,7 +343,7 @@ def a_majority_is_everybody(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@planted("I20", "I16", "I7")
+@injected("I20", "I16", "I7")
 def a_restored_store_lacks_a_key(patch: pytest.MonkeyPatch) -> None:
     """[N1]: what was acknowledged is gone with the log that held it."""
     restore = KeyValueStore.restore
@@ -357,9 +357,9 @@ def a_restored_store_lacks_a_key(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(KeyValueStore, "restore", forgetful)
 
 
-@planted("L1")
+@injected("L1")
 def a_server_that_started_twice_finds_no_room(patch: pytest.MonkeyPatch) -> None:
-    """[D4]: a full disk that is never believed to have room again."""
+    """[D4]: a full disk that is never believed to have free space again."""
     load: Any = DataDirectory.load
     start_history: dict[Any, int] = {}
 
@@ -375,26 +375,26 @@ def a_server_that_started_twice_finds_no_room(patch: pytest.MonkeyPatch) -> None
 # Directories that are not what they were.
 
 
-@planted("M9", "I2", "I6", "I9", "I10", where=lambda swarm: "second" in swarm.troubles)
+@injected("M9", "I2", "I6", "I9", "I10", where=lambda swarm: "second" in swarm.faults)
 def a_copied_directory_is_let_in(patch: pytest.MonkeyPatch) -> None:
     """[M9]: two processes vote and acknowledge under one name."""
     patch.setattr(ClonedDirectories, "rejection_reason", lambda *_: None)
 
 
-@planted("M9", "I2", "I6", "I9", "I10", where=lambda swarm: "put back" in swarm.troubles)
+@injected("M9", "I2", "I6", "I9", "I10", where=lambda swarm: "put back" in swarm.faults)
 def an_old_copy_is_let_in(patch: pytest.MonkeyPatch) -> None:
     """[L5, M9]: it has forgotten what it voted and acknowledged since."""
     patch.setattr(KnownStarts, "rejection_reason", lambda *_: None)
     patch.setattr(ClonedDirectories, "rejection_reason", lambda *_: None)
 
 
-@planted("M9", where=lambda swarm: "wipe" in swarm.troubles and not swarm.change_seconds)
+@injected("M9", where=lambda swarm: "wipe" in swarm.faults and not swarm.change_seconds)
 def a_wiped_directory_is_let_in(patch: pytest.MonkeyPatch) -> None:
     """[M9]: it has the right name, and nothing else."""
     patch.setattr(KnownMembers, "is_another", lambda *_: None)
 
 
-@planted("I11", where=lambda swarm: swarm.repair)
+@injected("I11", where=lambda swarm: swarm.repair)
 def a_repaired_log_forgets_how_far_it_went(patch: pytest.MonkeyPatch) -> None:
     """[D1]: it votes for whoever has as little as is left of it."""
     judged = raft.storage.repair.plan._with_repair_state
@@ -409,13 +409,13 @@ def a_repaired_log_forgets_how_far_it_went(patch: pytest.MonkeyPatch) -> None:
 # The members.
 
 
-@planted("I17", where=where_members_change)
+@injected("I17", where=where_members_change)
 def a_change_is_done_when_it_has_begun(patch: pytest.MonkeyPatch) -> None:
     """[M2]: what is merely appended may be taken back, or be another leader's to replace."""
     patch.setattr(Changes, "_ended", lambda *_: True)
 
 
-@planted("I14", "I15", "I6", "I8", where=where_members_change)
+@injected("I14", "I15", "I6", "I8", where=where_members_change)
 def learners_vote_by_what_a_node_reads_of_them(patch: pytest.MonkeyPatch) -> None:
     """[M5]: a learner counts for the quorum of whoever got the configuration by wire or disk."""
     decode = raft.formats.records.decode_configuration
@@ -427,25 +427,25 @@ def learners_vote_by_what_a_node_reads_of_them(patch: pytest.MonkeyPatch) -> Non
     patch.setattr(raft.formats.records, "decode_configuration", voting)
 
 
-@planted("I15", where=where_members_change)
+@injected("I15", where=where_members_change)
 def who_was_removed_stands_for_election(patch: pytest.MonkeyPatch) -> None:
     """[E8, M6]: by what it remembers of better days."""
     patch.setattr(Server, "may_campaign", lambda _: True)
 
 
-@planted("M6", where=where_members_change)
+@injected("M6", where=where_members_change)
 def who_was_removed_does_not_say_so(patch: pytest.MonkeyPatch) -> None:
     """[M6]: its operator waits for it to come back."""
     patch.setattr(KnownMembers, "is_removed", property(lambda _: False))
 
 
-@planted("L6", where=where_members_change)
+@injected("L6", where=where_members_change)
 def a_newcomer_never_keeps_up(patch: pytest.MonkeyPatch) -> None:
     """[M5]: it has all of the log, and stays a learner until the change is taken back."""
     patch.setattr(raft.core.membership, "_track_rounds", lambda *_: None)
 
 
-@planted("S3")
+@injected("S3")
 def cluster_time_goes_on_from_lost_entries(patch: pytest.MonkeyPatch) -> None:
     """[S3]: a leader that was cut off leads again from its own time, not from the log's."""
     lead_from = RecordEncoding.lead_from
@@ -455,8 +455,8 @@ def cluster_time_goes_on_from_lost_entries(patch: pytest.MonkeyPatch) -> None:
 
     def hurried(seed: int) -> Swarm:
         # The lead must come back sooner than the lost entries took: few drawn worlds are so.
-        troubles = ("cut", "transfer", "transfer", "transfer", "transfer")
-        return Swarm(seed=seed, clients=1, act_seconds=0.5, troubles=troubles, trouble_seconds=0.2)
+        faults = ("cut", "transfer", "transfer", "transfer", "transfer")
+        return Swarm(seed=seed, clients=1, act_seconds=0.5, faults=faults, fault_seconds=0.2)
 
     patch.setattr(Swarm, "draw", hurried)
     patch.setattr(RecordEncoding, "lead_from", proud)

@@ -1,4 +1,4 @@
-"""Bugs that show when a process stands still, to be planted into whole nodes [RULES R9]."""
+"""Bugs that show when a process stands still, to be injected into whole nodes [RULES R9]."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from raft.core.events import Event, Read
 from raft.core.outputs import Outputs
 from raft.core.server import Server
 from raft.node.requests.reads import ReadBatch, Reads
-from tests.simulation.planted_nodes import planted, where_leases_are_hard
+from tests.simulation.planted_nodes import injected, where_leases_are_hard
 
 
-@planted("R9", "I18", where=lambda swarm: swarm.lease_share)
+@injected("R9", "I18", where=lambda swarm: swarm.lease_share)
 def a_lease_is_judged_before_the_state_is_there(patch: pytest.MonkeyPatch) -> None:
     """It was valid when the read was confirmed; the answer waits for a disk, or for its process."""
     ready = Reads.ready
@@ -29,7 +29,7 @@ def a_lease_is_judged_before_the_state_is_there(patch: pytest.MonkeyPatch) -> No
     patch.setattr(Reads, "ready", hasty)
 
 
-@planted("R9", "I18", where=where_leases_are_hard)
+@injected("R9", "I18", where=where_leases_are_hard)
 def a_lease_is_judged_by_the_clock_before_a_pause(patch: pytest.MonkeyPatch) -> None:
     """The time is kept from the turn before: of what arrived in a pause, it was never true."""
     kept: dict[int, float] = {}

@@ -1,4 +1,4 @@
-"""Bugs of upgrades, to be planted into whole nodes: versions that begin too early, or mistaken."""
+"""Bugs of upgrades, to be injected into whole nodes: versions that begin too early, or mistaken."""
 
 from __future__ import annotations
 
@@ -9,21 +9,21 @@ import pytest
 from raft.node.upgrades.machine_versions import MachineVersions, Span
 from raft.replica.versions import Versions
 from tests.simulation.planted import Patch
-from tests.simulation.planted_nodes import planted
+from tests.simulation.planted_nodes import injected
 from tests.simulators.whole.swarm import Swarm
 
 
 def where_servers_are_upgraded(swarm: Swarm) -> object:
-    """Tell whether the machine of this world has versions."""
+    """Return whether the machine of this world has versions."""
     return swarm.releases
 
 
-def planted_where_upgraded(plant: Patch) -> Patch:
+def injected_where_upgraded(inject: Patch) -> Patch:
     """Enter a bug that breaks U1, or shows in a result, in a state, or by the end of a server."""
-    return planted("U1", "I7", "I11", "I20", "raised", where=where_servers_are_upgraded)(plant)
+    return injected("U1", "I7", "I11", "I20", "raised", where=where_servers_are_upgraded)(inject)
 
 
-@planted_where_upgraded
+@injected_where_upgraded
 def a_version_begins_before_all_members_can(patch: pytest.MonkeyPatch) -> None:
     """Whom a leader cannot reach might be of an older release."""
     span_of = MachineVersions.span_of
@@ -34,7 +34,7 @@ def a_version_begins_before_all_members_can(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(MachineVersions, "span_of", hopeful)
 
 
-@planted_where_upgraded
+@injected_where_upgraded
 def a_snapshot_forgets_the_version_in_force(patch: pytest.MonkeyPatch) -> None:
     """[N1]: who restores it, after a restart or from a leader, applies the rest as version 1."""
 
@@ -46,7 +46,7 @@ def a_snapshot_forgets_the_version_in_force(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Versions, "restore", forgetful)
 
 
-@planted_where_upgraded
+@injected_where_upgraded
 def the_newest_version_is_applied_at_once(patch: pytest.MonkeyPatch) -> None:
     """New code behaves as new code, whatever the log says."""
     put = Versions._set
@@ -59,7 +59,7 @@ def the_newest_version_is_applied_at_once(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Versions, "_set", eager)
 
 
-@planted_where_upgraded
+@injected_where_upgraded
 def an_old_release_passes_by_a_switch(patch: pytest.MonkeyPatch) -> None:
     """It goes on as it always did, where it should have stopped."""
     switch = Versions.switch
@@ -71,7 +71,7 @@ def an_old_release_passes_by_a_switch(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Versions, "switch", deaf)
 
 
-@planted_where_upgraded
+@injected_where_upgraded
 def no_version_ever_begins(patch: pytest.MonkeyPatch) -> None:
     """A leader waits for whom it need not wait for."""
     patch.setattr(MachineVersions, "_next", lambda _: 0)

@@ -1,4 +1,4 @@
-"""In which world each planted bug was seen: `python -m tests.simulation.planted_seeds` looks anew.
+"""In which world each injected bug was seen: `python -m tests.simulation.planted_seeds` looks anew.
 
 A test that begins there is over in one world. Where the core or the swarm has changed, the bug may
 show elsewhere, and the test goes on to search.
@@ -29,7 +29,7 @@ from tests.simulators.whole.swarm import Swarm
 PAGE = Path(__file__).with_suffix(".txt")
 SEEDS = 1000
 WHOLE = "whole:"
-"""Stands before the name of a bug that is planted into whole nodes."""
+"""Stands before the name of a bug that is injected into whole nodes."""
 
 
 def seen() -> dict[str, int]:
@@ -51,7 +51,7 @@ def look(name: str) -> int | None:
     is_whole = name.startswith(WHOLE)
     bug = NODE_BUGS[name.removeprefix(WHOLE)] if is_whole else BUGS[name]
     with pytest.MonkeyPatch.context() as patch:
-        bug.plant(patch)
+        bug.inject(patch)
         for seed in seeds_for(name, SEEDS):
             if failure := (run.first_failure if is_whole else first_failure)([seed]):
                 print(f"{name}: seed {seed}, {failure.rule}", flush=True)

@@ -1,4 +1,4 @@
-"""Bugs of sessions, to be planted into the real replica [RULES S1-S6]."""
+"""Bugs of sessions, to be injected into the real replica [RULES S1-S6]."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from raft.replica import Replica
 from raft.replica.outcomes import Result
 from raft.replica.sessions import Session, Sessions
-from tests.simulation.planted import planted
+from tests.simulation.planted import injected
 
 
 def with_results(patch: pytest.MonkeyPatch, kind: type[dict[int, Result]]) -> None:
@@ -26,9 +26,9 @@ def with_results(patch: pytest.MonkeyPatch, kind: type[dict[int, Result]]) -> No
     patch.setattr(Sessions, "touch", touched)
 
 
-@planted("I16", "I17")
+@injected("I16", "I17")
 def copies_are_looked_for_at_propose_only(patch: pytest.MonkeyPatch) -> None:
-    """[S2]: another leader, or a copy under way, brings it into the log again."""
+    """[S2]: another leader, or a copy in flight, brings it into the log again."""
 
     class Blind(dict[int, Result]):
         """Finds nothing."""
@@ -39,13 +39,13 @@ def copies_are_looked_for_at_propose_only(patch: pytest.MonkeyPatch) -> None:
     with_results(patch, Blind)
 
 
-@planted("I16", "I17", "I20")
+@injected("I16", "I17", "I20")
 def sessions_are_no_part_of_snapshots(patch: pytest.MonkeyPatch) -> None:
     """[S4]: who restores one executes copies again, or knows nobody."""
     patch.setattr(Sessions, "is_untouched", property(lambda _: True))
 
 
-@planted("I16", "I17", "I20")
+@injected("I16", "I17", "I20")
 def sessions_expire_by_the_local_clock(patch: pytest.MonkeyPatch) -> None:
     """[S3]: every server forgets at another entry."""
     begin, expire = Replica.__init__, Sessions.expire
@@ -62,7 +62,7 @@ def sessions_expire_by_the_local_clock(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Sessions, "expire", by_clock)
 
 
-@planted("I16")
+@injected("I16")
 def the_low_mark_discards_one_too_many(patch: pytest.MonkeyPatch) -> None:
     """[S2]: the lowest number without an answer is still waited for."""
     raise_low_mark = Session.raise_low_mark
@@ -73,7 +73,7 @@ def the_low_mark_discards_one_too_many(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Session, "raise_low_mark", greedy)
 
 
-@planted("I16", "I20")
+@injected("I16", "I20")
 def a_refusal_is_not_remembered(patch: pytest.MonkeyPatch) -> None:
     """[S6]: what was refused once may be accepted when it comes again."""
 
@@ -87,9 +87,9 @@ def a_refusal_is_not_remembered(patch: pytest.MonkeyPatch) -> None:
     with_results(patch, Choosy)
 
 
-@planted("I16", "I17")
+@injected("I16", "I17")
 def what_was_dropped_is_executed_again(patch: pytest.MonkeyPatch) -> None:
-    """[S2]: below the mark of what is kept, nothing tells a copy from a new command."""
+    """[S2]: below the mark of what is kept, nothing distinguishes a copy from a new command."""
     drop = Session._drop_below
 
     def forgetful(session: Session, kept_from: int) -> None:
@@ -99,7 +99,7 @@ def what_was_dropped_is_executed_again(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Session, "_drop_below", forgetful)
 
 
-@planted("I16", "I17", "I20")
+@injected("I16", "I17", "I20")
 def a_lost_session_is_opened_again(patch: pytest.MonkeyPatch) -> None:
     """[S2]: who has no session is given one, and executes what may be a copy."""
     touch = Sessions.touch

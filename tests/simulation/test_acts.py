@@ -120,7 +120,7 @@ def test_a_healed_world_goes_on_by_itself() -> None:
 
 def shrunk(name: str, monkeypatch: pytest.MonkeyPatch) -> tuple[str, int, Failure]:
     """Return the test that the first failing seed of a bug becomes, its acts, and how it fails."""
-    BUGS[name].plant(monkeypatch)
+    BUGS[name].inject(monkeypatch)
     failure = first_failure(range(300))
     assert failure is not None
     scenario, again = record(failure.seed)
@@ -169,7 +169,7 @@ def test_the_command_saves_plays_and_shrinks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """--save, --choices and --shrink; exit code 1 where a rule is broken."""
-    BUGS[EASY].plant(monkeypatch)
+    BUGS[EASY].inject(monkeypatch)
     path = tmp_path / "story"
     saved = CliRunner().invoke(main, ["--seed", "0", "--save", str(path), "--shrink"])
     assert saved.exit_code == 1

@@ -109,7 +109,7 @@ def test_everything_a_small_cluster_can_do_keeps_its_promises(model: Model) -> N
 @pytest.mark.parametrize("name", ci_and_deep(sorted(FOUND), 3))
 def test_a_planted_bug_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """By a rule that it breaks, and with the way there."""
-    BUGS[name].plant(monkeypatch)
+    BUGS[name].inject(monkeypatch)
     explored = explore(_with_values_of_its_own(NAMED[FOUND[name]]), states=100_000)
     assert explored.counterexample is not None, f"not found: {explored}"
     assert explored.counterexample.violation.rule in BUGS[name].rules, str(explored.counterexample)
@@ -130,14 +130,14 @@ def test_each_planted_bug_is_found_or_there_is_a_reason() -> None:
     own = [
         name
         for name, bug in BUGS.items()
-        if bug.plant.__module__ == tests.simulation.planted.__name__
+        if bug.inject.__module__ == tests.simulation.planted.__name__
     ]
     assert sorted(own) == sorted([*FOUND, *UNSEEN])
 
 
 def test_the_shortest_way_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     """Who looks at it sees what happened, in order, and what came of each step."""
-    BUGS["a_quorum_is_one_short"].plant(monkeypatch)
+    BUGS["a_quorum_is_one_short"].inject(monkeypatch)
     explored = explore(NAMED["three campaigns"])
     lines = str(explored.counterexample).splitlines()
     assert lines[0] == "1. n1: its time is up"
@@ -146,7 +146,7 @@ def test_the_shortest_way_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_a_story_keeps_each_servers_name(monkeypatch: pytest.MonkeyPatch) -> None:
     """States that differ in names alone are one; who reads must not see them change."""
-    BUGS["an_older_terms_entry_commits_by_counting"].plant(monkeypatch)
+    BUGS["an_older_terms_entry_commits_by_counting"].inject(monkeypatch)
     told = str(explore(NAMED["three histories, one by one"]).counterexample)
     sent: set[tuple[str, str]] = set()
     actor, arrivals = "", 0
@@ -201,7 +201,7 @@ def test_the_command_searches_one_model_and_names_the_others() -> None:
 
 
 def test_the_command_fails_where_a_promise_is_broken(monkeypatch: pytest.MonkeyPatch) -> None:
-    BUGS["a_quorum_is_one_short"].plant(monkeypatch)
+    BUGS["a_quorum_is_one_short"].inject(monkeypatch)
     found = CliRunner().invoke(exhaustive.main, ["--model", "a voter leaves"])
     assert found.exit_code == 1
     assert "1. n1: its time is up" in found.output

@@ -26,7 +26,7 @@ def test_seeds_are_counted_with_what_befell_them() -> None:
 
 def test_a_failing_seed_is_named_with_its_command(monkeypatch: pytest.MonkeyPatch) -> None:
     """The others go on."""
-    BUGS["a_vote_leaves_before_it_is_saved"].plant(monkeypatch)
+    BUGS["a_vote_leaves_before_it_is_saved"].inject(monkeypatch)
     tally = run_seeds(0, 3)
     assert tally.failures
     told = tally.failures[0]

@@ -27,7 +27,7 @@ A changed core or swarm moves that: `python -m tests.simulation.planted_seeds` l
 def test_a_planted_bug_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The failure names a rule that the bug breaks."""
     bug = BUGS[name]
-    bug.plant(monkeypatch)
+    bug.inject(monkeypatch)
     failure = first_failure(seeds_for(name, SEEDS))
     assert failure is not None, f"not found in {SEEDS} seeds"
     assert failure.rule in bug.rules, str(failure)

@@ -35,7 +35,7 @@ DIFFERENCES = {
 }
 
 
-def plant(patch, name):
+def inject(patch, name):
     right, wrong = DIFFERENCES[name]
     source, changed = inspect.getsource(ordinary), {}
     assert source.count(right) == 1
@@ -45,14 +45,14 @@ def plant(patch, name):
 
 @pytest.mark.parametrize("name", DIFFERENCES)
 def test_the_simulator_of_cores_finds_a_difference(name, monkeypatch):
-    plant(monkeypatch, name)
+    inject(monkeypatch, name)
     failure = first_failure([seed for seed in range(600) if Swarm.draw(seed).short_ways])
     assert failure is not None
     assert failure.rule == "O1", str(failure)
 
 
 def test_whole_nodes_compare_both_ways_too(monkeypatch, logged_errors):
-    plant(monkeypatch, "a refusal leaves a trace")
+    inject(monkeypatch, "a refusal leaves a trace")
     rule = run.first_failure(range(20)).rule
     gc.collect()
     logged_errors.flush()

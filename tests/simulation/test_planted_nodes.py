@@ -24,7 +24,7 @@ def test_a_bug_around_the_core_is_found(
 ) -> None:
     """The failure names a rule that the bug breaks."""
     bug = NODE_BUGS[name]
-    bug.plant(monkeypatch)
+    bug.inject(monkeypatch)
     failure = first_failure(seeds_for(WHOLE + name, SEEDS))
     assert failure is not None, f"not found in {SEEDS} seeds"
     rule, told = failure.rule, str(failure)

@@ -133,7 +133,7 @@ def test_leases_are_promised_what_the_clocks_keep() -> None:
 
 def broken(monkeypatch: pytest.MonkeyPatch) -> None:
     """Plant a bug that the first seeds find."""
-    BUGS["a_vote_leaves_before_it_is_saved"].plant(monkeypatch)
+    BUGS["a_vote_leaves_before_it_is_saved"].inject(monkeypatch)
 
 
 def failing_seed() -> int:

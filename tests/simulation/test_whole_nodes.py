@@ -18,18 +18,16 @@ from tests.simulators.choices import Choices
 from tests.simulators.shrinking import Budget
 from tests.simulators.whole.run import Failure, simulate
 from tests.simulators.whole.shrink import as_test, shrink
-from tests.simulators.whole.swarm import TROUBLES, Swarm
+from tests.simulators.whole.swarm import FAULT_KINDS, Swarm
 from tests.simulators.whole.writer import ClockedWait
 from tests.tiers import ci_and_deep
 
-QUIET = evolve(
-    Swarm.draw(1), voters=3, spares=0, change_seconds=0.0, troubles=(), chaos_seconds=2.0
-)
+QUIET = evolve(Swarm.draw(1), voters=3, spares=0, change_seconds=0.0, faults=(), chaos_seconds=2.0)
 ROUGH = evolve(
     Swarm.draw(3),
     voters=3,
-    troubles=tuple(each for each in TROUBLES if each != "rot"),
-    trouble_seconds=0.2,
+    faults=tuple(each for each in FAULT_KINDS if each != "rot"),
+    fault_seconds=0.2,
     max_chaos_events=800,
 )
 """With an operator who changes the members."""
@@ -111,7 +109,7 @@ def test_a_failure_shrinks_to_what_shows_it(
     monkeypatch: pytest.MonkeyPatch, logged_errors: LoggedErrors
 ) -> None:
     """A vote that is forgotten takes one start too many, and few choices."""
-    NODE_BUGS["recovery_forgets_the_vote"].plant(monkeypatch)
+    NODE_BUGS["recovery_forgets_the_vote"].inject(monkeypatch)
     with pytest.raises(Failure) as caught:
         simulate(9)
     failure = caught.value

@@ -1,11 +1,11 @@
-"""What chance decided in one run, written down: a run that can be told again without chance.
+"""The random choices of one run, recorded so that it can be replayed without randomness.
 
 A simulator asks a *stream* for each decision, with a draw and with what is *calm*:
 
     fates = choices.stream(f"{sender}>{receiver}")
     fate = fates.choose(lambda rng: ["lost"] if rng.random() < 0.1 else None, calm=None)
 
-Drawn from a seed, each stream has chance of its own, so that one which is asked more often leaves
+Drawn from a seed, each stream has its own rng, so that one which is asked more often leaves
 the others as they are. Decisions that differ from the calm one are recorded under their stream
 and their number in it. Replayed from such a list, nothing is drawn: what stands in the list comes
 back, and all else is calm. So a list still says something once the code has changed, and any part
@@ -65,7 +65,7 @@ class Choices:
 
     @classmethod
     def drawing(cls, seed: object) -> Choices:
-        """Decide by chance; the same seed decides alike."""
+        """Decide at random; the same seed decides alike."""
         return cls(str(seed))
 
     @classmethod
@@ -107,7 +107,7 @@ class Stream:
     _rng: random.Random = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        """Give a stream that draws its own chance."""
+        """Give a stream that has its own rng."""
         self._rng = random.Random(f"{self.seed}/{self.name}")
 
     def choose(self, draw: Callable[[random.Random], T], calm: T) -> T:

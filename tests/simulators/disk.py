@@ -1,10 +1,10 @@
-"""An imagined disk: `Files` in memory, for crash tests of the storage and for simulated machines.
+"""A simulated disk: `Files` in memory, for crash tests of the storage and for simulated machines.
 
-It tells what a program sees (the page cache) from what would survive a loss of power, and can let
+It separates what a program sees (the page cache) from what survives a loss of power, and can let
 any single call fail. It fills up, and its bits rot. A process that is killed loses nothing: the
 next one sees what it wrote, synced or not.
 
-`lose_power` leaves one of the states that a loss of power may leave, by chance. `crash_states`
+`lose_power` leaves one of the states that a loss of power may leave, at random. `crash_states`
 lists them, for each point of the past: each write that was not synced may be there or not, whole
 or in part; each change of a directory likewise.
 
@@ -153,7 +153,7 @@ class _Medium:
                         yield _written(named, [*kept[:at], *torn, *kept[at + 1 :]])
 
     def lose(self, seen: dict[str, int], rng: random.Random) -> None:
-        """Make one outcome, drawn by chance, what is safe; `seen` are the names before."""
+        """Make one outcome, drawn at random, what is safe; `seen` are the names before."""
         share = rng.choice(KEPT_SHARES)
         names = self.safe.names
         _change(names, _some_changes(self.renames, rng))
@@ -170,7 +170,7 @@ class _Medium:
 
 
 @define(eq=False)
-class ImaginedDisk:
+class SimulatedDisk:
     """`Files` in memory.
 
     Attributes:
@@ -198,7 +198,7 @@ class ImaginedDisk:
     """As it was before the first of `operations`."""
 
     @classmethod
-    def holding(cls, files: dict[str, bytes], grows: bool = False) -> ImaginedDisk:
+    def holding(cls, files: dict[str, bytes], grows: bool = False) -> SimulatedDisk:
         """Return a disk on which these files are safe."""
         disk = cls(grows=grows)
         disk.hold(files)
@@ -371,8 +371,8 @@ class ImaginedDisk:
     def _claim(self, size_bytes: int) -> None:
         most = self.capacity_bytes
         if most is not None and size_bytes > 0 and self.used_bytes + size_bytes > most:
-            told, self.refused = self.refused, lambda: None
-            told()
+            callback, self.refused = self.refused, lambda: None
+            callback()
             raise _error(errno.ENOSPC)
 
     def _content(self, fd: int) -> bytearray:

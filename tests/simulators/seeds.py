@@ -79,5 +79,5 @@ def run_for(
             for each in done:
                 tally = each.result()
                 total.add(tally)
-                for told in tally.failures:
-                    click.echo(told)
+                for failure in tally.failures:
+                    click.echo(failure)

@@ -1,7 +1,7 @@
 """Delta debugging: the least part of a list that still does what the whole does.
 
 A failing run has thousands of choices, of which a handful matter. `ddmin` leaves out ever smaller
-pieces of the list for as long as what remains still fails in the same way.
+chunks of the list for as long as what remains still fails in the same way.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Budget:
         self._begun = time.process_time()
 
     def spend(self) -> bool:
-        """Count one try; tell whether it may be made."""
+        """Count one try; return whether it may be made."""
         self.tries -= 1
         return self.tries >= 0 and time.process_time() - self._begun < self.seconds
 

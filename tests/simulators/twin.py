@@ -1,4 +1,4 @@
-"""The core's short way beside its general step, which a copy of the server takes [RULES O1]."""
+"""The core's fast path beside its general step, which a copy of the server takes [RULES O1]."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from raft.core.progress import Progress
 from raft.core.server import PendingOutputs, Server
 
 Violated = Callable[[str, str], object]
-"""Is told a rule, and how it is broken."""
+"""Is called with a rule, and how it is broken."""
 
 _NAMES: dict[type, tuple[str, ...]] = {
     kind: tuple(each.name for each in fields(kind) if each.name != "pending")
@@ -70,7 +70,7 @@ def fast_step(
 
 
 def step(server: Server, events: Sequence[Event], now: float, violated: Violated) -> Outputs:
-    """Take a step as a node does: by the short way if possible."""
+    """Take a step as a node does: by the fast path if possible."""
     if len(events) < 2:
         outputs = fast_step(server, events[0] if events else None, now, violated)
         if outputs is not None:

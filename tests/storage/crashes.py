@@ -1,6 +1,6 @@
 """Every state in which a crash can leave the disk, recovered by the real code.
 
-A scenario drives a log on an imagined disk and notes, after each save, what the log holds. Then
+A scenario drives a log on a simulated disk and records, after each save, what the log holds. Then
 power is lost at every point, in every way that the disk allows. The oracle: what is
 recovered is one of the states between the last that was acknowledged and the last that was
 being written; a second recovery finds the same; and a crash during recovery changes nothing.
@@ -40,7 +40,7 @@ from raft.storage.snapshots import SnapshotFiles
 from raft.storage.wal.log import WriteAheadLog
 from raft.storage.wal.recovery import Recovery
 from raft.storage.wal.writer import LogWriter, MarkSave
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 
 SEGMENT_BYTES = 4096
 DIRECTORY = "/imagined"
@@ -62,7 +62,7 @@ class Held:
 class Script:
     """Drives a writer as the writer thread does, and keeps the model beside it."""
 
-    disk: ImaginedDisk = field(factory=ImaginedDisk)
+    disk: SimulatedDisk = field(factory=SimulatedDisk)
     states: list[Held] = field(factory=lambda: [Held()])
     begun: list[int] = field(factory=lambda: [0])
     acknowledged: list[int] = field(factory=lambda: [0])
@@ -386,7 +386,7 @@ def encoded(record):
     return encode(record.index, record.term, record.time_us, record.kind, record.payload)
 
 
-def recovered(disk: ImaginedDisk):
+def recovered(disk: SimulatedDisk):
     """Recover with the real store; return what the log holds, and check that it agrees."""
     store = WriteAheadLog(DIRECTORY, disk, SEGMENT_BYTES)
     found = store.recover()
@@ -465,21 +465,21 @@ class Oracle:
 
     def recover(self, files, done):
         """Recover twice, with the same result, and now and then go on from there."""
-        disk = ImaginedDisk.holding(files)
+        disk = SimulatedDisk.holding(files)
         try:
             first = recovered(disk)
         except RaftError as error:
             raise AssertionError(f"refused after {done} operations: {error}") from error
         # Recovery is a function of the files: where it changed nothing it finds the same again.
         if (left := disk.contents()) != files:
-            assert recovered(ImaginedDisk.holding(left)) == first
+            assert recovered(SimulatedDisk.holding(left)) == first
         if self.count % GO_ON_EVERY == 0:
             go_on(disk.contents())
         return first
 
     def crash_recovery(self, files, allowed):
         """Crash the recovery of `files` at each of its operations."""
-        disk = ImaginedDisk.holding(files)
+        disk = SimulatedDisk.holding(files)
         recovered(disk)
         left = {digest(files): files for _, files in disk.crash_states()}
         for key, files in left.items():
@@ -489,7 +489,7 @@ class Oracle:
 
 def go_on(files):
     """Recover from what a crash left, save something more, and expect to find just that."""
-    disk = ImaginedDisk.holding(files)
+    disk = SimulatedDisk.holding(files)
     _, held = recovered(disk)
     script = Script(disk, [held])
     script.open()
@@ -508,7 +508,7 @@ def digest(files):
 
 
 class Died(BaseException):
-    """The process is gone; what the kernel was told stays told."""
+    """The process is gone; the kernel keeps what was written."""
 
 
 def die_everywhere(scenario: Callable[[Script], None]) -> int:
@@ -525,7 +525,7 @@ def fail_everywhere(scenario: Callable[[Script], None]) -> int:
 def _go_on_everywhere(scenario, ending, error) -> int:
     states = 0
     for last in range(2, 70):
-        script = Script(ImaginedDisk())
+        script = Script(SimulatedDisk())
         made = []
 
         def fault(call, number, made=made, last=last):

@@ -12,7 +12,7 @@ from raft.formats.records import Kind, encode, encode_configuration
 from raft.formats.start_history import StartHistory
 from raft.storage.directory.starts import write_peers
 from raft.storage.repair.execution import FETCHING, Repair
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 from tests.storage.crashes import DIRECTORY, Script
 from tests.storage.direct import frames_of
 
@@ -34,7 +34,7 @@ def configured(script, configuration=THREE):
 
 def long_log(configuration=THREE, snapshot=False):
     """Return the files of a log of several segments, and what it holds."""
-    script = Script(ImaginedDisk(), rng=random.Random(5))
+    script = Script(SimulatedDisk(), rng=random.Random(5))
     script.open()
     script.vote(1, "a")
     configured(script, configuration)
@@ -75,7 +75,7 @@ def last_of(held):
 
 def with_peers(files):
     """Return the files of a server that has heard another one."""
-    disk = ImaginedDisk.holding(files)
+    disk = SimulatedDisk.holding(files)
     write_peers(disk, DIRECTORY, {"b": ("00bb", StartHistory(1, ("b" * 8,)))})
     return disk.contents()
 

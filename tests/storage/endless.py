@@ -37,7 +37,7 @@ def run(first: int, minutes: float, processes: int) -> int:
     until = time.monotonic() + 60 * minutes
     source = itertools.count(first)
     total = tried = failed = 0
-    told = time.monotonic()
+    printed_at = time.monotonic()
     waiting = set()
     with ProcessPoolExecutor(processes) as pool:
         while waiting or time.monotonic() < until:
@@ -50,8 +50,8 @@ def run(first: int, minutes: float, processes: int) -> int:
                 if error:
                     failed += 1
                     print(f"seed {seed}:\n{error}run it alone: --seed {seed}", flush=True)
-            if time.monotonic() - told > 30:
-                told = time.monotonic()
+            if time.monotonic() - printed_at > 30:
+                printed_at = time.monotonic()
                 print(f"{tried:,} scenarios, crash states: {total:,}", flush=True)
     print(f"{tried:,} scenarios from seed {first} on, crash states: {total:,}, failed: {failed}")
     return failed

@@ -13,7 +13,7 @@ from raft.core.outputs import HardState
 from raft.interfaces import SnapshotMeta
 from raft.storage.wal import log as wal
 from raft.storage.wal.brief_wait import MOST_SECONDS, BriefWait
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 from tests.storage.direct import SEGMENT_BYTES, VOTE, Direct, append, record, reopened, saves
 
 LONG_SECONDS = 10.0
@@ -153,7 +153,7 @@ class BrokenOnce:
 
 @pytest.fixture
 def disk():
-    return ImaginedDisk()
+    return SimulatedDisk()
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ import random
 import pytest
 
 from raft.errors import RaftError
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 from tests.storage.crashes import SCENARIOS, Script, agrees, recovered, wanders
 
 CALLS = ("open", "pread", "pwrite", "allocate", "fdatasync", "rename", "unlink", "sync_directory")
@@ -48,7 +48,7 @@ def places(count: int) -> list[int]:
 
 def run_with(scenario, call: str, place: int, give) -> tuple[Script, bool]:
     """Run a scenario in which one call meets `give`; tell whether it came to its end."""
-    script = Script(ImaginedDisk(), rng=random.Random(3))
+    script = Script(SimulatedDisk(), rng=random.Random(3))
     made = [0]
 
     def fault(name, number):
@@ -81,7 +81,7 @@ def check(script: Script, ended: bool) -> None:
     # And what a loss of power leaves of that is the same: recovery has brought it to the disk.
     last = [files for _, files in disk.crash_states(len(disk.operations))]
     for files in last[:: max(1, len(last) // 3)]:
-        assert recovered(ImaginedDisk.holding(files))[1] == held
+        assert recovered(SimulatedDisk.holding(files))[1] == held
 
 
 @pytest.mark.slow

@@ -10,7 +10,7 @@ from raft.core.configuration import Configuration
 from raft.errors import StorageFull
 from raft.interfaces import SnapshotMeta
 from raft.storage.snapshots import SnapshotFiles
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 from tests.storage.crashes import (
     DIRECTORY,
     SCENARIOS,
@@ -90,9 +90,9 @@ def test_a_crash_after_a_crash_is_a_crash(count_states):
         first.open()
         wanders(first, 12)
         left = rng.choice([files for _, files in first.disk.crash_states(10)])
-        disk = ImaginedDisk.holding(left)
+        disk = SimulatedDisk.holding(left)
         _, held = recovered(disk)
-        disk = ImaginedDisk.holding(disk.contents())
+        disk = SimulatedDisk.holding(disk.contents())
         script = Script(disk, [held], rng=rng)
         states += enumerate_crashes(lambda script: wanders(script, 10), script)
     count_states(states, OF_CRASHES_AGAIN)
@@ -117,14 +117,14 @@ def test_what_a_failed_sync_left_in_the_page_cache_is_brought_to_the_disk(scenar
     count_states(fail_everywhere(scenario), 1)
 
 
-class Unsynced(ImaginedDisk):
+class Unsynced(SimulatedDisk):
     """Says that it synced, and did not."""
 
     def fdatasync(self, fd):
         self._ask("fdatasync")
 
 
-class Nameless(ImaginedDisk):
+class Nameless(SimulatedDisk):
     """Never brings names to the disk."""
 
     def sync_directory(self, path):

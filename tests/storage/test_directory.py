@@ -15,7 +15,7 @@ from raft.storage.directory.data_directory import DataDirectory, decode_identity
 from raft.storage.files import RealFiles
 from raft.storage.snapshots import SnapshotFiles
 from raft.storage.wal.log import WriteAheadLog
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 
 
 @pytest.fixture
@@ -239,13 +239,13 @@ def test_a_failed_open_leaves_no_lock_behind(path):
 
 def test_setting_the_cluster_is_whole_or_not_at_all(path):
     """Every crash while the identity is written leaves the old one or the new one."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     directory = opened(path, "a", files=disk)
     begun = len(disk.operations)
     directory.set_cluster_id("c1")
     ids = set()
     for done, files in disk.crash_states(begun):
-        after = opened(path, "a", files=ImaginedDisk.holding(files)).identity
+        after = opened(path, "a", files=SimulatedDisk.holding(files)).identity
         assert after.incarnation == directory.identity.incarnation
         if done == len(disk.operations):
             assert after.cluster_id == "c1"
@@ -255,7 +255,7 @@ def test_setting_the_cluster_is_whole_or_not_at_all(path):
 
 def test_an_identity_that_was_read_is_durable(path):
     """M9: a name may be seen that is not on the disk; others pin what they are told."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
 
     def fault(call, _):
         if call == "sync_directory":
@@ -267,7 +267,7 @@ def test_an_identity_that_was_read_is_durable(path):
     disk.fault = None
     identity = opened(path, "a", files=disk).identity
     for _, files in disk.crash_states(len(disk.operations)):
-        assert opened(path, "a", files=ImaginedDisk.holding(files)).identity == identity
+        assert opened(path, "a", files=SimulatedDisk.holding(files)).identity == identity
 
 
 def test_files_of_others_outlive_a_start(tmp_path):

@@ -17,7 +17,7 @@ from raft.storage.directory import rewriting
 from raft.storage.repair.salvage import salvage
 from raft.storage.snapshots import SnapshotFiles
 from raft.storage.wal import frames, segments
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 from tests.storage import crashes
 from tests.storage.crashes import DIRECTORY, Script, agrees, enumerate_crashes, recovered
 
@@ -32,7 +32,7 @@ def use(monkeypatch):
     """Return what gives every imagined disk these keys."""
 
     def give(keys):
-        monkeypatch.setattr(ImaginedDisk, "keyring", keys, raising=False)
+        monkeypatch.setattr(SimulatedDisk, "keyring", keys, raising=False)
 
     give(FIRST)
     return give
@@ -81,7 +81,7 @@ def test_any_order_of_saves_is_read_back_and_not_shown(use, seed):
     script = Script(rng=random.Random(seed))
     script.open()
     crashes.wanders(script, 60)
-    assert agrees(*recovered(ImaginedDisk.holding(script.disk.contents())), script.held)
+    assert agrees(*recovered(SimulatedDisk.holding(script.disk.contents())), script.held)
     assert not shows_a_command(script, script.disk.contents())
     assert salvage(script.disk, DIRECTORY).damages == ()
 
@@ -100,11 +100,11 @@ def test_frames_of_every_size_stay_within_their_segments_and_are_read_at_once(us
 def test_a_rewriting_needs_no_former_key_and_survives_any_crash(use, before, after):
     use(before)
     script = written()
-    disk = ImaginedDisk.holding(script.disk.contents())
+    disk = SimulatedDisk.holding(script.disk.contents())
     use(after)
     rewriting.rewrite(disk, DIRECTORY, 0)
     for files in {crashes.digest(files): files for _, files in disk.crash_states()}.values():
-        rewriting.finish(left := ImaginedDisk.holding(files), DIRECTORY)
+        rewriting.finish(left := SimulatedDisk.holding(files), DIRECTORY)
         assert agrees(*recovered(left), script.held)
     use(Keyring(after.keys[:1]) if after.encrypts else NO_KEYS)
     assert agrees(*recovered(disk), script.held)
@@ -149,7 +149,7 @@ def test_no_nonce_comes_again_with_the_number_of_a_torn_frame():
 
 def both_files(path, content):
     """Write a snapshot and a backup; return what reads each, and the bytes of both."""
-    kept = SnapshotFiles(ImaginedDisk(), DIRECTORY, 0, lambda _: None)
+    kept = SnapshotFiles(SimulatedDisk(), DIRECTORY, 0, lambda _: None)
     meta = SnapshotMeta(5, 1, Configuration(), 0, 0, "canary", 1)
     for writer in kept.create(meta), backup_file.BackupWriter.open(str(path), BACKUP_META, FIRST):
         writer.write(content)
@@ -187,7 +187,7 @@ def test_a_lost_chunk_is_noticed_though_all_checksums_fit(use, tmp_path, monkeyp
 
 def test_the_first_encrypted_files_stay_readable(use):
     files = {path.name: path.read_bytes() for path in sorted(GOLDEN.iterdir())}
-    assert agrees(*recovered(ImaginedDisk.holding(files)), written().held)
+    assert agrees(*recovered(SimulatedDisk.holding(files)), written().held)
     assert backup_file.verify(str(GOLDEN / "backup"), FIRST).size_bytes == 6
 
 
@@ -217,7 +217,7 @@ def test_a_frame_that_changes_under_a_running_node_is_damage(use, how):
 
 
 def test_a_committed_snapshot_takes_no_more(use):
-    kept = SnapshotFiles(ImaginedDisk(), DIRECTORY, 0, lambda _: None)
+    kept = SnapshotFiles(SimulatedDisk(), DIRECTORY, 0, lambda _: None)
     writer = kept.create(SnapshotMeta(5, 1, Configuration(), 0, 0, "kv", 1))
     writer.commit()
     with pytest.raises(InvariantViolated, match="committed or aborted"):

@@ -24,7 +24,7 @@ from raft.storage.files import RealFiles
 from raft.storage.reserve import ReservedFiles
 from raft.storage.wal import frames
 from raft.storage.wal.log import WriteAheadLog
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 from tests.storage.crashes import Script, recovered
 from tests.storage.direct import (
     DEADLINE_SECONDS,
@@ -64,7 +64,7 @@ def state_after(count):
 def test_the_first_failed_call_ends_all_acknowledgements(call, code):
     """D3, sc-F7, sc-F23: no report after a failure, and a restart finds what was reported."""
     for failing in range(1, LAST_CALL, 3):
-        disk = ImaginedDisk()
+        disk = SimulatedDisk()
         made = []
 
         def fault(name, number, made=made, failing=failing):
@@ -96,7 +96,7 @@ def test_the_first_failed_call_ends_all_acknowledgements(call, code):
 
 def test_a_failed_sync_is_not_tried_again():
     """D3, sc-F7: what it left may be marked clean, and a second one would say that it is saved."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     under_test = Direct(disk)
     syncs = []
 
@@ -116,7 +116,7 @@ def test_a_failed_sync_is_not_tried_again():
 @pytest.mark.parametrize("failing", range(8, 16))
 def test_what_recovery_found_is_on_the_disk_and_not_only_in_the_page_cache(failing):
     """D3, sc-F7: after a failed sync the cache shows bytes that no later sync will write."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     made = []
 
     def fault(name, number):
@@ -133,7 +133,7 @@ def test_what_recovery_found_is_on_the_disk_and_not_only_in_the_page_cache(faili
     under_test.stop()
     found = reopened(disk)
     for _, files in disk.crash_states(len(disk.operations)):
-        assert reopened(ImaginedDisk.holding(files)) == found
+        assert reopened(SimulatedDisk.holding(files)) == found
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -149,7 +149,7 @@ def test_short_and_interrupted_calls_are_finished(seed):
                 raise InterruptedError(errno.EINTR, "interrupted")
         return None
 
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     disk.fault = fault
     under_test = Direct(disk)
     under_test.run(saves())
@@ -158,7 +158,7 @@ def test_short_and_interrupted_calls_are_finished(seed):
 
 
 def test_a_write_of_nothing_is_an_error_and_no_endless_loop():
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     under_test = Direct(disk)
     disk.fault = lambda name, number: 0 if name == "pwrite" else None
     under_test.run(saves())
@@ -170,7 +170,7 @@ def test_a_write_of_nothing_is_an_error_and_no_endless_loop():
 @pytest.mark.parametrize("code", [errno.EMFILE, errno.ENFILE], ids=errno.errorcode.get)
 def test_without_descriptors_votes_and_saves_go_on_and_nothing_fails(call, code):
     """D4, sc-P8: no descriptor for the next segment is a full disk, not a broken one."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     under_test = Direct(disk)
     under_test.tidied()
     given = list(saves())
@@ -223,7 +223,7 @@ def test_removals_without_a_descriptor_stay_in_order():
     assert removals[:5] == ["unlink", *["sync_directory"] * 4]
     script.disk.fault = None
     for _, files in script.disk.crash_states(len(script.disk.operations) - 12):
-        recovered(ImaginedDisk.holding(files))
+        recovered(SimulatedDisk.holding(files))
 
 
 def test_the_log_keeps_descriptors_back(tmp_path):
@@ -294,7 +294,7 @@ def test_old_snapshots_are_removed_without_a_descriptor():
     script.disk.fault = None
     assert script.snapshots.indexes() == [5, 3]
     for _, files in script.disk.crash_states(len(script.disk.operations) - 4):
-        recovered(ImaginedDisk.holding(files))
+        recovered(SimulatedDisk.holding(files))
     script.disk.fault = lambda name, number: fail(name)
     with pytest.raises(OSError, match="Input/output"):
         script.snapshots.retain(5, 5)
@@ -308,16 +308,16 @@ def fail(name):
 
 def sealed_log():
     """Return the files of a log that was stopped cleanly, and what it holds."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     under_test = Direct(disk)
     under_test.run(list(saves()))
-    return disk.contents(), reopened(ImaginedDisk.holding(disk.contents()))
+    return disk.contents(), reopened(SimulatedDisk.holding(disk.contents()))
 
 
 def outcome(files):
     """Return what recovery makes of `files`: the state, or None for a refusal."""
     try:
-        return reopened(ImaginedDisk.holding(files))
+        return reopened(SimulatedDisk.holding(files))
     except StorageDamaged as error:
         if not error.path or "empty directory" not in str(error):
             raise
@@ -350,7 +350,7 @@ def test_a_torn_last_frame_is_dropped_and_nothing_else():
 
     sc-F1, sc-F3.
     """
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     under_test = Direct(disk)
     for save in list(saves())[:4]:
         under_test.save(save)
@@ -392,7 +392,7 @@ def test_a_damaged_length_claims_no_memory(length):
 
 def test_a_segment_has_its_whole_size_on_the_disk_before_it_has_its_name():
     """sc-F13: nothing that is acknowledged waits for a file's new size to be synced."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     under_test = Direct(disk)
     for save in saves():
         under_test.save(save)
@@ -412,13 +412,13 @@ def test_directories_that_are_damaged_in_different_places_are_each_refused():
         (offset, end), *_ = frames_of(files[name])[0]
         damaged = bytearray(files[name])
         damaged[(offset + end) // 2] ^= 1
-        disk = ImaginedDisk.holding({**files, name: bytes(damaged)})
+        disk = SimulatedDisk.holding({**files, name: bytes(damaged)})
         store = WriteAheadLog("/imagined", disk, SEGMENT_BYTES)
         with pytest.raises(StorageDamaged, match=name):
             store.recover()
         assert disk.contents() == {**files, name: bytes(damaged)}
         assert not [each for each in disk.operations if "sync" not in each.kind]
-    assert reopened(ImaginedDisk.holding(files)) == expected
+    assert reopened(SimulatedDisk.holding(files)) == expected
 
 
 def test_a_missing_segment_is_refused():
@@ -457,7 +457,7 @@ def test_frames_of_another_log_do_not_pass():
 
 def even_log():
     """Return the files of a log whose frames of entries are of one size, and the first's name."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     under_test = Direct(disk)
     for save in list(saves())[:-1]:
         under_test.save(save)
@@ -495,7 +495,7 @@ def test_a_segment_that_lost_its_last_frames_is_refused():
     for offset, _ in frames_of(files[name])[0][1:]:
         content = files[name][:offset].ljust(len(files[name]), b"\x00")
         with pytest.raises(StorageDamaged) as refused:
-            reopened(ImaginedDisk.holding({**files, name: content}))
+            reopened(SimulatedDisk.holding({**files, name: content}))
         assert (refused.value.path, refused.value.offset) == (f"/imagined/{name}", offset)
 
 
@@ -511,7 +511,7 @@ def test_another_directory_s_files_are_refused(tmp_path):
 
 def test_a_log_in_which_an_entry_outruns_the_term_is_refused():
     """E1, sc-F11: the term is saved with or before the first entry of it."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     under_test = Direct(disk)
     under_test.run([(1, HardState(1), None, 1, 2, record(1, 2))])
     assert outcome(disk.contents()) is None
@@ -521,7 +521,7 @@ META = SnapshotMeta(20, 1, Configuration(), 0, 5, "kv", 1)
 
 
 def log_with_snapshots(*marked, keep_from=20):
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     under_test = Direct(disk)
     under_test.save(*list(saves())[:-1])
     ticket = 40
@@ -539,7 +539,7 @@ def log_with_snapshots(*marked, keep_from=20):
 
 
 def newest(files, disk=None):
-    store = WriteAheadLog("/imagined", ImaginedDisk.holding(files), SEGMENT_BYTES)
+    store = WriteAheadLog("/imagined", SimulatedDisk.holding(files), SEGMENT_BYTES)
     found = store.recover()
     store.stop()
     return found
@@ -563,7 +563,7 @@ def test_a_damaged_snapshot_gives_way_to_the_one_before():
 
 def test_a_snapshot_that_contradicts_the_log_gives_way_to_it():
     """N7: of another term than the entry in the log, it is of another history."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     under_test = Direct(disk)
     under_test.save(*list(saves())[:-1])
     writer = under_test.store.create_snapshot(evolve(META, term=2))
@@ -587,7 +587,7 @@ def test_after_a_damaged_snapshot_the_next_one_may_be_damaged_too(marked):
     """N7: the one that was refused was kept as the one before, and the good one was removed."""
     files = log_with_snapshots(*marked)
     name = next(name for name in files if name.startswith("snapshot-00000000000000000020"))
-    disk = ImaginedDisk.holding({**files, name: files[name][:-1]})
+    disk = SimulatedDisk.holding({**files, name: files[name][:-1]})
     under_test = Direct(disk)
     meta = evolve(META, index=25)
     writer = under_test.store.create_snapshot(meta)
@@ -617,7 +617,7 @@ def test_without_a_good_snapshot_and_without_the_log_the_store_refuses():
 def test_damage_is_found_while_a_snapshot_is_read():
     files = log_with_snapshots(20)
     name = next(name for name in files if name.startswith("snapshot"))
-    disk = ImaginedDisk.holding(files)
+    disk = SimulatedDisk.holding(files)
     store = WriteAheadLog("/imagined", disk, SEGMENT_BYTES)
     store.recover()
     disk.flip(name, len(files[name]) - 40, 0)
@@ -629,7 +629,7 @@ def test_damage_is_found_while_a_snapshot_is_read():
 
 def test_a_disk_that_fails_under_a_snapshot_poisons_the_store():
     """D3: an ill disk is ill for the log too."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     under_test = Direct(disk)
     writer = under_test.store.create_snapshot(META)
 

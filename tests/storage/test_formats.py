@@ -43,7 +43,7 @@ from raft.storage.wal import frames, marks, segments
 from raft.storage.wal.log import WriteAheadLog
 from raft.storage.wal.recovery import Recovery
 from raft.storage.wal.writer import MarkSave
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 
 GOLDEN = pathlib.Path(__file__).parent / "golden"
 SEGMENT_BYTES = 4096
@@ -73,7 +73,7 @@ def golden_records():
 def golden_files(monkeypatch):
     """Write a small log and a snapshot, with the one random number fixed."""
     monkeypatch.setattr("raft.storage.wal.segments.secrets.randbits", lambda bits: SEGMENT_ID)
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     writer = Recovery(disk, "/imagined", SEGMENT_BYTES, INCARNATION).run()
     records = golden_records()
     ends = [0]
@@ -109,7 +109,7 @@ def test_today_s_bytes_are_those_of_version_1(monkeypatch, name):
 def test_version_1_is_read():
     """sc-U7: the whole directory, from golden bytes alone."""
     segment = (GOLDEN / "segment-v1.bin").read_bytes().ljust(SEGMENT_BYTES, b"\x00")
-    disk = ImaginedDisk.holding(
+    disk = SimulatedDisk.holding(
         {SEGMENT_NAME: segment, SNAPSHOT_NAME: (GOLDEN / "snapshot-v1.bin").read_bytes()}
     )
     store = WriteAheadLog("/imagined", disk, SEGMENT_BYTES, f"{INCARNATION:016x}")
@@ -184,7 +184,7 @@ def test_a_newer_segment_is_refused_by_its_number():
 
 
 def test_a_newer_snapshot_is_refused_by_its_number():
-    disk = ImaginedDisk.holding(
+    disk = SimulatedDisk.holding(
         {SNAPSHOT_NAME: versioned(snapshots.MAGIC, 2, struct.pack("<QI", 0, 0))}
     )
     files = SnapshotFiles(disk, "/imagined", 0, lambda error: None)
@@ -195,7 +195,7 @@ def test_a_newer_snapshot_is_refused_by_its_number():
 
 def test_a_snapshot_of_another_directory_is_refused():
     """sc-F25."""
-    disk = ImaginedDisk.holding({SNAPSHOT_NAME: (GOLDEN / "snapshot-v1.bin").read_bytes()})
+    disk = SimulatedDisk.holding({SNAPSHOT_NAME: (GOLDEN / "snapshot-v1.bin").read_bytes()})
     files = SnapshotFiles(disk, "/imagined", INCARNATION + 1, lambda error: None)
     files.load()
     with pytest.raises(StorageDamaged, match="another data directory"):

@@ -17,7 +17,7 @@ from raft.interfaces import SnapshotMeta
 from raft.storage.wal.log import WriteAheadLog
 from raft.storage.wal.recovery import Recovery
 from raft.storage.wal.writer import MarkSave
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 
 SEGMENT_BYTES = 4096
 
@@ -27,7 +27,7 @@ class LogMachine(RuleBasedStateMachine):
 
     def __init__(self):
         super().__init__()
-        self.disk = ImaginedDisk()
+        self.disk = SimulatedDisk()
         self.base = 1
         self.records = []
         self.hard_state = HardState(1)
@@ -135,7 +135,7 @@ class LogMachine(RuleBasedStateMachine):
         """Whatever was not synced may be there or not; all that was written was."""
         states = [files for _, files in self.disk.crash_states(len(self.disk.operations))]
         self.store.stop()
-        self.disk = ImaginedDisk.holding(states[int(where * len(states))])
+        self.disk = SimulatedDisk.holding(states[int(where * len(states))])
         self.reopen(clean=False)
 
     @rule(which=st.floats(0, 0.999), where=st.floats(0, 0.999), bit=st.integers(0, 7))
@@ -147,7 +147,7 @@ class LogMachine(RuleBasedStateMachine):
         content = bytearray(files[name])
         content[int(where * len(content.rstrip(b"\0")))] ^= 1 << bit
         store = WriteAheadLog(
-            "/imagined", ImaginedDisk.holding({**files, name: bytes(content)}), SEGMENT_BYTES
+            "/imagined", SimulatedDisk.holding({**files, name: bytes(content)}), SEGMENT_BYTES
         )
         try:
             found = store.recover()
@@ -195,7 +195,7 @@ def test_recovery_and_reading_agree_with_a_model_of_lists():
 
 def test_an_index_entry_covers_many_frames():
     """One entry in memory for each 64 KiB of the log, however small the frames."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     writer = Recovery(disk, "/imagined", 1 << 20, 0).run()
     writer.write([(1, HardState(1), None, 0, 0, b"")])
     for index in range(1, 4001):
@@ -206,7 +206,7 @@ def test_an_index_entry_covers_many_frames():
 
 def test_the_term_before_a_removed_segment_s_end_is_kept():
     """D2: a truncation right behind it must say which term the log ends with."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     store = WriteAheadLog("/imagined", disk, SEGMENT_BYTES)
     store.recover()
     writer = store._writer

@@ -8,7 +8,7 @@ import os
 import pytest
 
 from raft.storage.files import RealFiles
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 from tests.storage.direct import VOTE, Direct, append, record
 
 needs_the_call = pytest.mark.skipif(not hasattr(os, "RWF_DSYNC"), reason="needs pwritev2")
@@ -17,13 +17,13 @@ needs_the_call = pytest.mark.skipif(not hasattr(os, "RWF_DSYNC"), reason="needs 
 @pytest.mark.parametrize("most_bytes", [0, 10, 10_000])
 def test_a_save_is_durable_whatever_the_one_call_achieves(most_bytes, monkeypatch):
     """D1: it may be missing, or write only a part."""
-    whole, calls = ImaginedDisk.pwrite_synced, []
+    whole, calls = SimulatedDisk.pwrite_synced, []
 
     def partly(disk, fd, buffers, offset):
         return most_bytes and whole(disk, fd, [b"".join(buffers)[:most_bytes]], offset)
 
-    monkeypatch.setattr(ImaginedDisk, "pwrite_synced", partly)
-    disk = ImaginedDisk()
+    monkeypatch.setattr(SimulatedDisk, "pwrite_synced", partly)
+    disk = SimulatedDisk()
     direct = Direct(disk)
     direct.store.save(*VOTE)
     direct.wait(lambda: direct.saved == [1])

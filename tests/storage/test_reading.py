@@ -12,7 +12,7 @@ from raft.formats.records import HEADER_BYTES, encode
 from raft.storage.wal import frames
 from raft.storage.wal.reading import MOST_CURSORS, MOST_OPEN, WINDOW_BYTES
 from raft.storage.wal.recovery import Recovery
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 
 SEGMENT_BYTES = 4096
 HEAD_BYTES = frames.HEADER_BYTES
@@ -36,14 +36,14 @@ def append(writer, start, count, term=1, size=100, hard_state=None, truncate_fro
 @pytest.fixture
 def writer():
     """A log of ten entries of 100 bytes, each in a frame of its own, in one segment."""
-    made = opened(ImaginedDisk())
+    made = opened(SimulatedDisk())
     append(made, 1, 10, hard_state=HardState(1))
     return made
 
 
 def many_segments(count):
     """A log of which each segment but the first holds one entry; and the indexes of those."""
-    writer = opened(ImaginedDisk())
+    writer = opened(SimulatedDisk())
     append(writer, 1, count + 1, size=3500, hard_state=HardState(1))
     return writer, range(2, count + 1)
 
@@ -66,7 +66,7 @@ def test_a_place_that_is_remembered_is_given_up_when_its_entry_is_replaced(write
 
 def test_a_place_that_is_remembered_is_one_of_its_segment():
     """D2: the same offset in another segment is another place."""
-    writer = opened(ImaginedDisk())
+    writer = opened(SimulatedDisk())
     append(writer, 1, 20, hard_state=HardState(1))
     for index in range(1, 20):
         assert writer.reader.read(index, index + 1, 1) == (index + 1, record(index))
@@ -91,7 +91,7 @@ def test_reading_on_goes_on_where_the_last_read_stopped(writer):
 
 def test_what_is_larger_than_a_window_is_read_whole():
     """A frame of many entries, an entry of many windows, and those after them."""
-    writer = opened(ImaginedDisk(), 1 << 20)
+    writer = opened(SimulatedDisk(), 1 << 20)
     body = b"".join(record(index, size=1000) for index in range(1, 101))
     writer.write([(0, HardState(1), None, 1, 101, body)])
     append(writer, 101, 1, size=2 * WINDOW_BYTES + 11)
@@ -105,7 +105,7 @@ def test_what_is_larger_than_a_window_is_read_whole():
 
 def test_few_places_are_remembered_however_many_readers_there_are():
     """I21: those that were used last."""
-    writer = opened(ImaginedDisk(), 1 << 20)
+    writer = opened(SimulatedDisk(), 1 << 20)
     append(writer, 1, 4 * MOST_CURSORS, hard_state=HardState(1))
     for index in range(1, 4 * MOST_CURSORS, 2):
         writer.reader.read(index, index + 1, 1)

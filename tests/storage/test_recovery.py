@@ -34,7 +34,7 @@ from raft.storage.wal.marks import (
 )
 from raft.storage.wal.recovery import Recovery
 from raft.storage.wal.writer import MarkSave
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 from tests.storage.crafted import BLOCK, SEGMENT_BYTES, VOTE, chained, opening, segment_of
 
 DIRECTORY = "/imagined"
@@ -55,7 +55,7 @@ def log_of(*segments_bodies, size_bytes=SEGMENT_BYTES):
 
 
 def recovering(files):
-    return Recovery(ImaginedDisk.holding(files), DIRECTORY, SEGMENT_BYTES, 0)
+    return Recovery(SimulatedDisk.holding(files), DIRECTORY, SEGMENT_BYTES, 0)
 
 
 def recovered(files):
@@ -197,7 +197,7 @@ def test_a_frame_that_says_what_cannot_be_is_damage(body, reason):
 
 def test_salvage_takes_no_unknown_mark_for_an_entry():
     """D1: a record of a kind that does not travel is no part of the log."""
-    found = salvage(ImaginedDisk.holding(log_of([*FIRST, encode(2, 1, 0, 140, b"")])), DIRECTORY)
+    found = salvage(SimulatedDisk.holding(log_of([*FIRST, encode(2, 1, 0, 140, b"")])), DIRECTORY)
     assert found.stretches == (Stretch(1, 2, 1),)
     assert ["kind 140 is unknown" in damage.reason for damage in found.damages] == [True]
 
@@ -346,7 +346,7 @@ def test_a_segment_that_is_missing_is_named():
 
 def test_what_recovery_builds_on_is_on_the_disk_before_anything_follows():
     """D3, D5: names and bytes that a process sees may be in the page cache only."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     content = log_of([*FIRST, LAST])[segments.name(1)]
     fd = disk.open("early", create=True)
     disk.pwrite(fd, [content[: after(*FIRST)].ljust(SEGMENT_BYTES, b"\0")], 0)

@@ -18,7 +18,7 @@ from raft.storage.repair.execution import DONE, FETCHING, Repair, decode_repair,
 from raft.storage.repair.salvage import Stretch, salvage
 from raft.storage.wal import segments
 from raft.storage.wal.log import WriteAheadLog
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 from tests.storage.crashes import DIRECTORY, SEGMENT_BYTES, Script, digest, recovered
 from tests.storage.damaged_logs import (
     GOLDEN,
@@ -34,14 +34,14 @@ from tests.storage.direct import frames_of
 
 
 def planned(files, before=None):
-    disk = ImaginedDisk.holding(files)
+    disk = SimulatedDisk.holding(files)
     found = repair_plan.plan(disk, DIRECTORY, "", "a", before, segment_size_bytes=SEGMENT_BYTES)
     assert disk.contents() == files, "a plan changes nothing"
     return found
 
 
 def carried_out(files, intended):
-    disk = ImaginedDisk.holding(files)
+    disk = SimulatedDisk.holding(files)
     repair.begin(disk, DIRECTORY, intended)
     begun = len(disk.operations)
     done = repair.finish(disk, DIRECTORY, "", SEGMENT_BYTES)
@@ -82,7 +82,7 @@ def test_a_missing_segment_is_repaired_like_a_damaged_one():
     files, held = long_log()
     wrong = {name: content for name, content in files.items() if name != wals(files)[1]}
     with pytest.raises(StorageDamaged):
-        recovered(ImaginedDisk.holding(wrong))
+        recovered(SimulatedDisk.holding(wrong))
     disk, _, done = carried_out(wrong, planned(wrong))
     _, now = recovered(disk)
     assert (now.hard_state, done.last) == (held.hard_state, last_of(held))
@@ -125,7 +125,7 @@ def test_term_and_vote_must_be_certain():
 @pytest.mark.parametrize("following", [0, 2])
 def test_a_frame_that_stands_in_a_later_one_s_place_is_not_believed(following):
     """E1, D1: a misdirected write brought back an old vote, with entries behind it, or none."""
-    script = Script(ImaginedDisk())
+    script = Script(SimulatedDisk())
     script.open()
     script.vote(1, None)
     configured(script)
@@ -144,14 +144,14 @@ def test_a_frame_that_stands_in_a_later_one_s_place_is_not_believed(following):
     content[new:new_end] = content[old:old_end]
     wrong = {**files, name: bytes(content)}
     with pytest.raises(StorageDamaged, match="instead of frame"):
-        recovered(ImaginedDisk.holding(wrong))
+        recovered(SimulatedDisk.holding(wrong))
     with pytest.raises(StorageDamaged, match="its last term and vote"):
         planned(wrong)
 
 
 def test_an_installed_snapshot_is_how_far_the_log_was():
     """D1, N6: the log before it may have been longer, or shorter; neither is what is owed."""
-    script = Script(ImaginedDisk())
+    script = Script(SimulatedDisk())
     script.open()
     script.vote(1)
     configured(script)
@@ -167,7 +167,7 @@ def test_an_installed_snapshot_is_how_far_the_log_was():
     first = wals(files)[0]
     both = damaged(damaged(files, first, in_the_middle(files, first)), snapshot, 100)
     for wrong in (damaged(files, first, in_the_middle(files, first)), both):
-        assert salvage(ImaginedDisk.holding(wrong), DIRECTORY).last == (2, 40)
+        assert salvage(SimulatedDisk.holding(wrong), DIRECTORY).last == (2, 40)
     assert planned(with_peers(both)).last == (2, 40)
 
 
@@ -203,7 +203,7 @@ def test_without_its_configuration_a_server_must_have_heard_others():
     name = wals(files)[0]
     begin, end = frames_of(files[name])[0][2]
     wrong = damaged(files, name, (begin + end) // 2)
-    assert salvage(ImaginedDisk.holding(wrong), DIRECTORY).configurations == ()
+    assert salvage(SimulatedDisk.holding(wrong), DIRECTORY).configurations == ()
     with pytest.raises(StorageDamaged, match="no record of other nodes"):
         planned(wrong)
     files, held = long_log()
@@ -235,13 +235,13 @@ def test_a_crash_during_a_repair_leaves_one_that_is_finished(snapshot, at, recor
     wrong = damaged(files, name, in_the_middle(files, name))
     intended = planned(wrong)
     disk, begun, done = carried_out(wrong, intended)
-    _, expected = recovered(ImaginedDisk.holding(disk.contents()))
+    _, expected = recovered(SimulatedDisk.holding(disk.contents()))
     seen = set()
     for at_operation, left in disk.crash_states():
         if digest(left) in seen:
             continue
         seen.add(digest(left))
-        again = ImaginedDisk.holding(left)
+        again = SimulatedDisk.holding(left)
         found = repair.finish(again, DIRECTORY, "", SEGMENT_BYTES)
         if found is None:
             assert at_operation < begun
@@ -253,7 +253,7 @@ def test_a_crash_during_a_repair_leaves_one_that_is_finished(snapshot, at, recor
         assert name + intended.suffix in again.contents()
         if len(seen) % 7 == 0:
             for _, crashed in again.crash_states():
-                thrice = ImaginedDisk.holding(crashed)
+                thrice = SimulatedDisk.holding(crashed)
                 assert repair.finish(thrice, DIRECTORY, "", SEGMENT_BYTES) == done
                 assert recovered(thrice)[1] == expected
                 seen.add(digest(crashed))
@@ -279,7 +279,7 @@ def test_each_flipped_bit_is_harmless_refused_or_repaired_without_a_lie(snapshot
 
 def flipped_outcome(files, held):
     try:
-        _, now = recovered(ImaginedDisk.holding(files))
+        _, now = recovered(SimulatedDisk.holding(files))
     except StorageDamaged:
         pass
     else:
@@ -309,14 +309,14 @@ def test_salvage_tells_which_entries_are_good():
     files, held = long_log()
     name = wals(files)[1]
     found = salvage(
-        ImaginedDisk.holding(damaged(files, name, in_the_middle(files, name))), DIRECTORY
+        SimulatedDisk.holding(damaged(files, name, in_the_middle(files, name))), DIRECTORY
     )
     (before, after) = found.stretches
     assert (before.start, after.end) == (1, held.entries[-1][0] + 1)
     assert before.end < after.start
     assert [damage.path for damage in found.damages] == [f"{DIRECTORY}/{name}"]
     assert (found.hard_state, found.last) == (held.hard_state, last_of(held))
-    whole = salvage(ImaginedDisk.holding(files), DIRECTORY)
+    whole = salvage(SimulatedDisk.holding(files), DIRECTORY)
     assert whole.damages == ()
     assert whole.stretches == (Stretch(1, held.entries[-1][0] + 1, 3),)
 
@@ -325,15 +325,15 @@ def test_salvage_reads_past_all_sorts_of_damage():
     files, held = long_log()
     first, second, *_ = wals(files)
     end = frames_of(files[first])[0][-1][1]
-    header = salvage(ImaginedDisk.holding(damaged(files, second, 20)), DIRECTORY)
+    header = salvage(SimulatedDisk.holding(damaged(files, second, 20)), DIRECTORY)
     assert header.damages[0].reason.startswith("the segment's header")
     begin, _ = frames_of(files[first])[0][-1]
     cut = {**files, first: files[first][:begin].ljust(len(files[first]), b"\0")}
-    lost = salvage(ImaginedDisk.holding(cut), DIRECTORY)
+    lost = salvage(SimulatedDisk.holding(cut), DIRECTORY)
     assert lost.damages[0].offset == begin < end
     assert lost.damages[0].reason.startswith("what followed here is lost")
     empty = {**files, first: files[first][:512].ljust(len(files[first]), b"\0")}
-    assert salvage(ImaginedDisk.holding(empty), DIRECTORY).damages[0].offset == 512
+    assert salvage(SimulatedDisk.holding(empty), DIRECTORY).damages[0].offset == 512
     for each in (header, lost):
         assert each.last == last_of(held)
 

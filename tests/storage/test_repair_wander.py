@@ -18,7 +18,7 @@ from raft.errors import StorageDamaged
 from raft.storage.repair import execution as repair
 from raft.storage.repair import plan as repair_plan
 from raft.storage.repair.execution import DONE, FETCHING, Repair
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 from tests.storage.crashes import DIRECTORY, SEGMENT_BYTES, Held, Script, recovered, wanders
 from tests.storage.damaged_logs import last_of, with_peers
 from tests.storage.direct import frames_of
@@ -49,12 +49,12 @@ class Wandering:
 
     def run(self):
         """Write, damage and repair; yield what became of it each time."""
-        disk = ImaginedDisk.holding(with_peers({}))
+        disk = SimulatedDisk.holding(with_peers({}))
         files, held = self.write(disk, Held(), self.rng.choice((15, 30, 60)))
         for number in range(2):
             files = self.damaged(files)
             try:
-                found, now = recovered(ImaginedDisk.holding(files))
+                found, now = recovered(SimulatedDisk.holding(files))
             except StorageDamaged as error:
                 refusal = error
             else:
@@ -62,7 +62,7 @@ class Wandering:
                 self.check_same(found, now, held)
                 yield "accepted"
                 return
-            disk = ImaginedDisk.holding(files)
+            disk = SimulatedDisk.holding(files)
             try:
                 planned = (self.before, refusal, SEGMENT_BYTES)
                 intended = repair_plan.plan(disk, DIRECTORY, "", "a", *planned)

@@ -9,7 +9,7 @@ import pytest
 from raft.storage.files import RealFiles
 from raft.storage.wal import segments
 from raft.storage.wal.segments import Segment
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 
 NAME = segments.name(3)
 SIZE_BYTES = 4096
@@ -52,7 +52,7 @@ def test_under_its_own_name_a_segment_is_whole_whenever_power_is_lost(
     """D4, sc-F13: zeros to its end, a good header, and only then a name that is on the disk."""
     # Each unsynced write doubles the states.
     monkeypatch.setattr(segments, "FILL_BYTES", len(segments.ZEROS) // 2)
-    disk = ImaginedDisk(grows=grows)
+    disk = SimulatedDisk(grows=grows)
     made = prepared(disk, size_bytes, fills=fills)
     used = segments.HEADER.size
     for _, files in disk.crash_states():
@@ -69,7 +69,7 @@ def test_zeros_are_written_only_where_they_are_worth_it_or_space_cannot_be_claim
     written = {}
     for grows in (False, True):
         for fills in (True, False):
-            disk = ImaginedDisk(grows=grows)
+            disk = SimulatedDisk(grows=grows)
             prepared(disk, ODD_BYTES, fills=fills)
             written[grows, fills] = sum(len(each.content) for each in disk.operations) // ODD_BYTES
     assert written[False, True] == written[False, False] == 1
@@ -79,7 +79,7 @@ def test_zeros_are_written_only_where_they_are_worth_it_or_space_cannot_be_claim
 
 def test_a_step_writes_no_more_than_a_mebibyte():
     """Saves wait for one step, not for a whole segment."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     steps = segments.prepare(disk, "/imagined", 3, ODD_BYTES, 9)
     next(steps)
     next(steps)
@@ -88,7 +88,7 @@ def test_a_step_writes_no_more_than_a_mebibyte():
 
 
 def test_what_was_left_half_made_is_in_nobody_s_way():
-    disk = ImaginedDisk.holding({segments.TEMPORARY_NAME: b"half"})
+    disk = SimulatedDisk.holding({segments.TEMPORARY_NAME: b"half"})
     prepared(disk)
     assert list(disk.contents()) == [NAME]
 
@@ -96,13 +96,13 @@ def test_what_was_left_half_made_is_in_nobody_s_way():
 def test_a_preparation_that_fails_leaves_nothing_behind():
     """D4: no file, no descriptor; room that was found is given back."""
     for place in range(2, 9):
-        disk = ImaginedDisk()
+        disk = SimulatedDisk()
         disk.fault = fails_at(place)
         with pytest.raises(OSError, match="No space"):
             prepared(disk)
         assert not disk._open
         assert segments.TEMPORARY_NAME not in disk.contents()
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     abandoned = segments.prepare(disk, "/imagined", 3, SIZE_BYTES, 9)
     next(abandoned)
     abandoned.close()
@@ -111,7 +111,7 @@ def test_a_preparation_that_fails_leaves_nothing_behind():
 
 def test_room_is_claimed_before_anything_is_written():
     """D4: a full disk is met before anything depends on the space."""
-    disk = ImaginedDisk(capacity_bytes=SIZE_BYTES + 10)
+    disk = SimulatedDisk(capacity_bytes=SIZE_BYTES + 10)
     segment = prepared(disk)
     before = disk.contents()
     with pytest.raises(OSError, match="No space"):
@@ -127,7 +127,7 @@ def test_room_is_claimed_before_anything_is_written():
 @pytest.mark.parametrize("size_bytes", [SIZE_BYTES + 1, SIZE_BYTES + ODD_BYTES])
 def test_a_segment_that_is_made_larger_has_its_size_on_the_disk(size_bytes):
     """sc-F13: nothing that is acknowledged waits for a file's new size to be synced."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     segment = prepared(disk)
     segments.close_fd(disk, segment)
     before = disk.contents()[NAME]
@@ -138,7 +138,7 @@ def test_a_segment_that_is_made_larger_has_its_size_on_the_disk(size_bytes):
 
 
 def test_a_segment_that_is_large_enough_is_left_alone():
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     segment = prepared(disk)
     done = len(disk.operations)
     for size_bytes in (SIZE_BYTES, 100):
@@ -161,11 +161,11 @@ def test_a_file_has_the_size_that_its_header_says(tmp_path):
 def test_an_id_is_never_zero(monkeypatch):
     """Zeros are what a segment holds where nothing was written."""
     monkeypatch.setattr("raft.storage.wal.segments.secrets.randbits", lambda bits: 0)
-    assert prepared(ImaginedDisk()).id != 0
+    assert prepared(SimulatedDisk()).id != 0
 
 
 def test_a_file_is_opened_once_and_closed_once():
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     segment = prepared(disk)
     for _ in range(2):
         segments.close_fd(disk, segment)

@@ -13,7 +13,7 @@ from raft.errors import InvariantViolated, StorageDamaged, StorageFailed, Storag
 from raft.interfaces import SnapshotMeta
 from raft.storage import snapshots
 from raft.storage.snapshots import MOST_CHUNK_BYTES, SnapshotFiles
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 
 META = SnapshotMeta(4, 2, Configuration(), 1, 5, "kv", 3)
 NAME = snapshots.name(4, 2)
@@ -22,7 +22,7 @@ MACHINE = b"machine" * 100
 
 @pytest.fixture
 def disk():
-    return ImaginedDisk()
+    return SimulatedDisk()
 
 
 def files_on(disk, incarnation=9, poisoned=None):
@@ -54,7 +54,7 @@ def fails(call, code=5):
 
 def holding(content, incarnation=9):
     """Return files of which one has this content, and the disk they are on."""
-    disk = ImaginedDisk.holding({NAME: content})
+    disk = SimulatedDisk.holding({NAME: content})
     return files_on(disk, incarnation), disk
 
 
@@ -63,7 +63,7 @@ def test_once_it_is_committed_a_snapshot_is_on_the_disk_and_never_half(disk):
     committed(disk, MACHINE, b"more")
     for _, left in disk.crash_states():
         if NAME in left:
-            files = files_on(ImaginedDisk.holding(left))
+            files = files_on(SimulatedDisk.holding(left))
             assert files.verify(4) == META
             assert b"".join(files.open(4)[1]) == MACHINE + b"more"
     assert all(NAME in left for _, left in disk.crash_states(len(disk.operations)))
@@ -173,7 +173,7 @@ def test_a_snapshot_under_another_s_name_is_refused(disk):
     committed(disk, MACHINE)
     content = disk.contents()[NAME]
     for name in (snapshots.name(4, 3), snapshots.name(5, 2)):
-        files = files_on(ImaginedDisk.holding({name: content}))
+        files = files_on(SimulatedDisk.holding({name: content}))
         (index,) = files.indexes()
         with pytest.raises(StorageDamaged, match="name does not match the snapshot's index"):
             files.verify(index)
@@ -181,7 +181,7 @@ def test_a_snapshot_under_another_s_name_is_refused(disk):
 
 def test_what_a_crash_left_half_written_goes_and_others_files_stay():
     left = {f"{NAME}.0123.tmp": b"half", "snapshot-old": b"", "log.tmp": b"", NAME: b"x"}
-    disk = ImaginedDisk.holding(left)
+    disk = SimulatedDisk.holding(left)
     assert files_on(disk).indexes() == [4]
     assert sorted(disk.contents()) == ["log.tmp", NAME, "snapshot-old"]
 

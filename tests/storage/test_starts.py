@@ -25,7 +25,7 @@ from raft.storage.directory.starts import (
     write_peers,
 )
 from raft.storage.files import RealFiles
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 
 GOLDEN = b"""{
   "format_version": 1,
@@ -166,7 +166,7 @@ def test_files_of_a_newer_program_are_not_called_damaged(tmp_path: Path) -> None
 
 def test_what_is_noted_of_others_outlives_every_crash() -> None:
     """M9: what was noted is there after a loss of power at any later point, whole or renewed."""
-    disk, noted = ImaginedDisk(), [{}]
+    disk, noted = SimulatedDisk(), [{}]
     done = [0]
     for count in range(1, 4):
         noted.append(
@@ -175,7 +175,7 @@ def test_what_is_noted_of_others_outlives_every_crash() -> None:
         write_peers(disk, "/imagined", noted[-1])
         done.append(len(disk.operations))
     for at, files in disk.crash_states():
-        after = ImaginedDisk.holding(files)
+        after = SimulatedDisk.holding(files)
         found = read_peers(after, "/imagined")
         acknowledged = max(number for number, end in enumerate(done) if end <= at)
         assert found in noted[acknowledged : acknowledged + 2]
@@ -186,7 +186,7 @@ def test_what_is_noted_of_others_outlives_every_crash() -> None:
 
 def test_what_was_read_of_others_is_durable_once_the_start_is_noted() -> None:
     """M9: a name may be visible after a crash and not on the disk; nobody writes it again."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     old, new = ({"a": ("i", StartHistory(count, (str(count),)))} for count in (1, 2))
     write_peers(disk, "/imagined", old)
     disk.fault = failing("sync_directory", errno.EIO)
@@ -196,14 +196,14 @@ def test_what_was_read_of_others_is_durable_once_the_start_is_noted() -> None:
     assert read_peers(disk, "/imagined") == new
     begin_life(disk, "/imagined")
     for _, files in disk.crash_states(len(disk.operations)):
-        assert read_peers(ImaginedDisk.holding(files), "/imagined") == new
+        assert read_peers(SimulatedDisk.holding(files), "/imagined") == new
 
 
 @pytest.mark.parametrize(
     ("number", "kind"), [(errno.EIO, StorageFailed), (errno.ENOSPC, StorageFull)]
 )
 def test_a_disk_that_refuses_is_told_by_its_kind(number: int, kind: type[Exception]) -> None:
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     disk.fault = failing("pwrite", number)
     with pytest.raises(kind, match="recording the start of a peer"):
         write_peers(disk, "/imagined", PEERS)

@@ -44,7 +44,7 @@ from raft.storage.repair import survey as room
 from raft.storage.repair.survey import RecoveryPlan, Survey, plan, surveyed
 from raft.storage.wal.log import WriteAheadLog
 from raft.storage.wal.recovery import Recovery
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 from tests.storage.damaged_logs import damaged, in_the_middle, last_of, long_log, wals
 
 DIRECTORY = "/imagined"
@@ -75,8 +75,8 @@ def identity_of(id: str, cluster: str = "c") -> DirectoryIdentity:
 
 
 @pytest.fixture
-def disk() -> ImaginedDisk:
-    made = ImaginedDisk()
+def disk() -> SimulatedDisk:
+    made = SimulatedDisk()
     fill(made, DIRECTORY, identity_of("a"), 5)
     return made
 
@@ -90,11 +90,11 @@ def state(disk: Any) -> Survey:
     return surveyed(DIRECTORY, identity_on(disk), disk)
 
 
-def intended(disk: ImaginedDisk) -> RecoveryPlan:
+def intended(disk: SimulatedDisk) -> RecoveryPlan:
     return plan(state(disk), command="raft recover x")
 
 
-def check_new(disk: ImaginedDisk, made: RecoveryPlan) -> None:
+def check_new(disk: SimulatedDisk, made: RecoveryPlan) -> None:
     found = state(disk)
     assert found.identity.cluster_id == made.note.cluster_id
     assert found.identity.incarnation == made.survey.identity.incarnation
@@ -124,7 +124,7 @@ def test_the_formats_stand_still() -> None:
             decode_recovery(wrong)
 
 
-def test_a_survey_tells_what_is_there_and_changes_nothing(disk: ImaginedDisk) -> None:
+def test_a_survey_tells_what_is_there_and_changes_nothing(disk: SimulatedDisk) -> None:
     before, done = disk.contents(), len(disk.operations)
     found = state(disk)
     assert found.reached == (2, 5)
@@ -136,7 +136,7 @@ def test_a_survey_tells_what_is_there_and_changes_nothing(disk: ImaginedDisk) ->
     assert len(disk.operations) == done
 
 
-def test_the_survivor_is_a_cluster_by_itself_with_another_id(disk: ImaginedDisk) -> None:
+def test_the_survivor_is_a_cluster_by_itself_with_another_id(disk: SimulatedDisk) -> None:
     """sc-M15."""
     made = intended(disk)
     room.carry_out(made, DIRECTORY, identity_on(disk), disk)
@@ -158,7 +158,7 @@ def test_the_survivor_is_a_cluster_by_itself_with_another_id(disk: ImaginedDisk)
 
 
 @pytest.mark.slow
-def test_a_crash_leaves_what_was_or_what_is_to_be(disk: ImaginedDisk) -> None:
+def test_a_crash_leaves_what_was_or_what_is_to_be(disk: SimulatedDisk) -> None:
     """D1, M9: every state that the disk may be in, and crashes of finishing it, too."""
     made, before = intended(disk), state(disk)
     begun = len(disk.operations)
@@ -166,7 +166,7 @@ def test_a_crash_leaves_what_was_or_what_is_to_be(disk: ImaginedDisk) -> None:
     ended = len(disk.operations)
     old = new = 0
     for number, (done, files) in enumerate(disk.crash_states(begun)):
-        restarted = ImaginedDisk.holding(files)
+        restarted = SimulatedDisk.holding(files)
         finished = survivor.finish(restarted, DIRECTORY)
         if not finished and state(restarted) == before:
             assert done < ended
@@ -176,7 +176,7 @@ def test_a_crash_leaves_what_was_or_what_is_to_be(disk: ImaginedDisk) -> None:
         new += 1
         if finished and number % CRASHED_FINISHES_EVERY == 0:
             for _, crashed in restarted.crash_states():
-                again = ImaginedDisk.holding(crashed)
+                again = SimulatedDisk.holding(crashed)
                 survivor.finish(again, DIRECTORY)
                 check_new(again, made)
     assert old > 10
@@ -188,7 +188,7 @@ def test_a_disk_that_fails_anywhere_leaves_what_was_or_what_is_to_be() -> None:
     calls = 0
     while True:
         calls += 1
-        disk = ImaginedDisk()
+        disk = SimulatedDisk()
         fill(disk, DIRECTORY, identity_of("a"), 5)
         made, before = intended(disk), state(disk)
         first = disk.calls
@@ -202,7 +202,7 @@ def test_a_disk_that_fails_anywhere_leaves_what_was_or_what_is_to_be() -> None:
             room.carry_out(made, DIRECTORY, before.identity, disk)
         except (OSError, RaftError):
             disk.fault = None
-            restarted = ImaginedDisk.holding(disk.contents())
+            restarted = SimulatedDisk.holding(disk.contents())
             if not survivor.finish(restarted, DIRECTORY) and state(restarted) == before:
                 continue
             check_new(restarted, made)
@@ -246,7 +246,7 @@ def test_what_is_left_to_be_done_is_checked() -> None:
             decode_pending(wrong, "x")
     with pytest.raises(BadConfiguration, match="format 2"):
         decode_pending(content[:8] + b"\x02" + content[9:], "x")
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     fill(disk, DIRECTORY, identity_of("a"), 5)
     made = intended(disk)
     survivor.begin(disk, DIRECTORY, Pending(1, made.term, 5, b"", made.records))
@@ -258,7 +258,7 @@ def test_what_is_left_to_be_done_is_checked() -> None:
         survivor.finish(disk, DIRECTORY)
 
 
-def failing_once(disk: ImaginedDisk, name: str) -> None:
+def failing_once(disk: SimulatedDisk, name: str) -> None:
     """Let the next call of that name fail; the program goes on to see what it did."""
 
     def fault(call: str, _: int) -> None:
@@ -269,7 +269,7 @@ def failing_once(disk: ImaginedDisk, name: str) -> None:
     disk.fault = fault
 
 
-def test_what_was_begun_is_durable_before_anything_is_finished(disk: ImaginedDisk) -> None:
+def test_what_was_begun_is_durable_before_anything_is_finished(disk: SimulatedDisk) -> None:
     """D1: a name may be seen that is not on the disk; the log must not change before it is."""
     made, before = intended(disk), state(disk)
     failing_once(disk, "sync_directory")
@@ -279,12 +279,12 @@ def test_what_was_begun_is_durable_before_anything_is_finished(disk: ImaginedDis
     begun = len(disk.operations)
     survivor.finish(disk, DIRECTORY)
     for _, files in disk.crash_states(begun):
-        restarted = ImaginedDisk.holding(files)
+        restarted = SimulatedDisk.holding(files)
         if survivor.finish(restarted, DIRECTORY) or state(restarted) != before:
             check_new(restarted, made)
 
 
-def test_what_is_finished_does_not_come_back_once_the_log_goes_on(disk: ImaginedDisk) -> None:
+def test_what_is_finished_does_not_come_back_once_the_log_goes_on(disk: SimulatedDisk) -> None:
     """D1: left to be done a second time, behind later entries, it would fit nowhere."""
     made = intended(disk)
     room.carry_out(made, DIRECTORY, identity_on(disk), disk)
@@ -294,7 +294,7 @@ def test_what_is_finished_does_not_come_back_once_the_log_goes_on(disk: Imagined
     writer.write([(1, None, None, 8, 9, records)])
     writer.close()
     for _, files in disk.crash_states(finished):
-        assert not survivor.finish(ImaginedDisk.holding(files), DIRECTORY)
+        assert not survivor.finish(SimulatedDisk.holding(files), DIRECTORY)
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ from raft.storage.wal.brief_wait import BriefWait
 from raft.storage.wal.log import WriteAheadLog
 from raft.storage.wal.marks import How, Mark, encode_mark
 from raft.storage.wal.writer import MarkSave
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 from tests.storage.crafted import chained, opening, segment_of
 
 SEGMENT_BYTES = 4096
@@ -61,7 +61,7 @@ class Hand:
 class Node:
     """A log with a hand in its thread's place, and what it reports."""
 
-    disk: ImaginedDisk = field(factory=ImaginedDisk)
+    disk: SimulatedDisk = field(factory=SimulatedDisk)
     saved: list = field(factory=list)
     failed: list = field(factory=list)
     hands: list = field(factory=list)
@@ -113,7 +113,7 @@ def snapshot(store, meta, *, marked=True, keep_log=True, keep_from=1):
 @pytest.fixture
 def node():
     """A node whose log holds six entries of term 1."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     filled(disk).stop()
     return Node(disk)
 
@@ -142,9 +142,9 @@ def told():
 @pytest.mark.parametrize("size_bytes", [0, 4095, (1 << 30) + 1])
 def test_a_segment_has_a_size_that_works(size_bytes):
     with pytest.raises(BadConfiguration, match=f"segment_size_bytes is {size_bytes}: it must be"):
-        WriteAheadLog("/imagined", ImaginedDisk(), size_bytes)
+        WriteAheadLog("/imagined", SimulatedDisk(), size_bytes)
     for allowed in (4096, 1 << 30):
-        assert WriteAheadLog("/imagined", ImaginedDisk(), allowed).segment_size_bytes == allowed
+        assert WriteAheadLog("/imagined", SimulatedDisk(), allowed).segment_size_bytes == allowed
 
 
 def test_before_it_is_recovered_there_is_nothing_to_be_had(node):
@@ -216,14 +216,14 @@ def test_a_torn_frame_is_told_and_a_clean_end_is_not(node, told):
     node.store.recover()
     assert format not in told
     files = {name: (used + b"\xf5RFr torn").ljust(SEGMENT_BYTES, b"\0")}
-    Node(ImaginedDisk.holding(files)).store.recover()
+    Node(SimulatedDisk.holding(files)).store.recover()
     assert told.count(format) == 1
 
 
 @pytest.mark.parametrize(("entries", "snapshots_time"), [(90, 20), (20, 90), (None, 70)])
 def test_the_cluster_s_time_goes_on_from_the_latest_that_is_known(entries, snapshots_time):
     """S3: of the last entry or the snapshot, whichever is there and later."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     store = filled(disk, 4)
     meta = evolve(META, time_us=snapshots_time)
     snapshot(store, meta, keep_log=entries is not None, keep_from=1)
@@ -358,7 +358,7 @@ def test_a_disk_that_fails_under_a_snapshot_stops_the_log_too(node):
 
 def test_snapshots_that_no_mark_vouches_for_are_removed():
     """N1, N7: newer than the mark, or older than the one before it; without a mark all of them."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     store = filled(disk)
     for index in (0, 1, 2, 3):
         snapshot(store, evolve(META, index=index), marked=index in (1, 2))
@@ -367,7 +367,7 @@ def test_snapshots_that_no_mark_vouches_for_are_removed():
         snapshots.name(1, 1),
         snapshots.name(2, 1),
     ]
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     store = filled(disk)
     for index in (0, 4):
         snapshot(store, evolve(META, index=index), marked=False)
@@ -381,12 +381,12 @@ def damaged(disk, *indexes):
     for index in indexes:
         name = snapshots.name(index, 1)
         files[name] = files[name][:-1]
-    return ImaginedDisk.holding(files)
+    return SimulatedDisk.holding(files)
 
 
 def test_the_snapshot_before_serves_and_is_the_one_that_counts(told):
     """N7: the next one is marked with it as the one before, and the refused one is none."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     store = filled(disk)
     for index in (2, 4):
         snapshot(store, evolve(META, index=index), keep_from=3)
@@ -412,25 +412,25 @@ def test_a_gap_between_a_snapshot_and_the_log_is_never_stepped_over():
     mark = encode_mark(Mark(12, 2, 13, 8), How.REPEATED)
     bodies = [opening(10, 2) + mark, b"".join(record(index, 2) for index in range(10, 14))]
     made, _, _ = chained(bodies, 7, 50, 123)
-    disk = ImaginedDisk.holding({segments.name(7): segment_of(7, made)})
+    disk = SimulatedDisk.holding({segments.name(7): segment_of(7, made)})
     files = snapshots.SnapshotFiles(disk, "/imagined", 0, [].append)
     for index in (8, 9, 12):
         writer = files.create(evolve(META, index=index, term=2))
         writer.write(b"machine")
         writer.commit()
     left = disk.contents()
-    assert Node(ImaginedDisk.holding(left)).open().snapshot.index == 12
+    assert Node(SimulatedDisk.holding(left)).open().snapshot.index == 12
     left[snapshots.name(12, 2)] = b""
-    assert Node(ImaginedDisk.holding(left)).open().snapshot.index == 9
+    assert Node(SimulatedDisk.holding(left)).open().snapshot.index == 9
     left[snapshots.name(9, 2)] = b""
     with pytest.raises(StorageDamaged, match=snapshots.name(12, 2)):
-        Node(ImaginedDisk.holding(left)).open()
+        Node(SimulatedDisk.holding(left)).open()
 
 
 @pytest.mark.parametrize("incarnations", [("", "00aa"), ("00aa", ""), ("", "")])
 def test_whoever_is_told_no_incarnation_takes_any_directory(incarnations):
     """sc-F25: and what was written without one is anybody's."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     for incarnation in incarnations:
         store = WriteAheadLog("/imagined", disk, SEGMENT_BYTES, incarnation)
         assert store.recover().first_index == 1
@@ -440,7 +440,7 @@ def test_whoever_is_told_no_incarnation_takes_any_directory(incarnations):
 @pytest.mark.parametrize(("count", "ok"), [(4, False), (5, True)])
 def test_without_its_snapshots_a_whole_log_is_enough_where_it_reaches_past_them(count, ok):
     """N7: a log from the first entry on, up to the mark at least, says all that they said."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     store = filled(disk, count)
     snapshot(store, META)
     if not ok:
@@ -457,7 +457,7 @@ def test_without_its_snapshots_a_whole_log_is_enough_where_it_reaches_past_them(
 
 def test_a_log_that_begins_behind_its_snapshot_is_nothing_without_it():
     """N7: damaged, or gone: refused, with the file or what is missing."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     store = filled(disk)
     snapshot(store, META, keep_log=False, keep_from=5)
     assert Node(disk).open().snapshot == META
@@ -466,12 +466,12 @@ def test_a_log_that_begins_behind_its_snapshot_is_nothing_without_it():
     files = disk.contents()
     del files[snapshots.name(4, 1)]
     with pytest.raises(StorageDamaged, match="starts at entry 5 and the snapshot up to 4"):
-        Node(ImaginedDisk.holding(files)).open()
+        Node(SimulatedDisk.holding(files)).open()
 
 
 def test_a_snapshot_and_the_log_that_it_replaced_have_one_term():
     """N6: what the log's beginning says of the entry before it is checked too."""
-    disk = ImaginedDisk()
+    disk = SimulatedDisk()
     store = filled(disk)
     snapshot(store, evolve(META, term=2), marked=False)
     store._writer.write_mark(MarkSave(1, 4, 1, False, 5))

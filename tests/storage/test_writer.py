@@ -16,7 +16,7 @@ from raft.storage.wal.marks import Mark
 from raft.storage.wal.recovery import Recovery
 from raft.storage.wal.segments import HEADER_BLOCK_BYTES, TEMPORARY_NAME, name
 from raft.storage.wal.writer import LARGE_FRAME_BYTES, MOST_FRAME_BYTES, MarkSave
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 
 SEGMENT_BYTES = 4096
 DIRECTORY = "/imagined"
@@ -49,13 +49,13 @@ def frames_written(writer, saves):
 def found(writer):
     """Return the ledger that recovery reads back from what is on the disk."""
     return opened(
-        ImaginedDisk.holding(writer.files.contents()), writer.segment_size_bytes
+        SimulatedDisk.holding(writer.files.contents()), writer.segment_size_bytes
     ).segment_index
 
 
 @pytest.fixture
 def writer():
-    made = opened(ImaginedDisk())
+    made = opened(SimulatedDisk())
     made.write([(0, HardState(1), None, 0, 0, b"")])
     return made
 
@@ -63,7 +63,7 @@ def writer():
 def test_what_was_queued_is_one_frame_as_far_as_it_fits():
     """D1: one sync for as many saves as fit into a quarter of a segment."""
     quarter = 1 << 14
-    writer = opened(ImaginedDisk(), 4 * quarter)
+    writer = opened(SimulatedDisk(), 4 * quarter)
     writer.write([(0, HardState(1), None, 0, 0, b"")])
     vote = (0, HardState(2, "b"), None, 0, 0, b"")
     assert frames_written(writer, [vote, *entries(quarter + 1)]) == 1
@@ -75,7 +75,7 @@ def test_what_was_queued_is_one_frame_as_far_as_it_fits():
 def test_what_is_too_large_for_others_beside_it_is_a_frame_of_its_own():
     """Those before and after it are not written with it; what fills no frame goes along."""
     quarter = 1 << 14
-    writer = opened(ImaginedDisk(), 4 * quarter)
+    writer = opened(SimulatedDisk(), 4 * quarter)
     writer.write([(0, HardState(1), None, 0, 0, b"")])
     assert frames_written(writer, entries(100, quarter + 1, 100)) == 3
     assert found(writer).next_index == 4
@@ -83,7 +83,7 @@ def test_what_is_too_large_for_others_beside_it_is_a_frame_of_its_own():
 
 def test_a_frame_of_many_saves_is_bounded_however_large_the_segment():
     """What tears at once, and what a reader skips, is a mebibyte at most."""
-    writer = opened(ImaginedDisk(), 8 * MOST_FRAME_BYTES)
+    writer = opened(SimulatedDisk(), 8 * MOST_FRAME_BYTES)
     writer.write([(0, HardState(1), None, 0, 0, b"")])
     half = MOST_FRAME_BYTES // 2
     assert frames_written(writer, entries(half, half)) == 1
@@ -245,7 +245,7 @@ LARGE = 2 * LARGE_FRAME_BYTES
 def test_zeros_are_written_beforehand_where_frames_are_small(monkeypatch, sizes, filled):
     """They make the sync of a small frame cheaper; a large value would be written twice."""
     told = []
-    writer = opened(ImaginedDisk(), 256 * LARGE_FRAME_BYTES)
+    writer = opened(SimulatedDisk(), 256 * LARGE_FRAME_BYTES)
     monkeypatch.setattr(segments, "prepare", lambda *how: iter(told.append(how[-1]) or [None]))
     for save in entries(*sizes):
         writer.write([save])
@@ -418,7 +418,7 @@ def test_only_entries_that_just_continue_the_log_are_appended_by_the_short_way(w
 
 @pytest.mark.parametrize(("sizes", "dropped"), [([LARGE_FRAME_BYTES], 1), ([1024] * 200, 0)])
 def test_only_large_entries_leave_the_page_cache(monkeypatch, sizes, dropped):
-    writer, ranges = opened(ImaginedDisk(), 8 * MOST_FRAME_BYTES), []
+    writer, ranges = opened(SimulatedDisk(), 8 * MOST_FRAME_BYTES), []
     monkeypatch.setattr("raft.storage.wal.writer.drop_cached", lambda *given: ranges.append(given))
     writer.write([(0, HardState(1), None, 0, 0, b"")])
     writer.write(entries(*sizes))

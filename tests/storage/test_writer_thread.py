@@ -18,7 +18,7 @@ from raft.storage.wal import thread
 from raft.storage.wal.marks import Mark
 from raft.storage.wal.thread import MOST_DRAINED, NEWEST_POSSIBLE, RETRY_SECONDS, WriterThread
 from raft.storage.wal.writer import MarkSave
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 from tests.storage.crashes import SEGMENT_BYTES, Script
 
 SAVE = (1, None, None, 1, 2, b"records")
@@ -373,7 +373,7 @@ def test_the_end_of_the_thread_is_the_last_that_is_told() -> None:
     assert calls == ["seal", "close", "finished"]
 
 
-class NoRoom(ImaginedDisk):
+class NoRoom(SimulatedDisk):
     """A disk without room for another file while it `is_full`."""
 
     is_full = False

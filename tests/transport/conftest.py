@@ -60,7 +60,7 @@ class Node:
                 connected=lambda peer: self.events.append(("connected", peer)),
                 disconnected=lambda peer: self.events.append(("disconnected", peer)),
                 fragment_received=self._contact,
-                digest_received=lambda *told: self.compared.append(told),
+                digest_received=lambda *arguments: self.compared.append(arguments),
             ),
         )
         self.id = server_id

@@ -25,7 +25,7 @@ from raft.node.requests.answers import Answers, nobody
 from raft.node.requests.batches import BATCH_BYTES, Group
 from raft.node.requests.writes import Writes
 from raft.transport.arguments import unpack_results
-from tests.node.world import Journal, Node, Told, World, cluster, leader_of
+from tests.node.world import Journal, Node, RecordedAnswers, World, cluster, leader_of
 
 
 class Door:
@@ -189,7 +189,7 @@ def test_who_comes_late_in_a_long_turn_has_its_own_time() -> None:
 
 def test_another_leader_that_has_half_of_a_batch_replaces_only_the_other_half() -> None:
     """L9: the callers have nothing to do with each other."""
-    writes, told = Writes(Answers()), [Told() for _ in range(4)]
+    writes, told = Writes(Answers()), [RecordedAnswers() for _ in range(4)]
     waiting = [each.answers.append for each in told]
     batch = JoinedCommands([b"x"] * 4, 9.0, nobody, waiting=waiting)
     writes.queue(batch)

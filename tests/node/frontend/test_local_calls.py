@@ -20,7 +20,7 @@ from raft.errors import (
 )
 from raft.node.requests.batches import Batch
 from raft.node.requests.writes import TURN_BYTES
-from tests.node.world import Journal, Node, Outcome, Told, cluster
+from tests.node.world import Journal, Node, Outcome, RecordedAnswers, cluster
 
 
 class Add(msgspec.Struct, tag=True, array_like=True):
@@ -131,7 +131,7 @@ def test_a_write_beyond_what_may_queue_is_refused_and_the_next_turn_takes_more()
     """sc-Q9, sc-O1, sc-O8."""
     node = single(queued_bytes=1000)
     # A client's box has filled the queue in this turn.
-    client = Told()
+    client = RecordedAnswers()
     node.pending.write(client.batch(PLAIN.encode(b"x" * 2000)))
     told = [node.write(["add", 1]), node.write(["add", 2])]
     node.world.run()
@@ -232,7 +232,7 @@ def test_a_cancelled_read_is_forgotten() -> None:
 @pytest.mark.parametrize("count", [0, 1, 5])
 def test_a_batch_of_any_size_is_answered_once(count: int) -> None:
     node = single()
-    client = Told()
+    client = RecordedAnswers()
     node.pending.write(
         client.batch(*[PLAIN.encode(["add", n]) for n in range(count)], deadline=99.0)
     )

@@ -11,13 +11,13 @@ from raft.node.health.log_repair import RETRY_SECONDS, LogRepair
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.repair import execution as repair
 from raft.storage.repair.execution import DONE, FETCHING
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 from tests.storage.damaged_logs import GOLDEN
 
 PATH = "/node"
 
 
-class FullDisk(ImaginedDisk):
+class FullDisk(SimulatedDisk):
     """A disk that takes nothing while it `is_full`."""
 
     is_full = False

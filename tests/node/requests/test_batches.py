@@ -10,10 +10,10 @@ from raft.node.requests.answers import Answers, Outcome
 from raft.node.requests.batches import GROUP_BYTES, Batch, groups_of
 from raft.node.requests.writes import Writes
 
-Told = dict[str, list[Outcome] | RaftError]
+RecordedAnswers = dict[str, list[Outcome] | RaftError]
 
 
-def batch_of(told: Told, name: str, *payloads: bytes) -> Batch:
+def batch_of(told: RecordedAnswers, name: str, *payloads: bytes) -> Batch:
     return Batch(list(payloads), 10.0, lambda result: told.update({name: result}))
 
 
@@ -25,7 +25,7 @@ def proposed(writes: Writes, *batches: Batch) -> int:
 
 
 def test_batches_are_joined_in_their_order() -> None:
-    told: Told = {}
+    told: RecordedAnswers = {}
     batches = [batch_of(told, str(number), b"%d" % number, b"x") for number in range(5)]
     (group,) = groups_of(batches)
     assert group.batches == batches
@@ -35,7 +35,7 @@ def test_batches_are_joined_in_their_order() -> None:
 
 
 def test_a_group_is_bounded_unless_one_batch_is_larger() -> None:
-    told: Told = {}
+    told: RecordedAnswers = {}
     half = b"x" * (GROUP_BYTES // 2)
     sizes = [half, half, b"x", b"x" * (2 * GROUP_BYTES), b"x"]
     groups = groups_of([batch_of(told, str(at), each) for at, each in enumerate(sizes)])
@@ -46,7 +46,7 @@ def test_a_group_is_bounded_unless_one_batch_is_larger() -> None:
 
 
 def test_each_batch_of_a_group_gets_its_own_outcomes() -> None:
-    told: Told = {}
+    told: RecordedAnswers = {}
     writes = Writes(Answers())
     a, b, c = batch_of(told, "a", b"1"), batch_of(told, "b", b"2", b"3"), batch_of(told, "c", b"4")
     writes.accepted(1, 7, 7 + proposed(writes, a, b, c), 2)
@@ -64,7 +64,7 @@ def test_each_batch_of_a_group_gets_its_own_outcomes() -> None:
 
 def test_a_batch_of_a_group_that_another_leader_replaced_is_superseded_alone() -> None:
     """L9: only what stands in another leader's place is definitely not applied."""
-    told: Told = {}
+    told: RecordedAnswers = {}
     writes = Writes(Answers())
     a, b = batch_of(told, "a", b"1"), batch_of(told, "b", b"2")
     writes.accepted(1, 7, 7 + proposed(writes, a, b), 2)
@@ -77,7 +77,7 @@ def test_a_batch_of_a_group_that_another_leader_replaced_is_superseded_alone() -
 
 
 def test_a_group_that_does_not_fill_its_entries_stops_the_node() -> None:
-    told: Told = {}
+    told: RecordedAnswers = {}
     writes = Writes(Answers())
     proposed(writes, batch_of(told, "a", b"1"))
     with pytest.raises(InvariantViolated):

@@ -21,7 +21,7 @@ from raft.formats.records import (
 from raft.node.requests.batches import Batch, SequenceRange
 from raft.numbering import Numbering, OpenedSession, SessionCall
 from tests.node.faults import CallsUnderFaults
-from tests.node.world import Node, Told, leader_of
+from tests.node.world import Node, RecordedAnswers, leader_of
 
 SEEDS = range(6)
 CLIENTS = 3
@@ -44,7 +44,7 @@ class Client:
 
     def __init__(self, name: int, leader: Node, rng: random.Random) -> None:
         self.name, self.rng = name, rng
-        nonce, told = rng.randbytes(NONCE_BYTES), Told()
+        nonce, told = rng.randbytes(NONCE_BYTES), RecordedAnswers()
         batch = Batch([encode_registration(nonce)], 99.0, told.answers.append, Kind.REGISTER)
         leader.pending.write(batch)
         leader.world.run(2.0, lambda: told.answers)

@@ -23,14 +23,14 @@ from raft.node.bounds import Bounds
 from raft.node.requests import session_order
 from raft.node.requests.batches import Batch, SequenceRange
 from raft.numbering import SessionCall
-from tests.node.world import Node, Outcome, Told, cluster, leader_of, others
+from tests.node.world import Node, Outcome, RecordedAnswers, cluster, leader_of, others
 
 NONCE = b"12345678"
 
 
 def opened(node: Node) -> bytes:
     """Open a session at the leader."""
-    told = Told()
+    told = RecordedAnswers()
     batch = Batch([encode_registration(NONCE)], node.clock() + 3, told.answers.append)
     batch.kind = Kind.REGISTER
     node.pending.write(batch)
@@ -42,7 +42,7 @@ def opened(node: Node) -> bytes:
 
 def box(session: bytes, first: int, count: int = 1, low_mark: int = 1, **more: Any) -> Any:
     """Return a client's box and what it is told."""
-    told = Told()
+    told = RecordedAnswers()
     commands = [PLAIN.encode(["add", first + at]) for at in range(count)]
     payloads = session_payloads(session, first, low_mark, commands)
     sequence_range = SequenceRange(session, first, first + count, low_mark)
@@ -51,7 +51,7 @@ def box(session: bytes, first: int, count: int = 1, low_mark: int = 1, **more: A
     return batch, told
 
 
-def added(told: Told) -> list[Any]:
+def added(told: RecordedAnswers) -> list[Any]:
     """Return what the commands of the box added."""
     (outcomes,) = told.answers
     assert isinstance(outcomes, list), outcomes

@@ -13,7 +13,7 @@ MIB = 1 << 20
 
 
 class Bulky(Journal):
-    """A journal whose snapshots carry so many bytes of ballast, in pieces of half a MiB."""
+    """A journal whose snapshots carry so many bytes of ballast, in chunks of half a MiB."""
 
     ballast = 12 * MIB
 
@@ -59,7 +59,7 @@ def caught_up(world: World, node: Node, leader: Node, seconds: float = 5.0) -> N
 
 
 class Chunks:
-    """Watches chunks on the wire, and loses what it is told to."""
+    """Watches chunks on the wire, and drops the chosen ones."""
 
     def __init__(self, wire: Wire) -> None:
         self.offsets: list[int] = []

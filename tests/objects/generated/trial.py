@@ -64,7 +64,7 @@ def described(value):
 
 
 def is_kept(given, found):
-    """Tell whether a value came back equal; a value and its text may stand for each other."""
+    """Return whether a value came back equal; a value and its text may stand for each other."""
     if given == found:
         return True
     if isinstance(found, Decimal) and isinstance(given, str | float):

@@ -3,7 +3,7 @@
 An act is all that the outside did to one node at one moment: a message was heard, a clock
 reached its deadline, a write became durable, the power failed, a client asked. What the node then
 did of itself follows, and is not written down. A message that nobody hears was lost, one that is
-heard late was delayed, one heard twice was doubled, so there is no chance in a list of acts; and
+heard late was delayed, one heard twice was doubled, so nothing in a list of acts is random; and
 any part of a list is a list, of another and perhaps shorter story.
 
     4 0.31 n1 rings
@@ -11,7 +11,7 @@ any part of a list is a list, of another and perhaps shorter story.
     6 0.33 n1 hears n2 5 PreVoteResult | dice=[0.5]
 
 A line holds the act's number, its moment (seconds), who it befalls, a verb, what the verb needs,
-and, behind a bar, what chance decided within. A message is named by its sender, by the number of
+and, behind a bar, what was drawn within. A message is named by its sender, by the number of
 the act in which it left, and by its type (and its place, from 0, among those of that type).
 Moments may be too early: time never goes back, and whose clock rings is past its deadline.
 A server of which `starts` is not the first act runs from the beginning.
@@ -70,7 +70,7 @@ class Act:
     verb: str
     args: tuple[Json, ...] = ()
     notes: dict[str, Any] = Factory(dict)
-    """What chance decided within: dice, a clock's reading, how many writes were kept, ..."""
+    """What was drawn within: dice, a clock's reading, how many writes were kept, ..."""
 
     def __str__(self) -> str:
         """Return its line."""
@@ -83,8 +83,8 @@ class Act:
     @classmethod
     def parse(cls, line: str) -> Act:
         """Read a line; raise `ValueError` where it is none."""
-        told, _, notes = line.partition(" | ")
-        number, moment, actor, verb, *args = told.split()
+        head, _, notes = line.partition(" | ")
+        number, moment, actor, verb, *args = head.split()
         if verb not in VERBS:
             raise ValueError(f"{verb!r} is none of {', '.join(sorted(VERBS))}")
         noted = dict(each.split("=", 1) for each in notes.split())
@@ -104,7 +104,7 @@ class Scenario:
     acts: tuple[Act, ...] = ()
 
     def __str__(self) -> str:
-        """Return it in lines, of which the first tells what they are and the second the world."""
+        """Return it in lines, of which the first says what they are and the second the world."""
         about = f"world {_json(world_as_json(self.world))}"
         return "\n".join([HEADER, about, *map(str, self.acts), ""])
 
@@ -182,13 +182,13 @@ def world_as_json(world: Swarm) -> dict[str, Json]:
 
 
 def _differences(value: Any, calm: Any) -> dict[str, Any]:
-    told: dict[str, Any] = {}
+    values: dict[str, Any] = {}
     for name in _names(value):
         each, usual = getattr(value, name), getattr(calm, name)
         if each == usual:
             continue
-        told[name] = _differences(each, usual) if _is_record(each) else each
-    return told
+        values[name] = _differences(each, usual) if _is_record(each) else each
+    return values
 
 
 def _names(value: Any) -> list[str]:
@@ -202,16 +202,16 @@ def _is_record(value: Any) -> bool:
 
 
 def world_from_json(about: dict[str, Any]) -> Swarm:
-    """Return the world of which `world_as_json` told."""
-    told: dict[str, Any] = {
+    """Return the world that `world_as_json` described."""
+    values: dict[str, Any] = {
         name: tuple(each) if isinstance(each, list) else each for name, each in about.items()
     }
-    if "options" in told:
-        told["options"] = Options(**told["options"])
-    if "session_limits" in told:
-        told["session_limits"] = SessionLimits(**told["session_limits"])
-    told.setdefault("seed", 0)
-    return Swarm(**told)
+    if "options" in values:
+        values["options"] = Options(**values["options"])
+    if "session_limits" in values:
+        values["session_limits"] = SessionLimits(**values["session_limits"])
+    values.setdefault("seed", 0)
+    return Swarm(**values)
 
 
 def _json(value: Json) -> str:

@@ -33,7 +33,7 @@ class Changes:
     _rng: random.Random = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        """Draw the operators' own chance."""
+        """Create the operators' own rng."""
         self._rng = random.Random(f"{self.swarm.seed}/changes")
 
     def start(self) -> None:
@@ -42,7 +42,7 @@ class Changes:
         self._later()
 
     def stop(self) -> None:
-        """Ask for no more changes; the one under way goes on."""
+        """Ask for no more changes; the one in progress continues."""
         self.active = False
 
     def _later(self) -> None:
@@ -72,7 +72,7 @@ class Changes:
             self.workload.change(node, members, expected, force=force)
 
     def allows(self, node: ModelNode, members: tuple[Member, ...]) -> bool:
-        """Tell whether an operator who knows who lost a directory could ask `node` for these."""
+        """Return whether an operator who knows who lost a directory could ask `node` for these."""
         present = node.server.configuration.ids
         named = [self.nodes.get(member.id) for member in members]
         return bool(named) and all(
@@ -83,7 +83,7 @@ class Changes:
         )
 
     def _may_join(self, newcomer: ModelNode) -> bool:
-        """Tell whether a server may be named as a member.
+        """Return whether a server may be named as a member.
 
         One that lost its directory may under its old id unless a log says that it voted before
         its incarnation was known: it would believe, for a while, that it still does.
@@ -104,7 +104,7 @@ class Changes:
         rng = self._rng
         members = {member.id: member for member in node.server.configuration.members}
         useful = sorted(node.id for node in self.nodes.values() if self._may_join(node))
-        strangers = [id for id in useful if id not in members]
+        non_members = [id for id in useful if id not in members]
         gone = [node for node in self.nodes.values() if node.is_lost or node.is_shut_out]
         if any(node.id in members for node in gone):
             # What cannot come back must leave first: it counts for majorities.
@@ -123,13 +123,13 @@ class Changes:
         elif kind == "flip" and members:
             flipped = rng.choice(sorted(members))
             members[flipped] = evolve(members[flipped], voter=not members[flipped].voter)
-        if kind in ("join", "replace") and strangers:
-            newcomer = rng.choice(strangers)
+        if kind in ("join", "replace") and non_members:
+            newcomer = rng.choice(non_members)
             members[newcomer] = Member(newcomer, voter=rng.random() < 0.8)
         return tuple(members.values())
 
 
 def _is_pinned(configuration: Configuration, id: str) -> bool:
-    """Tell whether `configuration` knows the incarnation of the server `id`."""
+    """Return whether `configuration` knows the incarnation of the server `id`."""
     member = configuration.member(id)
     return member is not None and bool(member.incarnation)

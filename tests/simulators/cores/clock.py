@@ -1,4 +1,4 @@
-"""A node's own time and chance: a clock that rings, and dice that may be loaded."""
+"""A node's own clock with its timer, and its rng, which may be biased."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.simulators.cores.timeline import Timeline
 
 
 class Dice(random.Random):
-    """A server's chance, which may be told to keep to the lower end of [0, 1)."""
+    """A server's rng, which may be restricted to the lower end of [0, 1)."""
 
     spread = 1.0
 
@@ -22,7 +22,7 @@ class Dice(random.Random):
 
 @define(eq=False)
 class LocalClock:
-    """Tells local seconds, and calls `ring` when a local deadline is reached.
+    """Returns local seconds, and calls `ring` when a local deadline is reached.
 
     It starts anywhere, runs at its own rate and never goes back.
     """
@@ -39,7 +39,7 @@ class LocalClock:
     """Grows with every timer set: an older one that comes due is ignored."""
 
     def start(self, reading: float) -> None:
-        """Begin a life in which the clock shows `reading` now."""
+        """Restart the clock, so that it shows `reading` now."""
         self._offset = reading - self.timeline.now * self.rate
         self._latest = 0.0
         self.stop()

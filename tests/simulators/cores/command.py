@@ -6,7 +6,7 @@
     python -m tests.simulators.cores.simulator --choices story.txt
     python -m tests.simulators.cores.simulator --seed 17 --shrink
 
-A saved story is a list of acts (`tests.simulators.cores.acts`): it is played without chance, and
+A saved story is a list of acts (`tests.simulators.cores.acts`): it is played with no rng, and
 still says something once the code has changed. Shrinking leaves out of it what does not matter, and
 prints what remains as a test.
 """

@@ -159,13 +159,15 @@ def configurations_among(
 def with_entries(request: AppendEntries, entries: list[Entry], arrival: int) -> AppendEntries:
     """Return a request as the core hears it: summed up from the entries that came with it."""
     start = request.entries.start
-    told = Entries(start, summed_up(start, entries), configurations_among(start, entries), arrival)
+    summary = Entries(
+        start, summed_up(start, entries), configurations_among(start, entries), arrival
+    )
     # Spelled out, because this is done for every message of entries.
     return AppendEntries(
         request.term,
         request.prev_log_index,
         request.prev_log_term,
-        told,
+        summary,
         request.leader_commit,
         request.sequence,
     )
@@ -211,7 +213,7 @@ class Disk:
         return max(self.records.end - 1, covered)
 
     def holds(self, index: int, term: int) -> bool:
-        """Tell whether entry `index` of `term` is durable, or covered by the snapshot."""
+        """Return whether entry `index` of `term` is durable, or covered by the snapshot."""
         if self.snapshot and index <= self.snapshot.index:
             return True
         return self.records.term_at(index) == term

@@ -49,7 +49,7 @@ class Faults:
     ask_change: Callable[[ModelNode], object] = lambda _: None
     """Asks a node for a change of the members."""
     fired: Counter[str] = Factory(Counter)
-    """How often each kind of trouble came about: found a victim, and changed something."""
+    """How often each kind of fault occurred: found a victim, and changed something."""
     wipes_class: ClassVar[type[Wipes]] = Wipes
     _reserved_until: float = 0.0
     """Until then a script of some scenes plays: links are left as they are."""
@@ -59,7 +59,7 @@ class Faults:
     _leases: LeaseFaults = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        """Draw the faults' own chance."""
+        """Create the faults' own rng."""
         self._rng = random.Random(f"{self.swarm.seed}/faults")
         self._change_rng = random.Random(f"{self.swarm.seed}/early changes")
         rng = random.Random(f"{self.swarm.seed}/wipes")
@@ -74,7 +74,7 @@ class Faults:
         self._later()
 
     def stop(self) -> list[ModelNode]:
-        """End all trouble but the swarm's lasting one; return the nodes that are well."""
+        """End all faults but the swarm's lasting one; return the nodes that are well."""
         self.active = self.armed = False
         self.network.heal()
         lame = self._lame() if self.swarm.minority else []
@@ -193,7 +193,7 @@ class Faults:
         self.fired[kind] += 1
 
     def _strike_links(self, kind: str, leaders: list[ModelNode]) -> bool:
-        """Let links fail, unless another script plays with them; tell whether they did."""
+        """Let links fail, unless another script plays with them; return whether they did."""
         rng = self._rng
         if kind == "depose" and leaders:
             self._depose(rng.choice(leaders))
@@ -263,7 +263,7 @@ class Faults:
         self.timeline.after(self._rng.uniform(0, 4) * TICK_SECONDS, self._flap, node, times - 1)
 
     def damages_snapshot(self) -> bool:
-        """Tell whether the newest snapshot of a server that restarts cannot be read."""
+        """Return whether the newest snapshot of a server that restarts cannot be read."""
         share = self.swarm.damaged_share
         if not (self.active and share and self._rng.random() < share):
             return False

@@ -43,13 +43,13 @@ class Step:
     outputs: Outputs | None = None
 
     def __str__(self) -> str:
-        """Return a line for the step and one for each event and each telling output."""
+        """Return a line for the step and one for each event and each significant output."""
         lines = [f"{self.moment:.4f} {self.node}"]
         lines += [f"    < {event}" for event in self.events]
         if self.outputs is None:
             return "\n".join([*lines, "    > raised"])
-        told = {name: getattr(self.outputs, name) for name in OUTPUT_NAMES}
-        lines += [f"    > {name}: {value}" for name, value in told.items() if value]
+        shown = {name: getattr(self.outputs, name) for name in OUTPUT_NAMES}
+        lines += [f"    > {name}: {value}" for name, value in shown.items() if value]
         return "\n".join(lines)
 
 

@@ -1,7 +1,7 @@
 """What befalls a leader that reads by lease, where a lease that is too long would show.
 
 A lease is wrong only while its holder still leads by its own light and another is elected
-already: for a fraction of an election timeout, if all went well before. Troubles at random
+already: for a fraction of an election timeout, if all went well before. Random faults
 moments hardly ever meet in it, so these are scripts of a few scenes [RULES R9].
 """
 

@@ -40,7 +40,7 @@ class LogMonitors(Ghost):
     """I16, for worlds with sessions."""
 
     def appended(self, node: ModelNode, start: int, entries: list[Entry], fresh: bool) -> None:
-        """Check entries on their way into a log [I5].
+        """Check entries that are about to enter a log [I5].
 
         By induction: where (index, term) names one entry and one term before it, two
         logs that hold it are equal up to it.
@@ -94,7 +94,7 @@ class LogMonitors(Ghost):
             self.violated("M4", f"{node.id} changes {before} at {index}, asked {expected_index}")
 
     def synced(self, node: ModelNode, write: Write) -> None:
-        """Note what became durable: a vote is given once in a term, for ever [I2]."""
+        """Record what became durable: a vote is given once in a term, for ever [I2]."""
         self.checks += 1
         if write.truncate_from is not None and write.truncate_from < len(self.committed):
             self._kept()

@@ -1,4 +1,4 @@
-"""Runs seeds of the simulator for so many minutes, on all cores, and tells what befell them.
+"""Runs seeds of the simulator for so many minutes, on all cores, and prints what happened.
 
     python -m tests.simulators.cores.long_run --minutes 10
     tox -e simulation -- --minutes 10

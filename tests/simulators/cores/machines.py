@@ -2,7 +2,7 @@
 
 In worlds without sessions a number is machine enough, and cheap. In the others the entries
 become the records that they would be on a disk, and `raft.replica` applies them to a machine
-that counts: were a command executed twice, its count and its result would tell.
+that counts: were a command executed twice, its count and its result would show it.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Machine(Protocol):
         """Start from a snapshot, or from nothing; what was there before is gone."""
 
     def apply(self, start: int, entries: list[Entry]) -> None:
-        """Apply the entries from `start` on, and tell the monitors and the clients."""
+        """Apply the entries from `start` on, and notify the monitors and the clients."""
 
     def view(self) -> Callable[[], Chunks]:
         """Return what gives the content of a snapshot of this moment, later."""
@@ -101,7 +101,7 @@ class CountingMachine:
     """
 
     executed: Callable[[int, int], object]
-    """Told (operation, index) of each command of a session."""
+    """Called with (operation, index) of each command of a session."""
     count: int = 0
     digest: int = 0
 

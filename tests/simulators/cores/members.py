@@ -1,4 +1,4 @@
-"""What a change of the members must keep, judged without the core's own arithmetic.
+"""What a change of the members must keep, checked without the core's own arithmetic.
 
 A monitor that asked `Configuration` what a majority is would believe a core that is wrong
 about it. Here a quorum is spelled out once more.
@@ -27,12 +27,12 @@ def halves_of(configuration: Configuration) -> Halves:
 
 
 def votes(configuration: Configuration, server: str) -> bool:
-    """Tell whether `server` is a voter of either half."""
+    """Return whether `server` is a voter of either half."""
     return any(server in half for half in halves_of(configuration))
 
 
 def is_quorum(configuration: Configuration, servers: Iterable[str]) -> bool:
-    """Tell whether `servers` hold a majority of every half; learners count for nothing."""
+    """Return whether `servers` hold a majority of every half; learners count for nothing."""
     return _is_quorum(halves_of(configuration), frozenset(servers))
 
 
@@ -41,7 +41,7 @@ def _is_quorum(halves: Halves, servers: frozenset[str]) -> bool:
 
 
 def quorums_meet(one: Configuration, other: Configuration) -> bool:
-    """Tell whether any quorum of `one` and any of `other` have a server in common [I14]."""
+    """Return whether any quorum of `one` and any of `other` have a server in common [I14]."""
     return _quorums_meet(halves_of(one), halves_of(other))
 
 

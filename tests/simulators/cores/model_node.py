@@ -93,13 +93,13 @@ class ModelNode:
     snapshots: Snapshots = field(init=False)
 
     up: bool = False
-    lives: int = 1
+    starts: int = 1
     """How many directories this server has had: each is another incarnation."""
     lost_disks: list[Disk] = Factory(list)
     is_lost: bool = False
     """Whether it came back empty under its old incarnation, which makes it useless."""
     epoch: int = 0
-    """Grows with every crash: what belongs to an earlier life is ignored."""
+    """Grows with every crash: what belongs to an earlier start is ignored."""
     server: Server = field(init=False)
     records: Records = field(factory=Records)
     """The log with its payloads, saved or not."""
@@ -134,7 +134,7 @@ class ModelNode:
     _saving: bool = False
 
     def __attrs_post_init__(self) -> None:
-        """Draw this node's own chance and clock."""
+        """Create this node's own rng and clock."""
         self.rng = random.Random(f"{self.swarm.seed}/{self.id}")
         self.save_seconds = self.swarm.save_seconds
         self._spread = self.swarm.timeout_spread
@@ -148,7 +148,7 @@ class ModelNode:
         self.snapshots = Snapshots(self)
         self.machine = SessionMachine(self) if self.swarm.session_clients else DigestMachine(self)
 
-    # Life
+    # Starts and crashes
 
     def start(self) -> None:
         """Recover from the disk and begin to serve; bootstrap where that is this node's part."""
@@ -209,10 +209,10 @@ class ModelNode:
         self.role = Role.FOLLOWER
         self.workload.crashed(self.id)
 
-    # What chance decides of a life.
+    # The random choices of one start.
 
     def _finds_damage(self) -> bool:
-        """Tell whether the newest snapshot cannot be read when this server starts."""
+        """Return whether the newest snapshot cannot be read when this server starts."""
         return self.faults.damages_snapshot()
 
     def _reading(self) -> float:
@@ -220,7 +220,7 @@ class ModelNode:
         return self.rng.uniform(0.0, 1000.0)
 
     def _new_dice(self) -> Dice:
-        """Return the chance of a life."""
+        """Return the rng of one start."""
         return Dice(self.rng.random())
 
     def _kept(self) -> int:
@@ -235,13 +235,13 @@ class ModelNode:
         """Have an empty directory from the next start on."""
         self.lost_disks.append(self.disk)
         self.disk = Disk()
-        self.lives += new_incarnation
+        self.starts += new_incarnation
         self.is_lost = not new_incarnation
 
     @property
     def incarnation(self) -> str:
         """The name of the directory."""
-        return f"{self.id}/{self.lives}"
+        return f"{self.id}/{self.starts}"
 
     @property
     def is_paused(self) -> bool:
@@ -254,7 +254,7 @@ class ModelNode:
         return any(other.refuses(self) for other in self.monitors.nodes.values())
 
     def refuses(self, other: ModelNode) -> bool:
-        """Tell whether this server knows `other` by another incarnation than it has [M7, M9]."""
+        """Return whether this server knows `other` by another incarnation than it has [M7, M9]."""
         member = self.server.configuration.member(other.id)
         return member is not None and member.incarnation not in ("", other.incarnation)
 
@@ -305,7 +305,7 @@ class ModelNode:
             return
         if self.swarm.wipes:
             other = self.monitors.nodes[sender]
-            # They greet each other first: a connection needs both.
+            # They exchange handshakes first: a connection needs both.
             if self.refuses(other) or other.refuses(self):
                 return
         if type(message) is AppendEntries and isinstance(attachment, list):

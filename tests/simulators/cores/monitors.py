@@ -5,50 +5,50 @@ after every step, in constant time: what holds for all entries is carried forwar
 entry to entry. `Monitors.check_all` walks whole logs, now and then and at the end, so
 that a flaw of the incremental checks would be seen too.
 
-The promises, with a planted bug that breaks each:
+The promises, with an injected bug that breaks each:
 
-I1      One leader a term. Planted: votes are counted by number.
-I2      One vote a term, durable before it shows. Planted: a vote leaves before it is saved.
-I3      Terms never fall. Planted: a term is forgotten.
-I4      A leader only appends. Planted: none: the core has no way to write it in one line.
-I5      Equal (index, term), equal logs. Planted: the previous term is not checked.
-I6      Who is elected has all that is committed. Planted: a longer log is up to date.
-I7      All apply the committed entry. Planted: the previous term is not checked.
-I8      Commits by a quorum's durable entries of the own term. Planted: an older term's entry
+I1      One leader a term. Bug: votes are counted by number.
+I2      One vote a term, durable before it shows. Bug: a vote leaves before it is saved.
+I3      Terms never fall. Bug: a term is forgotten.
+I4      A leader only appends. Bug: none: the core has no way to write it in one line.
+I5      Equal (index, term), equal logs. Bug: the previous term is not checked.
+I6      Who is elected has all that is committed. Bug: a longer log is up to date.
+I7      All apply the committed entry. Bug: the previous term is not checked.
+I8      Commits by a quorum's durable entries of the own term. Bug: an older term's entry
         commits by counting.
-I9      A quorum keeps what is committed. Planted: a new term drops what is not known as
+I9      A quorum keeps what is committed. Bug: a new term drops what is not known as
         committed.
-I10     A match stands for durable, equal entries. Planted: what was received counts as saved.
-I11     Acknowledged is durable. Planted: entries are acknowledged before they are saved.
-I12     Snapshot, applied, committed, last in order. Planted: entries are applied before they are
+I10     A match stands for durable, equal entries. Bug: what was received counts as saved.
+I11     Acknowledged is durable. Bug: entries are acknowledged before they are saved.
+I12     Snapshot, applied, committed, last in order. Bug: entries are applied before they are
         saved.
-I13     A follower commits what it verified. Planted: a follower commits what it did not verify.
-I14     One change at a time, quorums meet. Planted: members change before the term commits.
-I15     Only voters vote and lead. Planted: learners count as voters.
-I16     A session's command counts once. Planted: copies are looked for at propose only.
-I17     "not done" is never done. Planted: a lost session is opened again.
-I18     Answers agree with real time. Planted: a read is confirmed without a round.
-I19     No client's reads go back. Planted: an answer sent before the read confirms it.
-I20     Equal index, equal state. Planted: sessions expire by the local clock.
-I21     The window of a follower is bounded. Planted: the window has no end.
-I22     One answer to each request. Planted: reads are forgotten with the role.
-I23     A seed tells one story. Planted: none.
-M4      A change follows the one it names. Planted: a change follows any configuration.
-N1, N6  Logs are dropped behind durable snapshots, kept where they agree. Planted: the previous
+I13     A follower commits what it verified. Bug: a follower commits what it did not verify.
+I14     One change at a time, quorums meet. Bug: members change before the term commits.
+I15     Only voters vote and lead. Bug: learners count as voters.
+I16     A session's command counts once. Bug: copies are looked for at propose only.
+I17     "not done" is never done. Bug: a lost session is opened again.
+I18     Answers agree with real time. Bug: a read is confirmed without a round.
+I19     No client's reads go back. Bug: an answer sent before the read confirms it.
+I20     Equal index, equal state. Bug: sessions expire by the local clock.
+I21     The window of a follower is bounded. Bug: the window has no end.
+I22     One answer to each request. Bug: reads are forgotten with the role.
+I23     A seed gives one result. Bug: none.
+M4      A change follows the one it names. Bug: a change follows any configuration.
+N1, N6  Logs are dropped behind durable snapshots, kept where they agree. Bug: the previous
         term is not checked (N6).
-S3      Between two entries no more cluster time passes than real time. Planted: a leader that was
+S3      Between two entries no more cluster time passes than real time. Bug: a leader that was
         cut off leads again from its own time.
-R9      No lease outlives its leader's time. Planted: a lease counts from the answer.
-L1      A leader within 12 T after healing. Planted: a refused pre-vote hides the newer term.
-L2      Service within 4 T more. Planted: a lost message is never sent again.
-L3      All logs converge. Planted: a lost message is never sent again.
-L4      Nobody replaces a leader that serves, not during slow calls either. Planted: a leader
+R9      No lease outlives its leader's time. Bug: a lease counts from the answer.
+L1      A leader within 12 T after healing. Bug: a refused pre-vote hides the newer term.
+L2      Service within 4 T more. Bug: a lost message is never sent again.
+L3      All logs converge. Bug: a lost message is never sent again.
+L4      Nobody replaces a leader that serves, not during slow calls either. Bug: a leader
         resigns after a while; a busy follower counts as dead.
-L5      A lame minority changes none of this; nobody well is quarantined. Planted: a follower
+L5      A lame minority changes none of this; nobody well is quarantined. Bug: a follower
         always truncates.
-L6      A change ends. Planted: a newcomer is waited for without an end.
+L6      A change ends. Bug: a newcomer is waited for without an end.
 U1      Each command is applied by the version in force at its entry; a version begins once all
-        members can it, and then soon. Planted: a version begins before all members can.
+        members can it, and then soon. Bug: a version begins before all members can.
 """
 
 from __future__ import annotations
@@ -91,7 +91,7 @@ class Monitors(LogMonitors):
     """All watchers: called by each node before and after its steps."""
 
     def stepping(self, node: ModelNode, events: list[Event]) -> None:
-        """Note that a core is about to be handed `events`."""
+        """Record that a core is about to be handed `events`."""
         self._steps.append((node.timeline.now, node.id, events, None))
         records = node.records
         self._end = records.first + len(records.entries)
@@ -140,8 +140,8 @@ class Monitors(LogMonitors):
         last = server.log.last_index
         self.digest = hash((self.digest, now, term, commit, last, outputs.apply_end))
         if self.sha is not None:
-            told = _SETS.sub(_in_order, repr((now, node.id, outputs)))
-            self.sha.update(told.encode())
+            text = _SETS.sub(_in_order, repr((now, node.id, outputs)))
+            self.sha.update(text.encode())
 
     def _answered(
         self, node: ModelNode, events: list[Event], outputs: Outputs, is_over: bool
@@ -166,9 +166,9 @@ class Monitors(LogMonitors):
         reads |= fresh - answered
 
     def _should_be_well(self, leader: ModelNode, peer: str) -> bool:
-        """Tell whether a member lost nothing.
+        """Return whether a member lost nothing.
 
-        Who is on its way out may have been wiped; so may one that another leader has removed.
+        A departing node may have been wiped; so may one that another leader has removed.
         """
         member, node = leader.server.configuration.member(peer), self.nodes[peer]
         return member is not None and not node.is_lost and not leader.refuses(node)
@@ -210,8 +210,8 @@ class Monitors(LogMonitors):
             other.id
             for other in self.nodes.values()
             if any(
-                self.votes.get((f"{other.id}/{life}", term)) == node.id
-                for life in range(1, other.lives + 1)
+                self.votes.get((f"{other.id}/{start_number}", term)) == node.id
+                for start_number in range(1, other.starts + 1)
             )
         ]
         if not is_quorum(configuration, voters):
@@ -261,10 +261,10 @@ class Monitors(LogMonitors):
         return index
 
     def _is_excused(self, leader: ModelNode, follower: ModelNode, index: int) -> bool:
-        """Tell whether a follower that lost its directory may lack what it once had.
+        """Return whether a follower that lost its directory may lack what it once had.
 
         It may where it is no member any more, or shut out; and where no message asks for `index`
-        because it is committed and a snapshot is on its way.
+        because it is committed and a snapshot is in flight.
         """
         if not follower.lost_disks:
             return False
@@ -273,7 +273,7 @@ class Monitors(LogMonitors):
         return not is_member or leader.refuses(follower) or compacted
 
     def lost(self, node: ModelNode) -> None:
-        """Note which answers to the present leaders can only be of the directory just lost.
+        """Record which answers to the present leaders can only be of the directory just lost.
 
         Nothing reaches the server before it begins anew, so whoever is empty answers none of
         the messages that were sent until now; such answers may wait at the leader already.

@@ -41,7 +41,7 @@ class Network(Links):
     dropped: int = 0
     _rng: random.Random = field(init=False)
     _resets: dict[Link, int] = Factory(dict)
-    """How often the connection of a link was reset: what was on its way then is lost."""
+    """How often the connection of a link was reset: what was in flight then is lost."""
     _museum: deque[Packet] = field(factory=lambda: deque(maxlen=MUSEUM_SIZE))
     """Old messages, which may come back."""
     _votes: deque[Packet] = field(factory=lambda: deque(maxlen=MUSEUM_SIZE))
@@ -51,13 +51,13 @@ class Network(Links):
     _delay: tuple[float, float] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        """Start with the swarm's troubles."""
+        """Start with the swarm's faults."""
         self._rng = random.Random(f"{self.swarm.seed}/network")
         self._loss, self._duplicate = self.swarm.loss, self.swarm.duplicate
         self._delay, self.in_order = self.swarm.delay_seconds, self.swarm.in_order
 
     def send(self, sender: str, receiver: str, message: Message, attachment: object) -> None:
-        """Put a message on its way, or lose it."""
+        """Send a message, or lose it."""
         rng = self._rng
         link = (sender, receiver)
         if link in self.cut:
@@ -95,7 +95,7 @@ class Network(Links):
         self.timeline.after(delay, self.listeners[sender].unreachable, receiver)
 
     def reset(self, one: str, other: str) -> None:
-        """Break the connections between two nodes: both hear of it, what was under way is lost."""
+        """Break the connections between two nodes: both hear of it, what was in flight is lost."""
         for sender, receiver in ((one, other), (other, one)):
             self._resets[sender, receiver] = self._resets.get((sender, receiver), 0) + 1
             self._tell_unreachable(sender, receiver)
@@ -106,7 +106,7 @@ class Network(Links):
         return bool(self._museum)
 
     def forget(self, node: str) -> None:
-        """Lose all that is on its way from or to `node`, and what could be replayed of it."""
+        """Lose all that is in flight from or to `node`, and what could be replayed of it."""
         for other in self.listeners:
             for link in ((node, other), (other, node)):
                 self._resets[link] = self._resets.get(link, 0) + 1
@@ -132,7 +132,7 @@ class Network(Links):
     def heal(self) -> None:
         """Open all links and lose, delay and repeat nothing from now on.
 
-        What is under way still arrives, as late as it was meant to.
+        What is in flight still arrives, as late as it was meant to.
         """
         self.open()
         self._museum.clear()

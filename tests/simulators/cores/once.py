@@ -28,7 +28,7 @@ class Once:
     outcomes: dict[int, Result] = Factory(dict)
     """What came of the entry at an index, on the first server that applied it."""
     forbidden: set[int] = Factory(set)
-    """Operations whose client was told that they definitely did nothing."""
+    """Operations whose client learnt that they definitely did nothing."""
     copies: int = 0
     """Entries that were answered from what a session remembers."""
 
@@ -60,7 +60,7 @@ class Once:
         self.copies += at != index
 
     def forbid(self, operation: int) -> None:
-        """Its client was told that its only copy did nothing [I17]."""
+        """Its client learnt that its only copy did nothing [I17]."""
         if operation in self.executions:
             self.violated("I17", f"operation {operation} was executed, and is denied")
         self.forbidden.add(operation)

@@ -1,4 +1,4 @@
-"""A past for the nodes: unequal logs and terms, as years of trouble may leave them.
+"""A past for the nodes: unequal logs and terms, as years of faults may leave them.
 
 Liveness is hardest where who has the newest term has the shortest log: each refuses the
 other, for ever if a refusal does not say why. Chaos alone rarely leads there.

@@ -1,4 +1,4 @@
-"""Plays a list of acts: no chance, no timers, and nothing but what the list says.
+"""Plays a list of acts: no randomness, no timers, and nothing but what the list says.
 
 What a node sends waits until an act lets somebody hear it; what it writes, until an act makes it
 durable; its clock rings when an act says so. An act that has become impossible, because what it
@@ -146,7 +146,7 @@ class PlayedNetwork(Network):
             stage.leaves(sender, receiver, message, attachment)
 
     def forget(self, node: str) -> None:
-        """Lose what is on its way from or to `node`."""
+        """Lose what is in flight from or to `node`."""
         cast(Stage, self.timeline).forget(node)
         super().forget(node)
 
@@ -164,7 +164,7 @@ class PlayedFaults(Faults):
 
 
 class PlayedClients(SessionClients):
-    """Clients with sessions, without chance."""
+    """Clients with sessions, without randomness."""
 
     def _late_seconds(self) -> float:
         return float(cast(Stage, self.workload.timeline).act.notes.get("late", 0.0))
@@ -248,7 +248,7 @@ class Player(Simulation):
             if node.up:
                 cast(PlayedNode, node).goes_on()
 
-    # Deeds: each tells whether it was possible.
+    # Deeds: each returns whether it was possible.
 
     def _starts(self, act: Act) -> bool:
         node = self.nodes.get(act.actor)
@@ -357,9 +357,9 @@ class Player(Simulation):
         return True
 
     def _pins(self, node: ModelNode, act: Act) -> bool:
-        told = [str(each).partition("=") for each in act.args]
+        parts = [str(each).partition("=") for each in act.args]
         true = {other.id: other.incarnation for other in self.nodes.values()}
-        known = tuple((id, name) for id, _, name in told if true.get(id) == name)
+        known = tuple((id, name) for id, _, name in parts if true.get(id) == name)
         if known:
             self.workload.pin(node, known)
         return bool(known)

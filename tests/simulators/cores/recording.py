@@ -1,6 +1,6 @@
-"""Writes a run down as it happens: each act, with what chance decided within it.
+"""Writes a run down as it happens: each act, with what was drawn within it.
 
-The parts of the simulator are as they are; their children here note what the outside does to them
+The parts of the simulator are as they are; their children here record what the outside does to them
 before it is done. What nodes do of themselves is no act, so an act within another is not written.
 """
 
@@ -61,7 +61,7 @@ class Recorder(Timeline):
             self.current = None
 
     def note(self, name: str, value: Json) -> None:
-        """Write down what chance decided in the present act."""
+        """Write down what was drawn in the present act."""
         if self.current is not None:
             self.current.notes[name] = value
 
@@ -129,7 +129,7 @@ class RecordedDice(Dice):
 
 
 class RecordedNode(ModelNode):
-    """A node whose life is written down."""
+    """A node whose actions are recorded."""
 
     @property
     def recorder(self) -> Recorder:
@@ -304,15 +304,15 @@ class RecordedWorkload(Workload):
         return cast(Recorder, self.timeline)
 
     def somebody(self) -> ModelNode | None:
-        """Return a node that is up; it is noted whom a client with a session asked."""
+        """Return a node that is up; it is recorded whom a client with a session asked."""
         found = super().somebody()
         self.recorder.note("at", found.id if found else None)
         return found
 
     def pin(self, node: ModelNode, incarnations: tuple[tuple[str, str], ...]) -> None:
         """Let `node` hear of incarnations."""
-        told: list[Json] = [f"{id}={incarnation}" for id, incarnation in incarnations]
-        with self.recorder.act(node.id, "pins", *told):
+        parts: list[Json] = [f"{id}={incarnation}" for id, incarnation in incarnations]
+        with self.recorder.act(node.id, "pins", *parts):
             super().pin(node, incarnations)
 
     def transfer(self, node: ModelNode, target: str | None) -> None:
@@ -369,7 +369,7 @@ class RecordedSimulation(Simulation):
         return Scenario(self.swarm, tuple(cast(Recorder, self.timeline).acts))
 
     def _heal(self) -> None:
-        # An act of its own, within which nothing else is one: it marks where the trouble ends.
+        # An act of its own, within which nothing else is one: it marks where the faults end.
         with cast(Recorder, self.timeline).act("world", "heals"):
             pass
         super()._heal()

@@ -26,7 +26,7 @@ _CALM = {attribute.name: attribute.default for attribute in fields(Swarm)}
 
 @define(eq=False)
 class Reduction:
-    """A failing scenario on its way to the smallest one."""
+    """A failing scenario that is being reduced."""
 
     scenario: Scenario
     original: Failure
@@ -85,12 +85,12 @@ class Reduction:
             self._fold("syncs")
         self._calm_the_world()
         self._lower()
-        self._forget_chance()
+        self._drop_random_choices()
         self.scenario = self.scenario.renumbered()
         return self.scenario
 
     def _begin(self) -> bool:
-        """Play it as it is, or only until it was healed; tell whether it fails as it should."""
+        """Play it as it is, or only until it was healed; return whether it fails as it should."""
         acts = self.scenario.acts
         marks = [place for place, act in enumerate(acts) if act.verb == "heals"]
         if marks and self.original.rule.startswith("L"):
@@ -147,7 +147,7 @@ class Reduction:
             size = size * 3 // 4
 
     def _loosen(self) -> None:
-        """Do without what ends a leadership, or hinders one: fewer messages tell the same."""
+        """Do without what ends a leadership, or hinders one: fewer messages show the same."""
         for name in ("check_quorum", "pre_vote"):
             self._with_option(name, False)
 
@@ -245,8 +245,8 @@ class Reduction:
         acts = [change(act) if act.number == number else act for act in self.scenario.acts]
         return tuple(acts) != self.scenario.acts and self._with_acts(acts)
 
-    def _forget_chance(self) -> None:
-        """Leave out what chance decided, where nothing depends on it."""
+    def _drop_random_choices(self) -> None:
+        """Leave out what was drawn, where nothing depends on it."""
         for name in ("dice", "reading", "rate", "late", "damaged", "syncs", "turns"):
             noted = [act for act in self.scenario.acts if name in act.notes]
             if noted and self._with_acts(_without(act, name) for act in self.scenario.acts):
@@ -308,8 +308,8 @@ def as_test(reduction: Reduction, seed: int) -> str:
     reason = " ".join(failure.reason.split())
     name = re.sub(r"\W", "_", failure.rule.lower())
     story = textwrap.indent(str(reduction.scenario), "        ").rstrip()
-    told = textwrap.wrap(f"{failure.rule}: {reason} (seed {seed}).", 90)
-    docstring = "\n    ".join(each.replace("\\", "/").replace('"', "'") for each in told)
+    wrapped = textwrap.wrap(f"{failure.rule}: {reason} (seed {seed}).", 90)
+    docstring = "\n    ".join(each.replace("\\", "/").replace('"', "'") for each in wrapped)
     return f'''from tests.simulators.cores.playing import play
 
 

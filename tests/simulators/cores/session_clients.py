@@ -1,6 +1,6 @@
 """Clients that keep sessions: they number their commands and send each until it is answered.
 
-A command goes to whichever node they like, again while the first copy is under way, and once
+A command goes to whichever node they like, again while the first copy is in flight, and once
 more long after it was answered, as a slow network would bring it. Whatever comes of that, each
 is executed once [RULES S1-S9].
 """
@@ -59,7 +59,7 @@ class Operation:
 
 @define(eq=False)
 class Attempt:
-    """One request: an entry of one kind, or consecutive commands, on its way to one node."""
+    """One request: an entry of one kind, or consecutive commands, in flight to one node."""
 
     client: SessionClient
     kind: Kind
@@ -116,7 +116,7 @@ class SessionClients:
     """For each node: index to (term, attempt, place in it)."""
 
     def __attrs_post_init__(self) -> None:
-        """Draw the clients' own chance."""
+        """Create the clients' own rng."""
         swarm = self.workload.swarm
         self._rng = random.Random(f"{swarm.seed}/session clients")
         self.clients = [SessionClient() for _ in range(swarm.session_clients)]
@@ -131,7 +131,7 @@ class SessionClients:
             self._later(self._asking)
 
     def stop(self) -> None:
-        """Ask no more; what is under way is still answered."""
+        """Ask no more; what is in flight is still answered."""
         self._asking += 1
         self._active = False
 
@@ -153,9 +153,9 @@ class SessionClients:
             return
         match self._rng.choices(ACTIONS, WEIGHTS)[0]:
             case "send":
-                room = self.workload.swarm.session_window
-                room -= client.next_sequence - client.low_mark
-                count = min(room, self._rng.choice((1, 1, 2, 3)))
+                capacity = self.workload.swarm.session_window
+                capacity -= client.next_sequence - client.low_mark
+                count = min(capacity, self._rng.choice((1, 1, 2, 3)))
                 refused = [self._rng.random() < REFUSED_RATE for _ in range(count)]
                 self.send(client, refused)
             case "again":
@@ -192,7 +192,7 @@ class SessionClients:
         self._ask(Attempt(client, Kind.KEEP_ALIVE, client.session))
 
     def close(self, client: SessionClient) -> None:
-        """Give the session up, and with it what is under way: nothing more is learnt of that."""
+        """Give the session up, and with it what is in flight: nothing more is learnt of that."""
         self._ask(Attempt(client, Kind.CLOSE_SESSION, client.session))
         client.forget()
 
@@ -298,7 +298,7 @@ class SessionClients:
             each.copies -= 1
 
     def applied(self, node: ModelNode, index: int, entry: Entry, outcome: Result) -> None:
-        """Tell the client that waits for `index` at this node, if one does."""
+        """Notify the client that waits for `index` at this node, if one does."""
         pending = self._pending.get(node.id)
         waiting = pending.pop(index, None) if pending else None
         if waiting is None:

@@ -4,7 +4,7 @@ A run has four phases: *chaos*, in which everything that the seed drew goes wron
 clients ask; *healing*, after which a leader must be known to all within 12 election
 timeouts (L1) and a fresh write and read be answered within 4 more (L2); a *steady*
 time without any change of leader (L4); and *convergence* of all logs (L3). Where members
-change, a change under way must end before that, one way or another (L6), and "all" are the
+change, a change in progress must end before that, one way or another (L6), and "all" are the
 members that it leaves. Monitors watch every step of every phase.
 
 Replay a seed with `python -m tests.simulators.cores.simulator --seed N`; add `--transcript 40`
@@ -69,7 +69,7 @@ class Failure(Exception):
 
     @property
     def kind(self) -> str:
-        """The rule, and where the core raised, the error's class: what tells failures apart."""
+        """The rule, and where the core raised, the error's class: what distinguishes failures."""
         return f"raised {self.reason.partition(':')[0]}" if self.rule == "raised" else self.rule
 
     def transcript(self, last: int) -> str:
@@ -101,7 +101,7 @@ class Report:
     session_copies: int
     """Entries, on all servers, that were answered from what a session remembers."""
     sessions_expired: int
-    """How often a client was told that its session is gone."""
+    """How often a client learnt that its session is gone."""
     leased_reads: int
     """Reads that were confirmed by a lease, at once."""
     virtual_seconds: float
@@ -283,7 +283,7 @@ class Simulation:
         return leader
 
     def _await_members(self, leader: ModelNode) -> ModelNode:
-        """L6: a change under way ends, and one asked for then: at its target, or where it began."""
+        """L6: a running change ends, and one asked for then: at its target, or where it began."""
         if not self.swarm.change_seconds:
             return leader
         # The guard against a majority that is silent needs to have listened for a while, and until

@@ -89,7 +89,7 @@ class Swarm:
     duplicate: float = 0.0
     in_order: bool = False
     short_ways: bool = False
-    """Whether ordinary events take the short way, while a copy takes the general one."""
+    """Whether ordinary events take the fast path, while a copy takes the general one."""
     suspects: bool = False
     """Whether a node takes a peer for down after a crash, and wrongly after any lost connection."""
     turn_seconds: float = 0.0
@@ -209,12 +209,12 @@ def _options(rng: random.Random) -> Options:
 def _with_changes(world: Swarm) -> Swarm:
     """Let the members of half of the worlds change, among at most seven servers."""
     rng = random.Random(f"{world.seed}/members")
-    room = MOST_SERVERS - world.voters - world.learners
+    capacity = MOST_SERVERS - world.voters - world.learners
     if world.aged or rng.random() < 0.5:
         return world
     return evolve(
         world,
-        spares=rng.randint(min(1, room), min(3, room)) if room > 0 else 0,
+        spares=rng.randint(min(1, capacity), min(3, capacity)) if capacity > 0 else 0,
         change_seconds=rng.choice((1, 3, 8)) * TIMEOUT_SECONDS,
         options=evolve(
             world.options, join_timeout_seconds=rng.choice((2, 5, 20)) * TIMEOUT_SECONDS

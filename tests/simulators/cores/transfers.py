@@ -1,4 +1,4 @@
-"""Snapshots on their way from one model node to others."""
+"""Snapshots in flight from one model node to others."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.simulators.cores.swarm import TIMEOUT_SECONDS
 if TYPE_CHECKING:
     from tests.simulators.cores.model_node import ModelNode
 
-PATIENCE_SECONDS = 2 * TIMEOUT_SECONDS
+WAIT_SECONDS = 2 * TIMEOUT_SECONDS
 """How long a transfer may take before the sender gives it up."""
 LAST_CHUNK_SECONDS = TIMEOUT_SECONDS / 2
 """At most so long after the first chunk the last one leaves."""
@@ -28,12 +28,12 @@ class Transfers:
 
     node: ModelNode
     rng: random.Random
-    _under_way: dict[str, tuple[int, int]] = Factory(dict)
-    """(sequence, index) of the newest snapshot on its way to a peer."""
+    _in_flight: dict[str, tuple[int, int]] = Factory(dict)
+    """(sequence, index) of the newest snapshot in flight to a peer."""
 
     def clear(self) -> None:
         """Forget them all, as a crash does."""
-        self._under_way.clear()
+        self._in_flight.clear()
 
     def begin(self, start: StartSnapshot) -> None:
         """Send the newest saved snapshot: one chunk that counts as contact, then the last."""
@@ -49,12 +49,12 @@ class Transfers:
             snapshot.configuration_index,
             start.sequence,
         )
-        self._under_way[start.peer] = (start.sequence, snapshot.index)
+        self._in_flight[start.peer] = (start.sequence, snapshot.index)
         node.network.send(node.id, start.peer, chunk, None)
         last = evolve(chunk, done=True)
         delay = self.rng.uniform(0.0, LAST_CHUNK_SECONDS)
         node.timeline.after(delay, self._send_last, node.epoch, start.peer, last, snapshot)
-        node.timeline.after(PATIENCE_SECONDS, self._give_up, node.epoch, start.peer, start.sequence)
+        node.timeline.after(WAIT_SECONDS, self._give_up, node.epoch, start.peer, start.sequence)
 
     def _send_last(
         self, epoch: int, peer: str, last: InstallSnapshot, snapshot: StoredSnapshot
@@ -67,8 +67,8 @@ class Transfers:
             self.end(peer, sequence, ok=False)
 
     def end(self, peer: str, sequence: int, *, ok: bool) -> None:
-        """Tell the core that the transfer of that number ended, if it is still under way."""
-        transfer = self._under_way.get(peer)
+        """Notify the core that the transfer of that number ended, if it is still in flight."""
+        transfer = self._in_flight.get(peer)
         if transfer and transfer[0] == sequence:
-            del self._under_way[peer]
+            del self._in_flight[peer]
             self.node.hand(SnapshotSent(peer, transfer[1], ok))

@@ -41,7 +41,7 @@ class Wipes:
         """Return whom `kind` (wipe, lose) may befall: nobody where that would be too much.
 
         All must know who is who: before its incarnation is pinned in every log, a server
-        that was wiped cannot be told from itself, and votes are lost with its directory.
+        that was wiped cannot be distinguished from itself, and votes are lost with its directory.
         """
         if not self.monitors.configurations:
             return []
@@ -73,7 +73,7 @@ class Wipes:
         return possible
 
     def _is_behind(self, node: ModelNode, index: int) -> bool:
-        """Tell whether a server with a log lacks the last configuration, or has a later one."""
+        """Return whether a server with a log lacks the last configuration, or has a later one."""
         if node.disk.is_empty and not node.up:
             return False
         latest = node.server.log.configuration_index

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from tests.simulators.cores.model_node import ModelNode
     from tests.simulators.cores.monitors import Monitors
 
-PATIENCE_SECONDS = 4 * TIMEOUT_SECONDS
+WAIT_SECONDS = 4 * TIMEOUT_SECONDS
 """When a client stops waiting for a read."""
 PIN_RATE = 0.05
 """How often a node hears a member's incarnation: a change of configuration but for members."""
@@ -81,7 +81,7 @@ class Workload:
     """For each node: index to (term, request) of the writes it accepted."""
 
     def __attrs_post_init__(self) -> None:
-        """Draw the clients' own chance."""
+        """Create the clients' own rng."""
         self._rng = random.Random(f"{self.swarm.seed}/workload")
         self._lease_rng = random.Random(f"{self.swarm.seed}/lease reads")
         self._mean_seconds, self._mix = self.swarm.request_seconds, self.swarm.mix
@@ -96,7 +96,7 @@ class Workload:
         self.clients.start()
 
     def stop(self) -> None:
-        """Ask no more; what is under way is still answered."""
+        """Ask no more; what is in flight is still answered."""
         self._asking += 1
         self.clients.stop()
 
@@ -155,7 +155,7 @@ class Workload:
         The size of each is drawn where none is given.
         """
         size = size_bytes or self._rng.randint(40, 120)
-        number = self._note(Request(node.id, self.floor, count, size))
+        number = self._register(Request(node.id, self.floor, count, size))
         node.propose(number, count, size * count)
         return number
 
@@ -164,12 +164,12 @@ class Workload:
 
         Whether it may be answered by a lease is drawn where nothing is said.
         """
-        number = self._note(Request(node.id, self.floor))
+        number = self._register(Request(node.id, self.floor))
         if lease is None:
             share = self.swarm.lease_share
             lease = bool(share) and self._lease_rng.random() < share
         node.read(number, lease=lease)
-        self.timeline.after(PATIENCE_SECONDS, self._give_up, number, node.epoch)
+        self.timeline.after(WAIT_SECONDS, self._give_up, number, node.epoch)
         return number
 
     def change(
@@ -181,11 +181,11 @@ class Workload:
         force: bool = False,
     ) -> int:
         """Ask `node` to make `members` the cluster; return the request's number."""
-        number = self._note(Request(node.id, self.floor, expected_index=expected_index))
+        number = self._register(Request(node.id, self.floor, expected_index=expected_index))
         node.hand(ChangeConfiguration(number, members, expected_index, force))
         return number
 
-    def _note(self, request: Request) -> int:
+    def _register(self, request: Request) -> int:
         number = len(self.requests) + 1
         self.requests[number] = request
         return number
@@ -245,7 +245,7 @@ class Workload:
                 node.waiting_reads.append(read)
 
     def _end(self, node: ModelNode, number: int, outcome: str) -> bool:
-        """Note the one answer to a request; False where nobody waits for it."""
+        """Record the one answer to a request; False where nobody waits for it."""
         request = self.requests[number]
         if request.node != node.id or request.outcome not in ("", "unknown"):
             self.monitors.violated("I22", f"{node.id} answers {number} {outcome}: {request}")

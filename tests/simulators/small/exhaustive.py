@@ -3,7 +3,7 @@
 A `Model` says how small: how many servers, terms, commands, crashes, messages that arrive twice,
 and so on. `explore` then visits every state that any order of events can lead to, and holds each
 step against the promises of the protocol. Where one is broken, the way there is among the
-shortest, and is told as a story.
+shortest, and is printed step by step.
 
 The network is a set: a message may arrive at any later moment or never, in any order. Time passes
 on each server by itself, from deadline to deadline. A disk is quick, or, as often as the model
@@ -44,7 +44,7 @@ def explore(model: Model, seconds: float | None = None, states: int | None = Non
 def main(minutes: float, name: str | None, states: int) -> None:
     """Search the small models to their ends, and the greater ones as far as the time goes.
 
-    Exits with 1 where a promise is broken, and tells the shortest way there.
+    Exits with 1 where a promise is broken, and prints the shortest way there.
     """
     known = {model.name: model for model in (*MODELS, *DEEPER)}
     if name is not None and name not in known:

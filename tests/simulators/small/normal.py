@@ -62,7 +62,7 @@ _NAMES: dict[type, tuple[str, ...]] = {
 
 
 def copied(server: Server) -> Server:
-    """Return a copy of `server` that changes on its own; options and chance are shared."""
+    """Return a copy of `server` that changes on its own; options and rng are shared."""
     copy = cast("Server", _copy(server))
     copy.pending = PendingOutputs(1)
     return copy
@@ -173,8 +173,8 @@ def key_of(value: object) -> Hashable:
     cls = type(value)
     names = _NAMES.get(cls)
     if names is not None:
-        told = [key_of(getattr(value, name)) for name in names if name not in _MEANINGLESS]
-        return (cls.__name__, *told)
+        parts = [key_of(getattr(value, name)) for name in names if name not in _MEANINGLESS]
+        return (cls.__name__, *parts)
     if cls in _ATOMS:
         return value
     if cls is list or cls is deque:

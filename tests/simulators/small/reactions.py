@@ -34,8 +34,8 @@ class Reactions:
     targets: tuple[Configuration, ...] = ()
     """What the members may be asked to become, by number."""
     views: list[View] = Factory(list)
-    judged: list[int] = Factory(list)
-    """Of each situation: equal where no rule between servers can tell two apart."""
+    checked: list[int] = Factory(list)
+    """Of each situation: equal where no rule between servers can distinguish two."""
     letters: list[Letter] = Factory(list)
     computed: int = 0
     """How often the core was stepped for it."""
@@ -60,7 +60,7 @@ class Reactions:
             view = view_of(situation)
             self.views.append(view)
             numbers = self._judged_numbers
-            self.judged.append(numbers.setdefault(view.judged, len(numbers)))
+            self.checked.append(numbers.setdefault(view.checked, len(numbers)))
         return number
 
     def renamed(self, number: int, names: Mapping[str, str]) -> int:

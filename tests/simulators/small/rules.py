@@ -26,7 +26,7 @@ class Ghost:
     committed: Log = ()
     commit_terms: tuple[int, ...] = ()
     reads: tuple[tuple[int, int], ...] = ()
-    """(request, the least index that its answer must tell)."""
+    """(request, the least index that its answer must show)."""
 
 
 def violated(rule: str, reason: str) -> NoReturn:
@@ -58,7 +58,7 @@ class Step:
         return ghost
 
     def answer(self, ghost: Ghost, confirmed: Sequence[tuple[int, int]]) -> Ghost:
-        """I18: a read tells at least what was committed when it was asked."""
+        """I18: a read shows at least what was committed when it was asked."""
         needed = dict(ghost.reads)
         for request, index in confirmed:
             least = needed.pop(request, 0)

@@ -1,7 +1,7 @@
 """A search through all states of a small world, breadth first.
 
 A state is a tuple of numbers: of each server's situation, of the history, of what may still
-happen, and of the messages on their way. What a server makes of an event is computed once by the
+happen, and of the messages in flight. What a server makes of an event is computed once by the
 real core (`tests.simulators.small.reactions`), so most steps are a look into a table.
 
 Two states are one where they differ only in names (`tests.simulators.small.symmetry`), or in
@@ -30,7 +30,7 @@ from tests.simulators.small.story import Taken, came_of_it, happening
 from tests.simulators.small.symmetry import Order, Symmetry
 
 State = tuple[tuple[int, ...], int, int, tuple[int, ...]]
-"""The servers' situations, the history, what may still happen, and the messages on their way."""
+"""The servers' situations, the history, what may still happen, and the messages in flight."""
 
 _ASKED = frozenset({"propose", "read", "change", "transfer"})
 
@@ -82,7 +82,7 @@ class _Broken(Exception):
 
 @define(eq=False)
 class Search:
-    """A search under way."""
+    """A running search."""
 
     model: Model
     reactions: Reactions = field(init=False)
@@ -204,7 +204,7 @@ class Search:
                 frontier = self._fresh
                 self.depth += bool(frontier)
         except _Broken as broken:
-            story = "\n".join(self._told(broken))
+            story = "\n".join(self._describe(broken))
             counterexample, complete = Counterexample(broken.violation, story), False
         return Explored(
             self.model,
@@ -316,16 +316,16 @@ class Search:
         self.steps += 1
         situations, ghost, _, _ = state
         before, after = situations[at], reaction.situation
-        judged = self.reactions.judged
+        checked = self.reactions.checked
         if after != before:
             situations = (*situations[:at], after, *situations[at + 1 :])
         if reaction.confirmed or self._is_asking(code):
-            ghost = self._judge(state, situations, at, code, reaction)
-        elif judged[before] != judged[after]:
-            key = (ghost, at, judged[before], *[judged[each] for each in situations])
+            ghost = self._check(state, situations, at, code, reaction)
+        elif checked[before] != checked[after]:
+            key = (ghost, at, checked[before], *[checked[each] for each in situations])
             known = self._judgements.get(key)
             if known is None:
-                known = self._judge(state, situations, at, code, reaction)
+                known = self._check(state, situations, at, code, reaction)
                 self._judgements[key] = known
             ghost = known
         letters = self._useful(rest, reaction.sent, situations, at)
@@ -358,7 +358,7 @@ class Search:
         return tuple(sorted(letters)) if sent else tuple(letters)
 
     def _is_useless(self, letter: int, receiver: int, sender: int | None = None) -> bool:
-        """Tell whether a letter is of the past, for ever: it changes nothing, and tells nobody.
+        """Return whether a letter is of the past, for ever: it changes nothing, and sends nothing.
 
         That it changes nothing is tried, not believed. What it is answered must be as useless.
         """
@@ -414,7 +414,7 @@ class Search:
     def _is_asking(self, code: int) -> bool:
         return code < 0 and self._act_list[-1 - code].kind in ("read", "crash")
 
-    def _judge(
+    def _check(
         self, state: State, situations: tuple[int, ...], at: int, code: int, reaction: Reaction
     ) -> int:
         views = self.reactions.views
@@ -434,8 +434,8 @@ class Search:
 
     # The story
 
-    def _told(self, broken: _Broken) -> Iterator[str]:
-        """Tell the way to the broken promise, each server under one name all along."""
+    def _describe(self, broken: _Broken) -> Iterator[str]:
+        """Describe the way to the broken promise, each server under one name all along."""
         takes = [(broken.taken, broken.parent)]
         number = broken.parent
         while number > 0:

@@ -61,7 +61,7 @@ class SmallServer:
     held: list[tuple[int, Letter]]
     votes: dict[int, str]
     verified: int
-    life: int
+    start_number: int
     arrived: Log = ()
     arrived_start: int = 0
     sent: list[Letter] = Factory(list)
@@ -79,7 +79,7 @@ class SmallServer:
             list(situation.held),
             dict(situation.votes),
             situation.verified,
-            situation.life,
+            situation.start_number,
         )
 
     def frozen(self, *, timeless: bool) -> Situation:
@@ -93,14 +93,14 @@ class SmallServer:
             tuple((after - gone, letter) for after, letter in self.held),
             tuple(sorted(self.votes.items())),
             self.verified,
-            self.life,
+            self.start_number,
         )
 
     def violated(self, rule: str, reason: str) -> NoReturn:
         """Stop: `rule` is broken."""
         raise Violation(rule, f"{self.server.id} {reason}")
 
-    # Life
+    # Starts and crashes
 
     def restart(self, kept: int, options: Options, now: float) -> None:
         """Lose power: the first `kept` of the waiting writes prove durable, the rest is gone."""
@@ -108,10 +108,10 @@ class SmallServer:
             self._durable(write)
         self.queue.clear()
         self.held.clear()
-        self.life += 1
+        self.start_number += 1
         self.verified = 0
         self.log = self.disk.log
-        self.server = recovered(self.server.id, self.disk, options, self.life, now)
+        self.server = recovered(self.server.id, self.disk, options, self.start_number, now)
         state = self.disk.hard_state
         if (self.server.current_term, self.server.voted_for) != (
             state.current_term,

@@ -24,26 +24,26 @@ Log = tuple[Entry, ...]
 """All entries from index 1 on, those under a snapshot included: what was compacted is known."""
 
 
-class Steady(random.Random):
-    """Chance without chance: the shortest time-out, and another number in each life."""
+class FixedRandom(random.Random):
+    """A deterministic rng: the shortest time-out, and another number after each start."""
 
-    def __init__(self, life: int) -> None:
-        """Give the numbers of the life `life`."""
+    def __init__(self, start_number: int) -> None:
+        """Give the numbers of the start `start_number`."""
         super().__init__(0)
-        self.life = life
+        self.start_number = start_number
 
     def random(self) -> float:
         """Return the least there is."""
         return 0.0
 
     def getrandbits(self, count: int, /) -> int:
-        """Return a number that no other life gets."""
-        return self.life << 16
+        """Return a number that no other start gets."""
+        return self.start_number << 16
 
 
 @frozen
 class Letter:
-    """A message on its way, with the entries that go beside it."""
+    """A message in flight, with the entries that go beside it."""
 
     sender: str
     receiver: str
@@ -79,18 +79,18 @@ class Situation:
     held: tuple[tuple[int, Letter], ...] = ()
     """(the ticket that must be saved first, the message)."""
     votes: tuple[tuple[int, str], ...] = ()
-    """The durable votes of all lives, by term."""
+    """The durable votes of all starts, by term."""
     verified: int = 0
     """How far the log is known to match that of the leader of the current term."""
-    life: int = 1
+    start_number: int = 1
 
     @property
     def key(self) -> Hashable:
-        """What tells it from others."""
+        """What distinguishes it from others."""
         return (
             key_of(self.server),
             *(self.log, self.disk, self.queue, self.held),
-            *(self.votes, self.verified, self.life),
+            *(self.votes, self.verified, self.start_number),
         )
 
 
@@ -113,10 +113,10 @@ class View:
     applied: int
     snapshot_index: int
     configuration: Configuration
-    judged: Hashable = field(init=False)
-    """All of it that a rule between servers may judge."""
+    checked: Hashable = field(init=False)
+    """All of it that a rule between servers may check."""
 
-    @judged.default
+    @checked.default
     def _sum_up(self) -> Hashable:
         leads = self.role is Role.LEADER
         state = (leads, self.term, self.commit_index, self.log, self.disk, self.match)
@@ -129,7 +129,7 @@ class Act:
 
     "time" passes to the next deadline; the oldest write is "saved"; "propose", "read" and
     "change" ask something under a `number`; "crash" keeps so many of the writes that wait;
-    "compact" takes a snapshot of all that is applied; "transfer" hands over.
+    "compact" takes a snapshot of all that is applied; "transfer" moves the leadership.
     """
 
     kind: str
@@ -164,7 +164,7 @@ def latest_of(log: Log) -> Configuration:
     return known[-1][1] if known else Configuration()
 
 
-def recovered(id: str, disk: Disk, options: Options, life: int, now: float) -> Server:
+def recovered(id: str, disk: Disk, options: Options, start_number: int, now: float) -> Server:
     """Return the core of a server that finds `disk`."""
     index = disk.snapshot_index
     known = configurations_among(1, disk.log)
@@ -175,7 +175,7 @@ def recovered(id: str, disk: Disk, options: Options, life: int, now: float) -> S
     return Server.recover(
         id,
         options,
-        Steady(life),
+        FixedRandom(start_number),
         now,
         disk.hard_state,
         mark,

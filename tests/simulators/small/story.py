@@ -45,10 +45,10 @@ def came_of_it(view: View, sent: list[Letter]) -> Iterator[str]:
 def shown(letter: Letter) -> str:
     """Show a message with what it carries."""
     message = letter.message
-    told = ", ".join(
+    text = ", ".join(
         f"{name}={value}"
         for name, value in asdict(message, recurse=False).items()
         if name not in ("promise_seconds", "entries", "configuration")
     )
     log = f" {shown_log(letter.entries)}" if letter.entries else ""
-    return f"{type(message).__name__}({told}){log}"
+    return f"{type(message).__name__}({text}){log}"

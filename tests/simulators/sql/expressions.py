@@ -66,32 +66,32 @@ class Expressions:
         self.rng, self.features = rng, features
         self.forms = _PURE + _JSON * 3 * ("json" in features) + _DATES * ("dates" in features)
 
-    def chance(self, probability: float, feature: str = "") -> bool:
+    def happens(self, probability: float, feature: str = "") -> bool:
         """Return True with this probability, if the seed has the feature."""
         return (not feature or feature in self.features) and self.rng.random() < probability
 
     def name(self, name: str) -> str:
         """Return one of the spellings of a name."""
-        if self.chance(0.2):
+        if self.happens(0.2):
             name = "".join(each.swapcase() if each.isascii() else each for each in name)
         return self.rng.choice([quoted(name), quoted(name), f"[{name}]", f"`{name}`"])
 
     def value(self, is_bound: bool = False) -> Any:
         """Return a value for a literal, or for a parameter."""
-        if not self.chance(0.25, "extreme values"):
+        if not self.happens(0.25, "extreme values"):
             return self.rng.choice(_ORDINARY)
-        if self.chance(0.15):
+        if self.happens(0.15):
             (real,) = struct.unpack("d", self.rng.randbytes(8))
-            return self.rng.uniform(0, 100) if math.isnan(real) or self.chance(0.5) else real
+            return self.rng.uniform(0, 100) if math.isnan(real) or self.happens(0.5) else real
         return self.rng.choice(_EXTREME + _UNBINDABLE * is_bound)
 
     def constant(self) -> str:
         """Return an expression without columns."""
-        return "CAST(x'4bf6' AS TEXT)" if self.chance(0.03, "latin-1") else literal(self.value())
+        return "CAST(x'4bf6' AS TEXT)" if self.happens(0.03, "latin-1") else literal(self.value())
 
     def of(self, columns: list[str], depth: int = 2) -> str:
         """Return a deterministic expression of `columns`, which are SQL already."""
-        if not depth or self.chance(0.3):
-            return self.rng.choice(columns) if columns and self.chance(0.7) else self.constant()
+        if not depth or self.happens(0.3):
+            return self.rng.choice(columns) if columns and self.happens(0.7) else self.constant()
         form = self.rng.choice(self.forms)
         return form.format(*(self.of(columns, depth - 1) for _ in range(3)))

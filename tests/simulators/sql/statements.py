@@ -97,7 +97,7 @@ class Statements(Expressions):
         """Return the statements of one command."""
         if not self.model.names("table"):
             return [Statement(self.create_table())]
-        if self.chance(0.04, "rebuild"):
+        if self.happens(0.04, "rebuild"):
             return self.rebuild()
         made = [self.rng.choice(self.kinds)() for _ in range(self.rng.choice([1, 1, 1, 1, 2, 3]))]
         found = [Statement(each) if isinstance(each, str) else each for each in made]
@@ -105,7 +105,7 @@ class Statements(Expressions):
         return [self._decorated(each) for each in [f for f in found if f.refusal][:1] or found]
 
     def _decorated(self, statement: Statement) -> Statement:
-        if not self.chance(0.1):
+        if not self.happens(0.1):
             return statement
         before = self.rng.choice(["/* ; ? */", "-- :x '\n", "\n\t", ";"])
         after = self.rng.choice(["", ";", "; -- end", " /* open"])
@@ -116,7 +116,7 @@ class Statements(Expressions):
     def query(self) -> Statement:
         """Return a query."""
         table = self.table(with_views=True)
-        if self.chance(0.15, "pragmas"):
+        if self.happens(0.15, "pragmas"):
             return Statement(
                 self.rng.choice(
                     [
@@ -127,9 +127,9 @@ class Statements(Expressions):
                     ]
                 )
             )
-        if self.chance(0.2, "parameters"):
+        if self.happens(0.2, "parameters"):
             return self._with_parameters("SELECT {}", 3)
-        return Statement(self.select() if self.chance(0.6) else f"SELECT * FROM {table.name}")
+        return Statement(self.select() if self.happens(0.6) else f"SELECT * FROM {table.name}")
 
     def table(self, with_views: bool = False) -> Table:
         """Return one that exists, if there is any."""
@@ -152,18 +152,18 @@ class Statements(Expressions):
     def column(self, name: str, others: list[str], is_strict: bool = False) -> str:
         """Return the definition of a column."""
         parts = [name, self.rng.choice(STRICT_TYPES if is_strict else TYPES)]
-        if others and self.chance(0.2, "generated"):
+        if others and self.happens(0.2, "generated"):
             parts += [f"AS ({self.of(others)})", self.rng.choice(["", "", "STORED", "NOT NULL"])]
-            if self.chance(0.2, "foreign keys"):
+            if self.happens(0.2, "foreign keys"):
                 parts.append(f"REFERENCES {self.table().name} ON DELETE CASCADE")
             return " ".join(parts)
-        if self.chance(0.3):
-            parts.append(f"DEFAULT ({self.constant() if self.chance(0.8) else 'raft_index()'})")
-        if self.chance(0.15):
+        if self.happens(0.3):
+            parts.append(f"DEFAULT ({self.constant() if self.happens(0.8) else 'raft_index()'})")
+        if self.happens(0.15):
             parts.append(f"CHECK ({self.of([name, *others])} IS NOT 2)")
-        if self.chance(0.2):
+        if self.happens(0.2):
             parts.append(self.rng.choice(["NOT NULL", "UNIQUE", "COLLATE NOCASE", "COLLATE RTRIM"]))
-        if self.chance(0.3, "foreign keys"):
+        if self.happens(0.3, "foreign keys"):
             parts.append(f"REFERENCES {self.table().name} ON DELETE {self.rng.choice(_ACTIONS)}")
             parts.append(f"ON UPDATE {self.rng.choice(_ACTIONS)}")
         return " ".join(parts)
@@ -171,25 +171,25 @@ class Statements(Expressions):
     def create_table(self) -> str:
         """Return CREATE TABLE."""
         name = self.name(self.rng.choice(self.table_names))
-        if self.model.names("table") and self.chance(0.1):
+        if self.model.names("table") and self.happens(0.1):
             return f"CREATE TABLE {name} AS SELECT * FROM {self.table().name}"
         names = [
             quoted(each) for each in self.rng.sample(self.column_names, self.rng.randint(2, 4))
         ]
-        is_strict = self.chance(0.3, "strict")
+        is_strict = self.happens(0.3, "strict")
         options = ["STRICT"] * is_strict
         parts = [self.column(each, names[:at], is_strict) for at, each in enumerate(names)]
-        if self.chance(0.1):
+        if self.happens(0.1):
             parts.append(f"CHECK ({name}.{names[1]} IS NOT 5)")
-        if self.chance(0.15, "foreign keys"):
+        if self.happens(0.15, "foreign keys"):
             parent = self.table()
             target = f"{parent.name} ({', '.join((parent.keys + parent.columns * 2)[:2])})"
             parts.append(f"FOREIGN KEY ({names[0]}, {names[1]}) REFERENCES {target}")
             parts.append(f"UNIQUE ({names[0]}, {names[1]})")
-        if self.chance(0.3, "without rowid"):
+        if self.happens(0.3, "without rowid"):
             options.append("WITHOUT ROWID")
             parts.append(f"PRIMARY KEY ({names[0]} {self.rng.choice(['', 'DESC'])})")
-        elif self.chance(0.7):
+        elif self.happens(0.7):
             key = self.rng.choice(
                 ["INTEGER {}", "INTEGER {} AUTOINCREMENT", "INT {}", "INTEGER {} DESC"]
             )
@@ -199,11 +199,11 @@ class Statements(Expressions):
     def create_index(self) -> str:
         """Return CREATE INDEX, or REINDEX."""
         table = self.table()
-        if self.chance(0.1):
+        if self.happens(0.1):
             return self.rng.choice(["REINDEX", "REINDEX NOCASE", f"REINDEX {table.name}"])
         keys = ", ".join(self.of(table.columns) for _ in range(self.rng.randint(1, 2)))
-        where = f"WHERE {self.of([f'{table.name}.{table.columns[0]}'])}" * self.chance(0.3)
-        unique = "UNIQUE" * self.chance(0.15)
+        where = f"WHERE {self.of([f'{table.name}.{table.columns[0]}'])}" * self.happens(0.3)
+        unique = "UNIQUE" * self.happens(0.15)
         return f"CREATE {unique} INDEX {self.fresh()} ON {table.name} ({keys}) {where}"
 
     def create_view(self) -> str:
@@ -245,57 +245,57 @@ class Statements(Expressions):
                 "DROP CONSTRAINT rule",
             ]
         )
-        return f"ALTER TABLE {'main.' * self.chance(0.2)}{table.name} {change}"
+        return f"ALTER TABLE {'main.' * self.happens(0.2)}{table.name} {change}"
 
     def drop(self) -> str:
         """Return DROP."""
         kind = self.rng.choice(["table", "table", "index", "view", "trigger"])
         name = self.name(self.rng.choice(self.model.names(kind) or ["nothing"]))
-        return f"DROP {kind.upper()} {'IF EXISTS ' * self.chance(0.3)}{name}"
+        return f"DROP {kind.upper()} {'IF EXISTS ' * self.happens(0.3)}{name}"
 
     def rebuild(self) -> list[Statement]:
         """Return the steps of sqlite.org/lang_altertable.html#otheralter, or a careless form."""
         table, fresh = self.table(), self.fresh()
         definition = self.model.definition(table.stored_name)
         names = ", ".join(table.written)
-        where = f"WHERE {self.of(table.columns)}" * self.chance(0.2)
+        where = f"WHERE {self.of(table.columns)}" * self.happens(0.2)
         steps = [
             f"CREATE TABLE {fresh} {definition[definition.index('(') :]}",
             f"INSERT INTO {fresh} ({names}) SELECT {names} FROM {table.name} {where}",
             f"DROP TABLE {table.name}",
             f"ALTER TABLE {fresh} RENAME TO {quoted(table.stored_name)}",
-            *[self.rng.choice([self.update, self.delete, self.insert])()] * self.chance(0.3),
+            *[self.rng.choice([self.update, self.delete, self.insert])()] * self.happens(0.3),
         ]
-        if self.chance(0.5):
+        if self.happens(0.5):
             steps.insert(self.rng.choice([0, 3]), "PRAGMA legacy_alter_table = ON")
-        if self.chance(0.8):
+        if self.happens(0.8):
             off = self.rng.choice(["foreign_keys=OFF", "main.FOREIGN_KEYS(0)", "foreign_keys='no'"])
             steps = [f"PRAGMA {off}", *steps, "PRAGMA foreign_keys = ON"]
         return [Statement(each) for each in steps]
 
     def _returning(self, table: Table) -> str:
-        return f"RETURNING {self.of(table.columns)}" if self.chance(0.2) else ""
+        return f"RETURNING {self.of(table.columns)}" if self.happens(0.2) else ""
 
     def insert(self) -> str:
         """Return INSERT."""
-        table = self.table(with_views=self.chance(0.2))
+        table = self.table(with_views=self.happens(0.2))
         columns = self.rng.sample(table.written, self.rng.randint(1, len(table.written)))
         head = f"INSERT {self.rng.choice(_CONFLICTS)} INTO {table.name} ({', '.join(columns)})"
-        if self.chance(0.2):
+        if self.happens(0.2):
             source = self.table(with_views=True)
             values = ", ".join(self.of(source.columns) for _ in columns)
             return f"{head} SELECT {values} FROM {source.name} LIMIT 5"
         rows = (", ".join(self.of([], 1) for _ in columns) for _ in range(self.rng.randint(1, 3)))
-        upsert = f"ON CONFLICT DO UPDATE SET {columns[0]} = {self.constant()}" * self.chance(0.1)
+        upsert = f"ON CONFLICT DO UPDATE SET {columns[0]} = {self.constant()}" * self.happens(0.1)
         return f"{head} VALUES ({'), ('.join(rows)}) {upsert} {self._returning(table)}"
 
     def update(self) -> str:
         """Return UPDATE."""
-        table = self.table(with_views=self.chance(0.2))
-        if self.chance(0.05):
+        table = self.table(with_views=self.happens(0.2))
+        if self.happens(0.05):
             return f"UPDATE sqlite_sequence SET seq = {self.rng.choice([0, 50, 'NULL', 'name'])}"
         change = f"SET {self.rng.choice(table.written)} = {self.of(table.columns)}"
-        if self.chance(0.1):
+        if self.happens(0.1):
             change += f" FROM (SELECT 1 AS one FROM {self.table().name} LIMIT 2)"
         rest = f"WHERE {self.of(table.columns)} {self._returning(table)}"
         return f"UPDATE {self.rng.choice(_CONFLICTS)} {table.name} {change} {rest}"
@@ -303,7 +303,7 @@ class Statements(Expressions):
     def delete(self) -> str:
         """Return DELETE."""
         table = self.table()
-        where = f"WHERE {self.of(table.columns)}" * self.chance(0.9)
+        where = f"WHERE {self.of(table.columns)}" * self.happens(0.9)
         return f"DELETE FROM {table.name} {where} {self._returning(table)}"
 
     def select(self) -> str:
@@ -323,9 +323,9 @@ class Statements(Expressions):
 
     def largest_id(self) -> str:
         """Return a statement that gives a row the largest id, or the one before."""
-        table, number = self.table(), LARGEST_ID - self.chance(0.3)
+        table, number = self.table(), LARGEST_ID - self.happens(0.3)
         column = self.rng.choice([*table.keys, "rowid", "_rowid_", "oid"])
-        if self.chance(0.7):
+        if self.happens(0.7):
             head = f"INSERT {self.rng.choice(_CONFLICTS)} INTO {table.name} ({column})"
             return f"{head} VALUES ({number}){', (NULL)' * self.rng.randrange(3)}"
         return f"UPDATE OR REPLACE {table.name} SET {column} = {number}"
@@ -348,10 +348,10 @@ class Statements(Expressions):
                 places.append(style + self.rng.choice(["a", "b", "1", "2", "größe", "x::y"]))
                 numbers.append(keys.setdefault(places[-1], highest + 1))
         sql = form.replace("{}", ", ".join(places))
-        if self.chance(0.3):
-            names = [each[1:] for each in places if not self.chance(0.05)]
+        if self.happens(0.3):
+            names = [each[1:] for each in places if not self.happens(0.05)]
             return Statement(sql, {each: self.value(is_bound=True) for each in names})
-        values = [self.value(is_bound=True) for _ in range(max(numbers) - self.chance(0.05))]
+        values = [self.value(is_bound=True) for _ in range(max(numbers) - self.happens(0.05))]
         numbered = form.replace("{}", ", ".join(f"?{each}" for each in numbers))
         return Statement(sql, values, plain=numbered)
 

@@ -144,7 +144,7 @@ class World:
 
     def _compare_nodes(self) -> None:
         live, restarts, restores = self.nodes
-        if self.writer.chance(0.5, "signals"):
+        if self.writer.happens(0.5, "signals"):
             signal = Signal(self.rng.randrange(100))
             restarts.catch_up_with(signal)
             self.counts["signals"] += signal.calls < 0

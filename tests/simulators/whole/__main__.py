@@ -45,7 +45,7 @@ def main(
     seconds: float,
 ) -> None:
     """Run whole nodes in simulated worlds, one for each seed; exit with 1 if one fails."""
-    # What nodes log of their troubles is nobody's concern here.
+    # What nodes log of their faults is nobody's concern here.
     globalLogBeginner.beginLoggingTo([], redirectStandardIO=False, discardBuffer=True)
     if minutes:
         first = seed if seed is not None else int(time.time()) * 1000
@@ -60,7 +60,7 @@ def main(
         for number, chosen in begun:
             failure = tally.run(number, chosen, save)
             if failure is not None:
-                _tell(failure, transcript, seconds if is_shrunk else 0.0)
+                _print_failure(failure, transcript, seconds if is_shrunk else 0.0)
     for line in tally.lines():
         click.echo(line)
     raise SystemExit(bool(tally.failures))
@@ -78,7 +78,7 @@ def _loaded(path: Path) -> tuple[int, Choices]:
     raise BadChoices(f"{path}, line 1: it names no seed")
 
 
-def _tell(failure: Failure, transcript: int, seconds: float) -> None:
+def _print_failure(failure: Failure, transcript: int, seconds: float) -> None:
     if transcript:
         click.echo(failure.transcript(transcript))
     click.echo(str(failure))

@@ -10,7 +10,7 @@ from raft.node.service import RaftService
 from tests.simulators.whole.verdict import Verdict
 
 MARGIN_BYTES: Final = 1 << 20
-"""One message more may be under way than the bound says."""
+"""One message more may be in flight than the bound says."""
 
 
 @define(eq=False)
@@ -24,11 +24,11 @@ class QueueBounds:
         network, listener = service.components.network, service.components.listener
         for connection in network._outgoing:
             if connection.queued_bytes > network.limits.queue_bytes + MARGIN_BYTES:
-                self._note(service, f"{connection.queued_bytes} bytes wait for a peer")
+                self._report(service, f"{connection.queued_bytes} bytes wait for a peer")
         if listener.connection_count > listener.limits.connections:
-            self._note(service, f"{listener.connection_count} clients are connected")
+            self._report(service, f"{listener.connection_count} clients are connected")
         if len(network._incoming) > network.limits.connections:
-            self._note(service, f"{len(network._incoming)} peers are connected")
+            self._report(service, f"{len(network._incoming)} peers are connected")
 
-    def _note(self, service: RaftService, what: str) -> None:
+    def _report(self, service: RaftService, what: str) -> None:
         self.verdict.note("I21", f"{service.id}: {what}")

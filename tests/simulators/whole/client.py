@@ -1,8 +1,8 @@
-"""Clients of a simulated cluster: `RaftClient` in processes of their own, and what they were told.
+"""Clients of a simulated cluster: `RaftClient` in processes of their own, and their results.
 
 Each outcome is held against what the cluster did: done is done once with that result, denied is
 never done (I16, I17), reads of one client never go back (I19), each call has one outcome in time
-(I22). What was asked and told is a history for `raft.testing.linearizability` (I18).
+(I22). What was asked and answered is a history for `raft.testing.linearizability` (I18).
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Call:
     number: int
     """Of the command; 0 for a query."""
     deadline: float
-    told: Deferred[Any]
+    outcome: Deferred[Any]
     opened: Open | None
     seen: int
     """The index that the client had seen when it asked."""
@@ -49,7 +49,7 @@ class Call:
 
 @define(eq=False)
 class Written:
-    """What an application notes in its own journal, to repeat it in the same session if it dies."""
+    """What an application records in its journal, to repeat it in the same session if it dies."""
 
     number: int
     op: str
@@ -71,7 +71,7 @@ class Client:
     process: Process | None = None
     client: Any = None
     open: dict[int, Call] = Factory(dict)
-    lives: int = 0
+    starts: int = 0
     done: int = 0
     failed: int = 0
     rng: random.Random = Factory(random.Random)
@@ -89,10 +89,10 @@ class Client:
         self.rng = random.Random(f"{self.world.seed}/{self.name}/acts")
 
     def start(self, saved: SavedSession | None = None) -> Process:
-        """Begin a life, with nothing of the one before but its session, where that is given."""
+        """Start a process, with nothing of the one before but its session, where that is given."""
         world = self.world
-        self.lives += 1
-        rng = random.Random(f"{world.seed}/{self.name}/{self.lives}")
+        self.starts += 1
+        rng = random.Random(f"{world.seed}/{self.name}/{self.starts}")
         world.network.host_started(self.address)
         self.process = process = Process(
             world.timeline, world.network, self.address, rng, world.broke, world.entropy
@@ -128,7 +128,7 @@ class Client:
             case ["cancel", int(place)] if self.open:
                 self._saved = None
                 calls = list(self.open.values())
-                self.process.enter(calls[place % len(calls)].told.cancel)
+                self.process.enter(calls[place % len(calls)].outcome.cancel)
             case ["restart"]:
                 self.restart()
             case ["resume"] if self._saved is not None:
@@ -160,14 +160,14 @@ class Client:
             for call in self.open.values():
                 if call.opened is not None:
                     call.opened.unknown()
-                call.told.addErrback(lambda _: None)
+                call.outcome.addErrback(lambda _: None)
             self.open.clear()
             self.process.kill()
         self._saved = None
         self.start()
 
     def _note_session(self) -> None:
-        """Note what a restart needs to repeat all that is about to be written."""
+        """Record what a restart needs to repeat all that is about to be written."""
         self._saved = None if self.open else self.client.session
         self._journal.clear()
 
@@ -175,7 +175,7 @@ class Client:
         """Die without a word; then repeat in the same session all that was written [S7]."""
         journal, saved = list(self._journal), self._saved
         for call in self.open.values():
-            call.told.addErrback(lambda _: None)
+            call.outcome.addErrback(lambda _: None)
             if call.opened is not None and not call.number:
                 call.opened.unknown()
         still_open = {call.number for call in self.open.values()}
@@ -220,21 +220,21 @@ class Client:
         self._send(written)
 
     def _send(self, each: Written) -> None:
-        told = self.client.write([each.number, each.command], each.seconds)
+        outcome = self.client.write([each.number, each.command], each.seconds)
         then = partial(self._written, each.key, each.op, each.number)
-        self._wait(each.number, told, each.opened, each.seconds, then)
+        self._wait(each.number, outcome, each.opened, each.seconds, then)
 
     def _read(self, name: str, key: str, seconds: float) -> None:
         number = self.world.next_number()
         if name == "local":
-            told = self.client.read_indexed(["get", key], seconds, consistency="local")
-            self._wait(0, told, None, seconds, lambda _: None)
+            outcome = self.client.read_indexed(["get", key], seconds, consistency="local")
+            self._wait(0, outcome, None, seconds, lambda _: None)
             return
         opened = self.world.recorder.begin(f"{self.name}/{number}", "get", key)
-        told = self.client.read(
+        outcome = self.client.read(
             ["get", key], seconds, consistency="lease" if name == "lease" else ""
         )
-        self._wait(0, told, opened, seconds, partial(self._known.__setitem__, key))
+        self._wait(0, outcome, opened, seconds, partial(self._known.__setitem__, key))
 
     def _written(self, key: str, op: str, number: int, result: Any) -> None:
         if op == "put" or (op == "cas" and result):
@@ -243,17 +243,17 @@ class Client:
     # Outcomes.
 
     def _wait(
-        self, number: int, told: Deferred[Any], opened: Open | None, seconds: float, then: Any
+        self, number: int, outcome: Deferred[Any], opened: Open | None, seconds: float, then: Any
     ) -> None:
         now = self.world.timeline.now
-        call = Call(number, now + seconds + LATE_SECONDS, told, opened, self._seen)
+        call = Call(number, now + seconds + LATE_SECONDS, outcome, opened, self._seen)
         key = self.world.next_number()
         self.open[key] = call
-        told.addBoth(self._ended, key, call, then)
+        outcome.addBoth(self._ended, key, call, then)
 
     def _ended(self, result: Any, key: int, call: Call, then: Any) -> None:
         if self.open.pop(key, None) is None:
-            # That life is over.
+            # That process has ended.
             return
         world = self.world
         if world.timeline.now > call.deadline:

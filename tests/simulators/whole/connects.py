@@ -1,4 +1,4 @@
-"""Ports that accept connections, and connects that are under way."""
+"""Ports that accept connections, and connects that are in flight."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class ListeningPort:
 
 
 class Connector:
-    """One connect under way; an `IConnector`."""
+    """One connect in flight; an `IConnector`."""
 
     def __init__(
         self,

@@ -3,7 +3,7 @@
 Both are the right server by name, and have forgotten what it has promised since. Whoever has seen
 a later start of it, or has the first process at its address, lets them in no more [M9]. Nothing is
 promised of what nobody alive has seen, so that is not drawn: an old copy is put back only where
-all others have noted a later start, and a second process runs only while nothing else goes wrong.
+all others have recorded a later start, and a second process runs only while nothing else fails.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from raft.errors import RaftError
 from raft.node.service import RaftService
 from raft.storage.directory.data_directory import DataDirectory
 from tests.simulators.cores.disk import Disk as SavedDisk
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 from tests.simulators.whole.process import Mount, Process
 from tests.simulators.whole.writer import clocked_log
 
@@ -99,15 +99,15 @@ class Copies:
         self.seconds_count += 1
         address = SECOND_NET + str(self.seconds_count)
         world.network.host_started(address)
-        rng = random.Random(f"{world.seed}/{host.id}/second/{host.lives}")
+        rng = random.Random(f"{world.seed}/{host.id}/second/{host.starts}")
         process = Process(world.timeline, world.network, address, rng, world.broke, world.entropy)
         self.second = second = Second(process)
-        disk = ImaginedDisk.holding(host.disk.contents(), grows=True)
+        disk = SimulatedDisk.holding(host.disk.contents(), grows=True)
         process.enter(self._begin, second, host, disk)
         return True
 
     def _is_well(self, host: Host) -> bool:
-        """Tell whether a server is in touch with all others, and nothing waits to befall it."""
+        """Return whether a server is in touch with all others, and nothing waits to befall it."""
         if not host.is_serving or host.service is None or host.view.is_lost:
             return False
         network = host.service.components.network
@@ -116,7 +116,7 @@ class Copies:
         is_whole = host.disk_fuse is None and host.disk.capacity_bytes is None
         return is_calm and is_whole and all(map(network.is_connected, others))
 
-    def _begin(self, second: Second, host: Host, disk: ImaginedDisk) -> None:
+    def _begin(self, second: Second, host: Host, disk: SimulatedDisk) -> None:
         process = second.process
         mount: Any = Mount(disk, process)
         ports = (host.settings.peer_endpoint, host.settings.client_endpoint)

@@ -13,7 +13,7 @@ from tests.simulators.whole import scenes
 from tests.simulators.whole.world import World
 
 LEADER_SHARE: Final = 0.5
-"""How often the leader is the one whom a trouble befalls."""
+"""How often the leader is the one whom a fault affects."""
 DOWN_TIMEOUTS: Final = (0.0, 0.1, 1.0, 5.0)
 LASTING_TIMEOUTS: Final = (0.3, 1.0, 3.0, 8.0)
 SHAPES: Final = ("halves", "isolate", "ring", "bridge")
@@ -21,7 +21,7 @@ SHAPES: Final = ("halves", "isolate", "ring", "bridge")
 
 @define(eq=False)
 class Drawing:
-    """Draws troubles for one world."""
+    """Draws faults for one world."""
 
     world: World
 
@@ -30,9 +30,9 @@ class Drawing:
         """After which time somebody starts a server again that ended by itself."""
         return TIMEOUT_SECONDS
 
-    def trouble(self, rng: random.Random) -> list[Json]:
+    def fault(self, rng: random.Random) -> list[Json]:
         """Draw one."""
-        kind = rng.choice(self.world.swarm.troubles)
+        kind = rng.choice(self.world.swarm.faults)
         if kind in scenes.SCENES:
             return self._scene(kind, rng)
         id = self._somebody(rng)
@@ -61,9 +61,9 @@ class Drawing:
             case "slow disk":
                 return [kind, id, rng.choice((0.05, 0.2, 1.0)), lasting]
             case "full disk":
-                # Room is asked for now and then only: it must be short for a while to be missed.
-                room = rng.choice((0, 1_000, 5_000, 20_000, 100_000))
-                return [kind, id, room, round(4 * lasting, 4)]
+                # Space is allocated now and then only: it must be short for a while to be missed.
+                free_bytes = rng.choice((0, 1_000, 5_000, 20_000, 100_000))
+                return [kind, id, free_bytes, round(4 * lasting, 4)]
             case "transfer":
                 return [kind, id, rng.choice([*self.world.hosts])]
             case "snapshot" | "copy":

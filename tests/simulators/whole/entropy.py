@@ -1,6 +1,6 @@
-"""What processes draw from the system: each from a chance of its own, drawn from the seed.
+"""What processes draw from the system: each from its own rng, drawn from the seed.
 
-`secrets` is a module: what stands in for it does so in the whole interpreter, for as long as a
+`secrets` is a module: what replaces it does so in the whole interpreter, for as long as a
 world runs. Nothing else runs meanwhile: a world waits for nobody.
 """
 
@@ -14,12 +14,12 @@ from contextlib import contextmanager
 from attrs import define
 
 TOKEN_BYTES = 32
-"""What `secrets` gives where it is not told how much."""
+"""What `secrets` gives by default."""
 
 
 @define(eq=False)
 class Entropy:
-    """What stands in for `secrets`; `rng` is that of the process which is running."""
+    """What replaces `secrets`; `rng` is that of the process which is running."""
 
     rng: random.Random
 
@@ -37,7 +37,7 @@ class Entropy:
 
     @contextmanager
     def installed(self) -> Iterator[None]:
-        """Stand in for `secrets` within."""
+        """Replace `secrets` within."""
         names = ("token_bytes", "token_hex", "randbits")
         before = {name: getattr(secrets, name) for name in names}
         for name in names:

@@ -1,4 +1,4 @@
-"""A machine on which a server lives: its disk, and one life of the server's process after another.
+"""A simulated host: its disk, and the successive processes of its server.
 
 The service is the one that twistd starts, with a directory that nobody else can reach, and a log
 that the clock writes.
@@ -19,7 +19,7 @@ from raft.node.settings import NodeSettings
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.repair.execution import DONE
 from tests.simulators.cores.disk import Disk as SavedDisk
-from tests.simulators.disk import ImaginedDisk
+from tests.simulators.disk import SimulatedDisk
 from tests.simulators.whole.process import Died, Mount, Process
 from tests.simulators.whole.slow_calls import SimulatedWatchdog
 from tests.simulators.whole.view import (
@@ -56,11 +56,11 @@ class Host:
     """One machine. `start` and `kill`, `lose_power` may follow each other in any order.
 
     Attributes:
-        id: of the server that lives here.
+        id: of the server that runs here.
         address: of the machine in the network.
-        service: of the present life, or None.
+        service: of the current process, or None.
         refused: why the last start was refused, or None.
-        lives: how many there were.
+        starts: how many processes were started.
     """
 
     world: World
@@ -68,7 +68,7 @@ class Host:
     address: str
     settings: NodeSettings
     view: View
-    disk: ImaginedDisk = field(factory=partial(ImaginedDisk, grows=True))
+    disk: SimulatedDisk = field(factory=partial(SimulatedDisk, grows=True))
     process: Process | None = None
     service: RaftService | None = None
     refused: RaftError | None = None
@@ -76,15 +76,15 @@ class Host:
     """An older state of its directory."""
     is_damaged: bool = False
     """Whether something that was durable is lost here: it may stay out."""
-    lives: int = 0
+    starts: int = 0
     disk_seconds: tuple[float, float] = (0.0, 0.002)
     """How long a turn of the writer takes, at least and at most."""
     disk_fuse: Fuse | None = None
     disk_has_failed: bool = False
-    """Whether an operation of this life has failed: it must end, and be started again."""
+    """Whether an operation of this process has failed: it must end, and be started again."""
     send_fuse: Fuse | None = None
     release: tuple[int, int] = (1, 1)
-    """The oldest and the newest version that the machine of the present life can."""
+    """The oldest and the newest version that the machine of the current process can."""
 
     def __attrs_post_init__(self) -> None:
         """Let every operation of the disk pass here."""
@@ -92,7 +92,7 @@ class Host:
 
     @property
     def is_up(self) -> bool:
-        """Whether a process lives here."""
+        """Whether a process runs here."""
         return self.process is not None and self.process.is_alive
 
     @property
@@ -102,17 +102,17 @@ class Host:
 
     @property
     def server(self) -> Any:
-        """The core of the present life."""
+        """The core of the current process."""
         return self.service.context.server if self.service is not None else None
 
     def counts(self, other: str) -> bool:
-        """Tell whether it votes, and must know who `other` was; a learner lets anybody in."""
+        """Return whether it votes, and must know who `other` was; a learner lets anybody in."""
         if not self.is_serving or not self.server.is_voter:
             return False
         member = self.server.configuration.member(other)
         return member is not None and bool(member.incarnation)
 
-    # Life.
+    # Starts and crashes.
 
     def start(self) -> None:
         """Start the server, unless it runs."""
@@ -120,11 +120,11 @@ class Host:
             return
         world = self.world
         world.network.host_started(self.address)
-        self.lives += 1
+        self.starts += 1
         self.refused = None
         self.disk_fuse = self.send_fuse = None
         self.disk_has_failed = False
-        rng = random.Random(f"{world.seed}/{self.id}/{self.lives}")
+        rng = random.Random(f"{world.seed}/{self.id}/{self.starts}")
         rate = world.rates[self.id]
         process = Process(
             timeline=world.timeline,
@@ -137,7 +137,7 @@ class Host:
         )
         process.died, process.wrote = self._died, self._wrote
         self.process = process
-        world.tell(self.id, f"starts, for the {self.lives}. time")
+        world.log(self.id, f"starts, for the {self.starts}. time")
         process.enter(self._begin, process)
 
     def _begin(self, process: Process) -> None:
@@ -162,7 +162,7 @@ class Host:
         repair = service.components.log_repair.repair
         if repair is not None and repair.state != DONE:
             world.fired["repair begun"] += 1
-            world.tell(self.id, f"repairs its log: {repair}")
+            world.log(self.id, f"repairs its log: {repair}")
         context, log = service.context, service.turn.log
         share = process.rng.choice((0.0, 0.5, 1.0, 1.0))
         context.server = WatchedServer(context.server, self.view, share)  # type: ignore[assignment]
@@ -175,7 +175,7 @@ class Host:
     def _refuse(self, process: Process, error: RaftError) -> None:
         if process.is_alive:
             self.refused = error
-            self.world.tell(self.id, f"does not start: {error}")
+            self.world.log(self.id, f"does not start: {error}")
             process.kill()
             if self.world.releases.excuses(self, error):
                 self.world.ended(self)
@@ -236,7 +236,7 @@ class Host:
         is_excused = error is not None and self.world.releases.excuses(self, error)
         if not (is_excused or error is None or isinstance(error, StorageFailed | StorageFull)):
             self.world.verdict.note("raised", f"{self.id} stops: {type(error).__name__}: {error}")
-        self.world.tell(self.id, f"ends: {error}")
+        self.world.log(self.id, f"ends: {error}")
         # As twistd does, once the service is closed.
         process.callLater(0, process.kill)
         # Who ends in good order is not started again, whatever its disk refused before.
@@ -249,7 +249,7 @@ class Host:
             self.process.enter(self.service.stopService)
 
     def drift(self, rate: float) -> None:
-        """Let the machine's clock run `rate` times as fast as the world, in later lives too."""
+        """Let the machine's clock run `rate` times as fast as the world, after restarts too."""
         self.world.rates[self.id] = rate
         if self.process is not None:
             self.process.drift(rate)
@@ -264,7 +264,7 @@ class Host:
         if self.process is not None:
             self.process.vanish()
         self.world.network.down.add(self.address)
-        self.disk.lose_power(self.world.disk_chance(self.id))
+        self.disk.lose_power(self.world.disk_rng(self.id))
 
     def wipe(self) -> None:
         """Put an empty disk into the machine, which does not run."""
@@ -272,11 +272,11 @@ class Host:
         self.lose(SavedDisk())
 
     def lose(self, left: SavedDisk) -> None:
-        """Note that all that was saved is lost, but for what is `left`."""
+        """Record that all that was saved is lost, but for what is `left`."""
         view = self.view
         view.lost_disks.append(view.disk)
         view.disk, view.owed = left, (0, 0)
-        view.lives += 1
+        view.starts += 1
         view.is_lost = self.is_damaged = True
         self.copy = None
 

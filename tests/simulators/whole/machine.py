@@ -27,7 +27,7 @@ EVERYTHING: Final[Value] = ["scan", "", 1000]
 
 @implementer(IStateMachine)
 class WitnessedStore:
-    """A key-value store whose commands are seen, as long as its process lives."""
+    """A key-value store whose commands are seen, as long as its process runs."""
 
     machine_name = "kv"
     machine_version = 1

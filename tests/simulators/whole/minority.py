@@ -20,11 +20,11 @@ if TYPE_CHECKING:
     from tests.simulators.whole.world import World
 
 KINDS: Final = ("down", "paused", "mute", "deaf", "partly")
-PATIENCE_SECONDS: Final = 2.0
-"""How long a fresh client may spend on each of them: a connect, and a question."""
+WAIT_SECONDS: Final = 2.0
+"""How long a fresh client may spend on each of them: a connect, and a request."""
 
 FOUNDED: Final = 2
-"""Behind the founding entry a leader's was committed. Before that all first members are needed."""
+"""Behind the bootstrap entry a leader's was committed. Before that all first members are needed."""
 
 
 @define(eq=False)
@@ -53,7 +53,7 @@ class Minority:
         rest = [host for host in well if host not in first]
         self.sick = [*first, *rng.sample(rest, count - len(first))]
         world.fired[f"minority {kind}"] += 1
-        world.tell("world", f"leaves {[host.id for host in self.sick]} {kind}")
+        world.log("world", f"leaves {[host.id for host in self.sick]} {kind}")
         for host in self.sick:
             if kind == "down":
                 host.kill()

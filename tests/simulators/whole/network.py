@@ -1,4 +1,4 @@
-"""A network of hosts with TCP between them: streams that are late, cut in pieces, stuck or reset.
+"""A network of hosts with TCP between them: streams that are late, cut in chunks, stuck or reset.
 
 TCP loses nothing and changes no order: what a cut link holds back arrives when it is open again,
 unless the connection has ended before. A reset loses the end of what was sent.
@@ -34,7 +34,7 @@ class Weather:
         delay_seconds: how long bytes take, at least and at most.
         grid_seconds: arrivals come at multiples of this, many in one turn; 0 for each by itself.
         chunk_bytes: how many bytes arrive at once, at most; 0 for all that were written.
-        window_bytes: how much may be under way on one stream.
+        window_bytes: how much may be in flight on one stream.
     """
 
     delay_seconds: tuple[float, float] = (0.0005, 0.004)
@@ -66,7 +66,7 @@ class Network:
         self.down: set[Host] = set()
         self.streams: dict[Stream, None] = {}
         self.segments = 0
-        """How many pieces have arrived."""
+        """How many chunks have arrived."""
 
     def link(self, source: Host, target: Host) -> Link:
         """Return what is between two hosts, in one direction."""

@@ -51,7 +51,7 @@ class Order:
     """What becomes of the server that it removes."""
 
     def is_met_by(self, configuration: Configuration) -> bool:
-        """Tell whether these members are what was ordered."""
+        """Return whether these members are what was ordered."""
         *leaving, last = self.ids
         match self.kind:
             case "remove":
@@ -75,7 +75,7 @@ class Operator:
     order: Order | None = None
     done: int = 0
     doubtful_since: float = -math.inf
-    """When an order ended of which nobody knows whether it is still on its way."""
+    """When an order ended of which nobody knows whether it is still in flight."""
     rng: random.Random = Factory(random.Random)
     """When it acts."""
     later: Callable[..., object] = lambda *_: None
@@ -86,7 +86,7 @@ class Operator:
         self.rng = random.Random(f"{self.world.seed}/{NAME}/acts")
 
     def start(self) -> None:
-        """Begin its one life."""
+        """Start its only process."""
         world = self.world
         rng = random.Random(f"{world.seed}/{NAME}")
         world.network.host_started(ADDRESS)
@@ -114,7 +114,7 @@ class Operator:
 
     @property
     def is_quiet(self) -> bool:
-        """Whether no order of its is on its way."""
+        """Whether no order of its is in flight."""
         now = self.world.timeline.now
         return self.order is None and now - self.doubtful_since >= DOUBT_SECONDS
 
@@ -126,12 +126,12 @@ class Operator:
         kind = rng.choices(tuple(KINDS), tuple(KINDS.values()))[0]
         seconds, remains = rng.choice(TIMEOUTS_SECONDS), rng.choice(REMAINS)
         members = sorted(configuration.ids)
-        strangers = [id for id in world.hosts if id not in configuration.ids]
+        non_members = [id for id in world.hosts if id not in configuration.ids]
         learners = [id for id in members if not configuration.is_voter(id)]
         leaders = [host.id for host in world.leaders() if host.id in members]
         leaving = {"unseat": leaders[:1], "promote": learners}.get(kind, members)
         one = rng.choice(leaving) if leaving else None
-        other = rng.choice(strangers) if strangers else None
+        other = rng.choice(non_members) if non_members else None
         match kind:
             case "add" | "learn" if other:
                 return [kind, [other], seconds, remains]
@@ -147,11 +147,11 @@ class Operator:
         """Draw how a server that lost its directory is replaced, before anything else."""
         ids = self.world.configuration().ids
         seconds = rng.choice(TIMEOUTS_SECONDS)
-        strangers = [each for each in self.world.hosts if each not in ids and each not in lost]
+        non_members = [each for each in self.world.hosts if each not in ids and each not in lost]
         if id not in ids:
             return ["empty", [id], seconds, "empty"]
-        if strangers and rng.random() < 0.7:
-            return ["replace", [id, rng.choice(strangers)], seconds, "empty"]
+        if non_members and rng.random() < 0.7:
+            return ["replace", [id, rng.choice(non_members)], seconds, "empty"]
         return ["remove", [id], seconds, "empty"]
 
     def _carry_out(self, decided: list[Json]) -> None:
@@ -169,41 +169,41 @@ class Operator:
         deadline = world.timeline.now + seconds + LATE_SECONDS
         known = len(world.monitors.configurations)
         self.order = Order(kind, ids, deadline, known, remains)
-        world.tell(NAME, f"orders: {kind} {', '.join(ids)}, within {seconds} s")
+        world.log(NAME, f"orders: {kind} {', '.join(ids)}, within {seconds} s")
         if self.process is not None:
             self.process.enter(self._ask, self.order, seconds)
 
     def _ask(self, order: Order, seconds: float) -> None:
         client, member = self.client, self.world.member
-        told: Deferred[None]
+        outcome: Deferred[None]
         match order.kind, order.ids:
             case "add", (id,):
-                told = client.add(member(id), seconds)
+                outcome = client.add(member(id), seconds)
             case "learn", (id,):
-                told = client.add_learner(member(id), seconds)
+                outcome = client.add_learner(member(id), seconds)
             case "promote", (id,):
-                told = client.promote(id, seconds)
+                outcome = client.promote(id, seconds)
             case "remove", (id,):
-                told = client.remove(id, seconds)
+                outcome = client.remove(id, seconds)
             case "replace", (old, id):
-                told = client.replace(old, member(id), seconds)
+                outcome = client.replace(old, member(id), seconds)
             case _:
                 raise ValueError(f"no order: {order}")
-        told.addBoth(partial(self._ended, order))
+        outcome.addBoth(partial(self._ended, order))
 
     def _ended(self, order: Order, result: Any) -> None:
         world = self.world
         self.order = None
-        told = f"{type(result.value).__name__}: {result.value}" if result else "done"
-        world.tell(NAME, f"is told of {order.kind} {', '.join(order.ids)}: {told}")
+        outcome = f"{type(result.value).__name__}: {result.value}" if result else "done"
+        world.log(NAME, f"is told of {order.kind} {', '.join(order.ids)}: {outcome}")
         if world.timeline.now > order.deadline:
-            world.verdict.note("I22", f"{NAME} is answered too late: {order}, {told}")
+            world.verdict.note("I22", f"{NAME} is answered too late: {order}, {outcome}")
         if isinstance(result, Failure):
             world.errors[type(result.value).__name__] += 1
             self.doubtful_since = world.timeline.now
             world.fired[f"order refused: {type(result.value).__name__}"] += 1
             if not isinstance(result.value, RaftError):
-                world.verdict.note("raised", f"{NAME} is told {told}")
+                world.verdict.note("raised", f"{NAME} is told {outcome}")
             return
         self.done += 1
         world.fired[f"order done: {order.kind}"] += 1

@@ -1,4 +1,4 @@
-"""One life of a process: a reactor whose time, threads and sockets are simulated.
+"""A simulated process: a reactor whose time, threads and sockets are simulated.
 
 Whatever a process does happens within `enter`: there it can die, at any instruction that reaches
 the world, and what is left of that call then moves nothing any more.
@@ -17,7 +17,7 @@ from zope.interface import implementer
 
 if TYPE_CHECKING:
     from tests.simulators.cores.timeline import Timeline
-    from tests.simulators.disk import ImaginedDisk
+    from tests.simulators.disk import SimulatedDisk
     from tests.simulators.whole.connects import Connector, ListeningPort
     from tests.simulators.whole.entropy import Entropy
     from tests.simulators.whole.network import Network
@@ -56,7 +56,7 @@ class DelayedCall:
         return self.time
 
     def active(self) -> bool:
-        """Tell whether it is still to come."""
+        """Return whether it is still to come."""
         return not (self.is_done or self.is_cancelled)
 
     def cancel(self) -> None:
@@ -111,7 +111,7 @@ class Process:
         entropy: Entropy,
         rate: float = 1.0,
     ) -> None:
-        """Begin a life; its clock shows anything, and runs `rate` times as fast as the world's."""
+        """Start; its clock shows anything, and runs `rate` times as fast as the world's."""
         self.timeline, self.network, self.host = timeline, network, host
         self.rng, self.rate = rng, rate
         self.broke, self.entropy = broke, entropy
@@ -156,7 +156,7 @@ class Process:
         self.callLater(0, callable, *args, **kw)
 
     def getThreadPool(self) -> Pool:
-        """Return what stands in for the threads."""
+        """Return what replaces the threads."""
         return self.pool
 
     def put(self, call: DelayedCall) -> None:
@@ -180,7 +180,7 @@ class Process:
             del self._due[call]
             self.enter(call.call, *call.arguments, **call.named)
 
-    # Life.
+    # Starts and crashes.
 
     def enter(self, call: Callable[..., object], *args: Any, **kw: Any) -> None:
         """Let the process do something, unless it is dead."""
@@ -300,7 +300,7 @@ class Mount:
     files are gone with their process, or belong to the next one.
     """
 
-    def __init__(self, disk: ImaginedDisk, process: Process):
+    def __init__(self, disk: SimulatedDisk, process: Process):
         self.disk, self._process = disk, process
 
     def __getattr__(self, name: str) -> Any:

@@ -1,6 +1,6 @@
 """Servers are upgraded one after the other, taken back, and upgraded again, whatever goes wrong.
 
-In a world with releases each life of a server is one of a release, which can some versions of the
+In a world with releases each process of a server runs a release, which can some versions of the
 machine. Which version is in force says the committed log alone: every command is held against that
 (U1). A leader may begin a version only once each member has run a release that can it. Whoever
 meets a version that its release cannot may stop, or refuse to start: it loses nothing by that, and
@@ -52,9 +52,9 @@ class Releases:
     rng: random.Random = Factory(random.Random)
     """When it acts."""
     _places: dict[str, int] = Factory(dict)
-    """Server -> the place of its next life's release."""
+    """Server -> the place of its next process's release."""
     _newest_run: dict[str, int] = Factory(dict)
-    """Server -> the newest version that any life of it could."""
+    """Server -> the newest version that any of its processes could."""
     _scanned: int = 1
 
     def __attrs_post_init__(self) -> None:
@@ -74,7 +74,7 @@ class Releases:
         return max((release[1] for release in self.world.swarm.releases), default=1)
 
     def machine(self, host: Host, *, is_seen: bool = True) -> WitnessedStore:
-        """Return the machine of a life that begins, of the release that is installed there."""
+        """Return the machine of a process that starts, of the release that is installed there."""
         world = self.world
         if not world.swarm.releases:
             return WitnessedStore(world.witness)
@@ -116,7 +116,7 @@ class Releases:
             return
         self._places[host.id] = place
         self.world.fired["upgraded" if step > 0 else "taken back"] += 1
-        self.world.tell(host.id, f"gets release {self.world.swarm.releases[place]}")
+        self.world.log(host.id, f"gets release {self.world.swarm.releases[place]}")
         self.crash(host, how, down_seconds)
 
     def settle(self) -> None:
@@ -132,7 +132,7 @@ class Releases:
     # Who cannot go along.
 
     def excuses(self, host: Host, error: BaseException) -> bool:
-        """Tell whether a release stopped for a version that it cannot; install one that can."""
+        """Return whether a release stopped for a version that it cannot; install one that can."""
         if not isinstance(error, StateMachineFailed) or not self.world.swarm.releases:
             return False
         oldest, newest = host.release
@@ -188,7 +188,7 @@ class Releases:
         return made_of_releases(found, switches)
 
     def is_over(self, members: list[Host]) -> bool:
-        """Tell whether the newest version is in force on all of these; True if there is none."""
+        """Return whether the newest version is in force on all of these; True if there is none."""
         if not self.world.swarm.releases:
             return True
         active = [

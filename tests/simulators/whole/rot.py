@@ -10,9 +10,9 @@ if TYPE_CHECKING:
 
 
 def strike(host: Host, rng: random.Random) -> bool:
-    """Flip a bit in an older file of the log, or in a snapshot; tell whether there was one.
+    """Flip a bit in an older file of the log, or in a snapshot; return whether there was one.
 
-    The newest segment is left alone: its last frame cannot be told from one that was torn by a
+    The newest segment is left alone: its last frame could be mistaken for one that was torn by a
     loss of power, and what it acknowledged would be lost without a word.
     """
     files = host.disk.contents()
@@ -29,5 +29,5 @@ def strike(host: Host, rng: random.Random) -> bool:
     offset, bit = rng.randrange(size_bytes), rng.randrange(8)
     host.disk.flip(name, offset, bit)
     host.is_damaged = host.view.is_damaged = True
-    host.world.tell(host.id, f"bit {bit} of byte {offset} of {name} rots")
+    host.world.log(host.id, f"bit {bit} of byte {offset} of {name} rots")
     return True

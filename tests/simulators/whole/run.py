@@ -3,7 +3,7 @@
 After healing a leader must be known to all within 12 election timeouts (L1), beside the time
 that connections need to find out that they are dead; a fresh write and read be answered within 4
 more (L2); the leader stay (L4); and all logs become the same (L3). Then the clients' history is
-judged (I18), and all nodes stop in good order.
+checked (I18), and all nodes stop in good order.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ from tests.simulators.cores.swarm import TIMEOUT_SECONDS
 from tests.simulators.whole.client import TIMEOUTS_SECONDS, Client
 from tests.simulators.whole.host import Host
 from tests.simulators.whole.machine import EVERYTHING
-from tests.simulators.whole.minority import PATIENCE_SECONDS, Minority
+from tests.simulators.whole.minority import WAIT_SECONDS, Minority
 from tests.simulators.whole.settling import Settling
 from tests.simulators.whole.swarm import Swarm
-from tests.simulators.whole.troubles import Troubles
+from tests.simulators.whole.troubles import Faults
 from tests.simulators.whole.world import Parts, World
 
 T: Final = TIMEOUT_SECONDS
@@ -72,7 +72,7 @@ class Report:
     commits: int
     terms: int
     fired: dict[str, int]
-    lives: int
+    starts: int
     done: int
     failed: int
     truncations: int
@@ -90,7 +90,7 @@ class Run:
     """One run of a world."""
 
     world: World
-    troubles: Troubles = field(init=False)
+    faults: Faults = field(init=False)
     minority: Minority = field(init=False)
     healthy: list[Host] = field(init=False, factory=list)
     is_undecided: bool = False
@@ -98,8 +98,8 @@ class Run:
     _leader_seconds: float = 0.0
 
     def __attrs_post_init__(self) -> None:
-        """Let troubles befall this world."""
-        self.troubles = Troubles(self.world)
+        """Inject faults into this world."""
+        self.faults = Faults(self.world)
         self.minority = Minority(self.world)
 
     def run(self) -> Report:
@@ -115,7 +115,7 @@ class Run:
                 self._steady()
                 self._await_switch()
                 self._converge()
-                self._judge()
+                self._check()
                 self._heal_all()
                 self._stop()
                 world.verdict.check()
@@ -136,7 +136,7 @@ class Run:
             commits=len(monitors.committed) - 1,
             terms=len(monitors.leaders),
             fired=dict(world.fired),
-            lives=sum(host.lives for host in world.hosts.values()),
+            starts=sum(host.starts for host in world.hosts.values()),
             done=sum(client.done for client in world.clients),
             failed=sum(client.failed for client in world.clients),
             truncations=monitors.truncations,
@@ -162,27 +162,27 @@ class Run:
             self._order(world.timeline.now + swarm.chaos_seconds)
         if swarm.releases:
             self._upgrade(world.timeline.now + swarm.chaos_seconds)
-        self.troubles.begin()
+        self.faults.begin()
         limit = swarm.max_chaos_events
         world.run(swarm.chaos_seconds, lambda: world.events < limit)
 
     def _act(self, client: Client, until: float) -> None:
         timeline = self.world.timeline
-        if timeline.now < until and not self.troubles.is_over:
+        if timeline.now < until and not self.faults.is_over:
             client.act()
             delay = client.rng.expovariate(1 / self.world.swarm.act_seconds)
             timeline.after(delay, self._act, client, until)
 
     def _order(self, until: float) -> None:
         operator, timeline = self.world.operator, self.world.timeline
-        if timeline.now < until and not self.troubles.is_over:
+        if timeline.now < until and not self.faults.is_over:
             operator.act()
             delay = operator.rng.expovariate(1 / self.world.swarm.change_seconds)
             timeline.after(delay, self._order, until)
 
     def _upgrade(self, until: float) -> None:
         releases, timeline = self.world.releases, self.world.timeline
-        if timeline.now < until and not self.troubles.is_over:
+        if timeline.now < until and not self.faults.is_over:
             delay = releases.rng.expovariate(1 / self.world.swarm.release_seconds)
             timeline.after(delay, self._upgrade, until)
             if timeline.now:
@@ -194,8 +194,8 @@ class Run:
         return [host for host in self.healthy if host.id in ids]
 
     def _heal(self) -> None:
-        self.world.tell("world", "heals")
-        well = self.troubles.end()
+        self.world.log("world", "heals")
+        well = self.faults.end()
         self.minority.begin()
         self.healthy = [host for host in well if host not in self.minority.sick]
 
@@ -230,7 +230,7 @@ class Run:
         has_session = world.swarm.session_limits.sessions >= 100
         fresh = Client(world, "fresh", "127.0.2.1", has_session, False)
         process = fresh.start()
-        limit = SERVICE_SECONDS + TRANSPORT_SECONDS + PATIENCE_SECONDS * len(self.minority.sick)
+        limit = SERVICE_SECONDS + TRANSPORT_SECONDS + WAIT_SECONDS * len(self.minority.sick)
         while fresh.done < 2:
             if not fresh.open:
                 fresh.done = 0
@@ -332,7 +332,7 @@ class Run:
             if found != right:
                 self._violated("I20", f"{host.id} holds {found!r} at {applied}, not {right!r}")
 
-    def _judge(self) -> None:
+    def _check(self) -> None:
         """I22: every call has ended; I18: one copy of the state could have answered so."""
         world = self.world
         open_calls = {client.name: len(client.open) for client in world.clients if client.open}

@@ -57,7 +57,7 @@ class Scenes:
     crash: Callable[[Host, str, float], object]
 
     def play(self, kind: str, host: Host, times: list[float]) -> bool:
-        """Begin a scene, if the server leads; tell whether it does."""
+        """Begin a scene, if the server leads; return whether it does."""
         if not host.is_serving or host.server.role is not Role.LEADER:
             return False
         self._drift_apart(host)

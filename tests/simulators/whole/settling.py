@@ -1,6 +1,6 @@
 """After healing: a change of the members ends, one more succeeds, and who is out knows it.
 
-L6: what was under way when the troubles ended comes to its target or is taken back, and a server
+L6: what was in progress when the faults ended comes to its target or is taken back, and a server
 that is let in then becomes a voter. M6: each server that is up and no member any more says so.
 """
 
@@ -18,7 +18,7 @@ from tests.simulators.whole.world import World
 CHANGE_SECONDS: Final = 60 * TIMEOUT_SECONDS
 """How long a change may take, beside twice the time in which a newcomer must keep up."""
 REMOVAL_SECONDS: Final = 15.0
-"""Until a server that was removed has dialled a member that tells it so."""
+"""Until a server that was removed has dialled a member that notifies it."""
 POLL_SECONDS: Final = TIMEOUT_SECONDS / 10
 
 
@@ -36,7 +36,7 @@ class Settling:
     violated: Callable[[str, str], None]
 
     def run(self) -> None:
-        """Await the end of what is under way; let one more server join; look at who is out."""
+        """Await the end of the change in progress; let one more server join; look at who is out."""
         if not self.world.swarm.change_seconds:
             return
         self._await_settled()
@@ -85,14 +85,14 @@ class Settling:
         """A server that nobody knows joins, in the place of one that lost its directory if any."""
         world, operator = self.world, self.world.operator
         ids = world.configuration().ids
-        strangers = [host for host in self.healthy if host.id not in ids]
-        if not strangers:
+        non_members = [host for host in self.healthy if host.id not in ids]
+        if not non_members:
             return
-        newcomer, done = strangers[0], operator.done
+        newcomer, done = non_members[0], operator.done
         lost = [id for id in ids if world.hosts[id].view.is_lost]
         kind, order = ("replace", (lost[0], newcomer.id)) if lost else ("add", (newcomer.id,))
         operator.empty(newcomer)
-        # What runs now only later: the troubles are over, and with them what they put off.
+        # What runs now only later: the faults are over, and with them what they put off.
         newcomer.start()
         begun = world.timeline.now
         while operator.done == done:
@@ -104,7 +104,7 @@ class Settling:
             world.run(POLL_SECONDS)
 
     def _await_removed(self) -> None:
-        """M6: who was a member and is none knows, if anybody whom it knows can tell it."""
+        """M6: who was a member and is none knows, if anybody whom it knows can notify it."""
         for host in self.healthy:
             self._await(
                 lambda host=host: self._knows_its_place(host),  # type: ignore[misc]

@@ -1,4 +1,4 @@
-"""Makes a failure of whole nodes small: the fewest troubles and requests that still show it."""
+"""Makes a failure of whole nodes small: the fewest faults and requests that still show it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def shrink(
 ) -> list[Choice]:
     """Return as few of the failure's choices as still break the same rule.
 
-    All chance that is no choice (delays, election timeouts, what a loss of power leaves) stays
+    All randomness that is no choice (delays, election timeouts, what a loss of power leaves) stays
     that of the seed.
     """
 

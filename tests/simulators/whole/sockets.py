@@ -1,4 +1,4 @@
-"""Connections: two sockets, and a stream of pieces in each direction.
+"""Connections: two sockets, and a stream of chunks in each direction.
 
 A stream keeps its order whatever happens. What a cut link or a dead machine stops is sent again
 once something may pass; what nobody acknowledges for too long ends the connection, where the
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 RETRANSMIT_SECONDS: Final = (0.0, 0.3)
 """How long after a link is open again what was stuck arrives."""
 BUFFER_BYTES: Final = 65536
-"""Above which a producer is told to wait, as Twisted's own transports do."""
+"""Above which a producer is paused, as Twisted's own transports do."""
 
 
 class Handle:
@@ -47,7 +47,7 @@ class Socket:
         self.is_closed = self.is_closing = False
         self.reads = True
         self._is_held_back = False
-        """Whether the producer was told to wait."""
+        """Whether the producer was paused."""
         self._peer = peer
         self._held: list[Callable[[], object] | bytes] = []
 
@@ -97,7 +97,7 @@ class Socket:
         self.write(b"".join(iovec))
 
     def drained(self) -> None:
-        """The stream has taken all: whoever was told to wait may go on."""
+        """The stream has taken all: whoever was paused may go on."""
         if self.producer is not None and self._is_held_back and not self.is_closed:
             self._is_held_back = False
             self.process.enter(self.producer.resumeProducing)
@@ -116,7 +116,7 @@ class Socket:
             self.process.callLater(0, self.end, net.ConnectionAborted())
 
     def end(self, error: Exception) -> None:
-        """Tell the protocol that it is over."""
+        """Notify the protocol that it is over."""
         if self.is_closed:
             return
         self.vanish()
@@ -130,11 +130,11 @@ class Socket:
         self._held.clear()
 
     def registerProducer(self, producer: Any, streaming: bool) -> None:
-        """Tell `producer` when to wait."""
+        """Pause and resume `producer` as needed."""
         self.producer = producer
 
     def unregisterProducer(self) -> None:
-        """Tell nobody."""
+        """Unregister the producer."""
         self.producer = None
 
     def pauseProducing(self) -> None:
@@ -174,11 +174,11 @@ class Stream:
         self.unacknowledged_seconds = 0.0
         self._buffer: list[bytes] = []
         self.waiting_bytes = 0
-        self._under_way = 0
+        self._in_flight = 0
         self._unheard = 0
         """Bytes that were taken, and whose acknowledgement is held back."""
         self._moving: list[bytes | Callable[[], object]] = []
-        """Under way, or lost under way and to be sent again."""
+        """In flight, or lost in flight and to be sent again."""
         self._is_stuck = False
         self._due = 0.0
         self._epoch = 0
@@ -199,16 +199,16 @@ class Stream:
 
     def _pump(self) -> None:
         window, most = self.network.weather.window_bytes, self.network.weather.chunk_bytes
-        while self._buffer and self._under_way < window and not self._is_over:
+        while self._buffer and self._in_flight < window and not self._is_over:
             chunk = self._buffer.pop(0)
-            room = window - self._under_way
+            capacity = window - self._in_flight
             if most:
-                room = min(room, self.link.rng.randint(1, most))
-            if len(chunk) > room:
-                self._buffer.insert(0, chunk[room:])
-                chunk = chunk[:room]
+                capacity = min(capacity, self.link.rng.randint(1, most))
+            if len(chunk) > capacity:
+                self._buffer.insert(0, chunk[capacity:])
+                chunk = chunk[:capacity]
             self.waiting_bytes -= len(chunk)
-            self._under_way += len(chunk)
+            self._in_flight += len(chunk)
             self._send(chunk)
         if self._has_finished and not self._buffer and not self._is_over:
             self._is_over = True
@@ -231,7 +231,7 @@ class Stream:
             self._stick()
             return
         if receiver.is_closed and isinstance(self._moving[0], bytes):
-            # Nobody is there: who sends something is told so, and sends again until it hears it.
+            # Nobody is there: a sender gets a reset, and sends again until it hears it.
             if self.back.is_cut:
                 self._stick()
             else:
@@ -246,7 +246,7 @@ class Stream:
         receiver.arrive(chunk)
 
     def _stick(self) -> None:
-        """Nothing passes: all that is under way waits to be sent again."""
+        """Nothing passes: all that is in flight waits to be sent again."""
         self._epoch += 1
         self._is_stuck = True
         self._watch_silence()
@@ -263,7 +263,7 @@ class Stream:
 
     @property
     def is_idle(self) -> bool:
-        """Whether nothing is under way, and nothing will be."""
+        """Whether nothing is in flight, and nothing will be."""
         return self.sender.is_closed and not self._moving
 
     def retransmit(self) -> None:
@@ -293,7 +293,7 @@ class Stream:
             self._unheard += size_bytes
             self._watch_silence()
             return
-        self._under_way -= size_bytes
+        self._in_flight -= size_bytes
         if self.sender.is_closed:
             return
         waited = bool(self._buffer)
@@ -307,7 +307,7 @@ class Stream:
         self._pump()
 
     def reset(self) -> None:
-        """Close at once: what is under way may still arrive, what waits does not."""
+        """Close at once: what is in flight may still arrive, what waits does not."""
         self._buffer.clear()
         self.waiting_bytes = 0
         if not self._is_over:
@@ -315,7 +315,7 @@ class Stream:
             self._send(lambda: self._ended(net.ConnectionLost()))
 
     def break_off(self) -> None:
-        """Lose the end of what is under way, in both directions, and tell both ends."""
+        """Lose the end of what is in flight, in both directions, and notify both ends."""
         for stream in (self, self.receiver.output):
             keep = stream.link.rng.randint(0, len(stream._moving))
             del stream._moving[keep:]

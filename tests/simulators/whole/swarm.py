@@ -21,7 +21,7 @@ from tests.simulators.whole.network import Weather
 from tests.simulators.whole.scenes import SCENES
 from tests.simulators.whole.versioned import Release
 
-TROUBLES: Final = (
+FAULT_KINDS: Final = (
     "kill",
     "power",
     "kill at disk",
@@ -102,16 +102,16 @@ class Swarm:
 
     chaos_seconds: float = 12.0
     max_chaos_events: int = 10_000
-    troubles: tuple[str, ...] = ()
-    trouble_seconds: float = 2 * TIMEOUT_SECONDS
-    """The mean time from one trouble to the next."""
+    faults: tuple[str, ...] = ()
+    fault_seconds: float = 2 * TIMEOUT_SECONDS
+    """The mean time from one fault to the next."""
     steady_seconds: float = 20 * TIMEOUT_SECONDS
 
     @classmethod
     def draw(cls, seed: int) -> Swarm:
         """Draw a world."""
         rng = random.Random(f"{seed}/whole swarm")
-        some = rng.sample(TROUBLES, rng.randint(1, len(TROUBLES)))
+        some = rng.sample(FAULT_KINDS, rng.randint(1, len(FAULT_KINDS)))
         world = cls(
             seed=seed,
             voters=rng.choice((1, 2, 3, 3, 3, 3, 4, 5)),
@@ -133,17 +133,17 @@ class Swarm:
             sessions=rng.choice(((True,), (True,), (True, False), (False,))),
             act_seconds=rng.choice((0.02, 0.05, 0.2)),
             burst=rng.choice((1, 3, 20)),
-            troubles=tuple(some) if rng.random() < 0.95 else (),
-            trouble_seconds=rng.choice((0.5, 1, 2, 6)) * TIMEOUT_SECONDS,
+            faults=tuple(some) if rng.random() < 0.95 else (),
+            fault_seconds=rng.choice((0.5, 1, 2, 6)) * TIMEOUT_SECONDS,
         )
-        # What was added later draws from chance of its own, so that older worlds stay as they are.
+        # What was added later draws from its own rng, so that older worlds stay as they are.
         for and_so_on in (_with_changes, _with_leases, _with_minority, _with_repair, _with_copies):
             world = and_so_on(world)
         return _with_slow_calls(_with_releases(world))
 
     @property
     def is_throttled(self) -> bool:
-        """Whether few entries are under way at a time: clients may ask for more than passes."""
+        """Whether few entries are in flight at a time: clients may ask for more than passes."""
         options = self.options
         return options.max_append_entries <= 2 or options.max_inflight_messages <= 2
 
@@ -163,7 +163,7 @@ def _with_changes(world: Swarm) -> Swarm:
         spares=rng.randint(1, 3) if voters < 7 else 1,
         change_seconds=rng.choice((0.3, 1.0, 3.0)),
         options=evolve(world.options, join_timeout_seconds=rng.choice((1.0, 3.0, 10.0))),
-        troubles=tuple(each for each in world.troubles if each != "rot")
+        faults=tuple(each for each in world.faults if each != "rot")
         + (("wipe", "wipe") if rng.random() < 0.4 else ()),
     )
 
@@ -182,15 +182,15 @@ def _with_leases(world: Swarm) -> Swarm:
         extreme_clocks=rng.random() < 0.7,
         lease_share=rng.choice((0.5, 1.0)),
         options=evolve(world.options, clock_drift_bound=bound),
-        troubles=world.troubles + scenes,
+        faults=world.faults + scenes,
     )
     if not scenes or rng.random() < 0.4:
         return world
     # A leader must serve for a while to have a lease that could be too long.
     return evolve(
         world,
-        troubles=scenes,
-        trouble_seconds=4 * TIMEOUT_SECONDS,
+        faults=scenes,
+        fault_seconds=4 * TIMEOUT_SECONDS,
         weather=evolve(world.weather, delay_seconds=(0.0005, 0.004)),
         act_seconds=0.05,
         burst=1,
@@ -213,7 +213,7 @@ def _with_repair(world: Swarm) -> Swarm:
     return evolve(
         world,
         repair=True,
-        troubles=(*world.troubles, *("rot",) * (1 + len(world.troubles) // 3)),
+        faults=(*world.faults, *("rot",) * (1 + len(world.faults) // 3)),
         segment_size_bytes=4096,
         bounds=evolve(world.bounds, snapshot_entries=rng.choice((0, 20, 200))),
     )
@@ -224,7 +224,7 @@ def _with_copies(world: Swarm) -> Swarm:
     rng = random.Random(f"{world.seed}/whole copies")
     if world.change_seconds or world.voters < 2 or rng.random() >= 1 / 4:
         return world
-    return evolve(world, troubles=(*world.troubles, *COPYING * (1 + len(world.troubles) // 6)))
+    return evolve(world, faults=(*world.faults, *COPYING * (1 + len(world.faults) // 6)))
 
 
 def _with_releases(world: Swarm) -> Swarm:

@@ -19,7 +19,7 @@ from tests.simulators.whole.world import World
 SEEDS_A_TASK: Final = 5
 _REPORTED: Final = (
     *("events", "steps", "commits", "terms", "truncations", "installed"),
-    *("lives", "done", "failed", "dropped"),
+    *("starts", "done", "failed", "dropped"),
 )
 
 
@@ -28,7 +28,7 @@ class Tally(seeds.Tally):
     """What some seeds did, all together."""
 
     steps: int = 0
-    lives: int = 0
+    starts: int = 0
     done: int = 0
     failed: int = 0
     dropped: int = 0
@@ -66,7 +66,7 @@ class Tally(seeds.Tally):
         )
         content = (
             f"{self.commits:,} entries in {self.terms:,} terms, {self.truncations:,} truncations, "
-            f"{self.installed:,} snapshots installed, {self.lives:,} lives of nodes; "
+            f"{self.installed:,} snapshots installed, {self.starts:,} starts of nodes; "
             f"{self.dropped:,} unsynced writes were lost; {self.done:,} calls of clients done, "
             f"{self.failed:,} failed; {self.undecided} histories undecided; slowest leader after "
             f"{self.slowest_leader_seconds / TIMEOUT_SECONDS:.1f} T"

@@ -1,20 +1,20 @@
 """What goes wrong in a world of whole nodes, until it is healed.
 
-A trouble is drawn with all that it needs, as plain JSON, and recorded as a choice: so a list of
-troubles says what happened, and a shorter list is a calmer world.
+A fault is drawn with all that it needs, as plain JSON, and recorded as a choice: so a list of
+faults says what happened, and a shorter list is a calmer world.
 
 - `["kill", n1, 0.3]`: the process ends, what it wrote stays in the cache; a start after 0.3 s.
 - `["power", n1, 0.3]`: the machine ends, unsynced writes and names are lost, torn at 512 bytes.
 - `["kill at disk", n1, 3, 0.3]`, `["power at disk", ...]`: at its third next operation on disk.
 - `["kill at send", n1, 3, 0.3]`: before or after it hands a socket bytes for the third time.
 - `["pause", n1, 0.5]`: it stands still.
-- `["cut", [[n1, n2], ...], 1.0]`: these directed links carry nothing, and nobody is told.
+- `["cut", [[n1, n2], ...], 1.0]`: these directed links carry nothing, and nobody is notified.
 - `["flap", [[n1, n2], ...], 0.1, 5]`: they come and go.
 - `["reset", n1, n2]`: connections between two hosts break; the end of what was sent is lost.
 - `["slow link", n1, n2, 5000, 1.0]`: so many bytes a second; `["late", n1, n2, 0.2, 1.0]`.
 - `["slow disk", n1, 0.2, 1.0]`: so long for each turn of the writer.
 - `["failing disk", n1, 3, 0.3]`: the third next operation is EIO; the node must end itself.
-- `["full disk", n1, 9000, 1.0]`: room for so many more bytes, and then ENOSPC.
+- `["full disk", n1, 9000, 1.0]`: space for so many more bytes, and then ENOSPC.
 - `["rot", n1, 0.3]`: a bit flips in an old record, while the process is down.
 - `["wipe", n1, 0.3]`: it comes back with an empty disk, and is let in by nobody [M9].
 - `["transfer", n1, n2]`, `["snapshot", n1]`: what an operator may ask for at any time.
@@ -45,12 +45,12 @@ from tests.simulators.whole.scenes import SCENES, Scenes
 from tests.simulators.whole.world import World
 
 STEPS: Final = 10
-"""How often, in the mean time between two troubles, it is drawn whether one comes."""
+"""How often, in the mean time between two faults, it is drawn whether one comes."""
 
 
 @define(eq=False)
-class Troubles:
-    """Draws troubles, one after the other, and carries them out."""
+class Faults:
+    """Draws faults, one after the other, and carries them out."""
 
     world: World
     is_over: bool = False
@@ -59,7 +59,7 @@ class Troubles:
     copies: Copies = field(init=False)
     _stream: Stream = field(init=False)
     _cuts: dict[LinkName, int] = Factory(dict)
-    """How many troubles hold a link cut."""
+    """How many faults hold a link cut."""
 
     def __attrs_post_init__(self) -> None:
         """Draw from the world's choices."""
@@ -73,17 +73,17 @@ class Troubles:
 
     def begin(self) -> None:
         """Let things go wrong."""
-        if self.world.swarm.troubles:
-            self._later(self.world.swarm.trouble_seconds / STEPS, self._strike)
+        if self.world.swarm.faults:
+            self._later(self.world.swarm.fault_seconds / STEPS, self._strike)
 
     def _strike(self) -> None:
-        self._later(self.world.swarm.trouble_seconds / STEPS, self._strike)
-        trouble = self._stream.choose(self._draw, None)
-        if trouble is not None and self._befall(trouble):
-            self._came(str(trouble[0]), *trouble[1:])
+        self._later(self.world.swarm.fault_seconds / STEPS, self._strike)
+        fault = self._stream.choose(self._draw, None)
+        if fault is not None and self._inject(fault):
+            self._came(str(fault[0]), *fault[1:])
 
     def _draw(self, rng: random.Random) -> list[Json] | None:
-        return self.drawing.trouble(rng) if rng.random() < 1 / STEPS else None
+        return self.drawing.fault(rng) if rng.random() < 1 / STEPS else None
 
     def _later(self, seconds: float, action: Callable[..., object], *args: Any) -> None:
         """Do something later, unless all is well by then."""
@@ -108,13 +108,13 @@ class Troubles:
         if not host.is_up:
             host.start()
 
-    # One trouble. Each returns whether it came about at once.
+    # One fault. Each returns whether it came about at once.
 
-    def _befall(self, trouble: list[Json]) -> bool:
+    def _inject(self, fault: list[Json]) -> bool:
         hosts = self.world.hosts
         # It is refused while all else is well: that is all that is promised.
         self.copies.end()
-        match trouble:
+        match fault:
             case ["kill" | "power" as how, str(id), float() | int() as down] if id in hosts:
                 return self._crash(hosts[id], how, down)
             case ["kill at disk" | "power at disk" as how, str(id), int(left), float(down)]:
@@ -147,20 +147,20 @@ class Troubles:
             case [str(kind), str(id), *times] if kind in SCENES:
                 return self.scenes.play(kind, hosts[id], [float(str(each)) for each in times])
             case _:
-                return self._befall_disk(trouble)
+                return self._inject_on_disk(fault)
         return True
 
-    def _befall_disk(self, trouble: list[Json]) -> bool:
+    def _inject_on_disk(self, fault: list[Json]) -> bool:
         hosts = self.world.hosts
-        match trouble:
+        match fault:
             case ["slow disk", str(id), float(much), float(seconds)]:
                 self._slow_disk(hosts[id], much, seconds)
             case ["failing disk" as how, str(id), int(left), float()]:
                 burn = partial(_fail, hosts[id])
                 hosts[id].disk_fuse = self._fuse(hosts[id], left, how, burn)
                 return False
-            case ["full disk", str(id), int(room), float(seconds)]:
-                self._fill(hosts[id], room, seconds)
+            case ["full disk", str(id), int(free_bytes), float(seconds)]:
+                self._fill(hosts[id], free_bytes, seconds)
                 return False
             case ["rot" | "wipe" as how, str(id), float(down)]:
                 return self._damage(hosts[id], how, down)
@@ -174,16 +174,16 @@ class Troubles:
                 self._later(seconds, self.copies.end)
                 return self.copies.start_second(hosts[id])
             case _:
-                raise ValueError(f"no trouble: {trouble!r}")
+                raise ValueError(f"no trouble: {fault!r}")
         return True
 
     def _came(self, kind: str, *about: Json) -> None:
-        """Count and tell what has come about."""
+        """Count and log what has come about."""
         self.world.fired[kind] += 1
-        self.world.tell("trouble", " ".join(map(str, (kind, *about))))
+        self.world.log("trouble", " ".join(map(str, (kind, *about))))
 
     def _fuse(self, host: Host, left: int, kind: str, burn: Callable[[], object]) -> Fuse:
-        """Return what is a trouble once it burns, if it ever does."""
+        """Return what is a fault once it burns, if it ever does."""
 
         def count_and_burn() -> None:
             self._came(kind, host.id)
@@ -198,7 +198,7 @@ class Troubles:
             host.lose_power()
         else:
             host.kill()
-        self.world.tell(host.id, f"{how}")
+        self.world.log(host.id, f"{how}")
         self._later(down_seconds, self._start, host)
         return True
 
@@ -243,8 +243,8 @@ class Troubles:
         host.disk_seconds = (0.0, much)
         self._later(seconds, setattr, host, "disk_seconds", self.world.swarm.disk_seconds)
 
-    def _fill(self, host: Host, room_bytes: int, seconds: float) -> None:
-        host.disk.capacity_bytes = host.disk.used_bytes + room_bytes
+    def _fill(self, host: Host, free_bytes: int, seconds: float) -> None:
+        host.disk.capacity_bytes = host.disk.used_bytes + free_bytes
         host.disk.refused = partial(self._came, "full disk", host.id)
         self._later(seconds, setattr, host.disk, "capacity_bytes", None)
 
@@ -256,7 +256,7 @@ class Troubles:
         host.kill()
         if how == "wipe":
             host.wipe()
-        elif not rot.strike(host, self.world.disk_chance(host.id)):
+        elif not rot.strike(host, self.world.disk_rng(host.id)):
             self._later(down_seconds, self._start, host)
             return False
         self._later(down_seconds, self._start, host)

@@ -98,9 +98,9 @@ class Witness:
     commands: dict[int, Value] = Factory(dict)
     """What was carried out, by the index of its entry."""
     denied: set[int] = Factory(set)
-    """Numbers whose clients were told that they definitely did nothing."""
+    """Numbers whose clients learnt that they definitely did nothing."""
     in_force: Callable[[int], int] = lambda _: 1
-    """Tells by which version of the machine an entry is applied."""
+    """Returns by which version of the machine an entry is applied."""
 
     def behaved(self, index: int, version: int) -> None:
         """A machine carries out the command at `index` as this version of it does."""
@@ -128,7 +128,7 @@ class Witness:
         return [self.commands[each] for each in sorted(self.commands) if each <= index]
 
     def done(self, number: int, result: Value) -> None:
-        """A client was told the result of a command."""
+        """A client learnt the result of a command."""
         violated = self.verdict.violated
         if number not in self.executions:
             violated("I17", f"command {number} is done ({result!r}), and nobody did it")
@@ -138,7 +138,7 @@ class Witness:
             )
 
     def deny(self, number: int) -> None:
-        """A client was told that its command definitely did nothing."""
+        """A client learnt that its command definitely did nothing."""
         if number in self.executions:
             at = self.executions[number]
             self.verdict.violated("I17", f"command {number} was done at {at}, and is denied")

@@ -87,7 +87,7 @@ class View:
     up: bool = False
     is_damaged: bool = False
     """Whether a bit of its disk has rotted: it may fall back to an older snapshot."""
-    lives: int = 1
+    starts: int = 1
     is_lost: bool = False
     lost_disks: list[Disk] = Factory(list)
     may_repair: bool = False
@@ -111,10 +111,10 @@ class View:
     @property
     def incarnation(self) -> str:
         """The name of the directory."""
-        return f"{self.id}/{self.lives}"
+        return f"{self.id}/{self.starts}"
 
     def refuses(self, other: View) -> bool:
-        """Tell whether this server knows `other` by a directory that it has lost."""
+        """Return whether this server knows `other` by a directory that it has lost."""
         member = self.server.configuration.member(other.id)
         known = member.incarnation if member is not None else ""
         return other.is_lost or known not in ("", other.server.incarnation)
@@ -124,7 +124,7 @@ class View:
         """Whether its log is shorter than what it has acknowledged, and known to be."""
         return self.owed > _last(self.disk)
 
-    # Life.
+    # Starts and crashes.
 
     def recovered(self, found: Recovered, storage: Any) -> None:
         """Hold what a start has found against what was saved before; go on from there."""
@@ -162,7 +162,7 @@ class View:
         return disk
 
     def _is_rest(self, disk: Disk, found: Recovered, entries: list[Entry]) -> bool:
-        """Tell whether this is what a repair leaves: term and vote, and a log of its past.
+        """Return whether this is what a repair leaves: term and vote, and a log of its past.
 
         Entries that were replaced since may be there again, if that is what was damaged.
         """
@@ -179,7 +179,7 @@ class View:
         )
 
     def _without_damage(self, found: Recovered, entries: list[Entry]) -> Disk:
-        """Note what was lost, and what is left."""
+        """Record what was lost, and what is left."""
         self.lost_disks.append(self.disk)
         self.owed = max(self.owed, _last(self.disk))
         snapshot = self.marked[found.snapshot.index] if found.snapshot is not None else None
@@ -209,7 +209,7 @@ class View:
         return records.between(start, end) == entries[start - first :]
 
     def began(self, server: Any, replica: Any, process: Any) -> None:
-        """A life has begun."""
+        """A process has started."""
         self.server, self.replica, self.process, self.up = server, replica, process, True
         if self.is_repairing and server.lost < self.owed:
             self.monitors.violated(
@@ -224,7 +224,7 @@ class View:
             self.commit_index = server.commit_index
 
     def ended(self) -> None:
-        """A life is over."""
+        """A process has ended."""
         self.up, self._pending = False, None
         self.open_reads.clear()
         self.role = out.Role.FOLLOWER
@@ -236,12 +236,12 @@ class View:
         self.monitors.stepping(self, events)  # type: ignore[arg-type]
 
     def stepped(self, events: list[Event], outputs: out.Outputs) -> None:
-        """The core has answered: it is judged once its log is changed, before anything leaves."""
+        """The core has answered: it is checked once its log is changed, before anything leaves."""
         self._pending = (events, outputs)
         if outputs.save is None and outputs.restore is None:
-            self._judge()
+            self._check()
 
-    def _judge(self) -> None:
+    def _check(self) -> None:
         if self._pending is not None:
             (events, outputs), self._pending = self._pending, None
             self.monitors.stepped(self, events, outputs)  # type: ignore[arg-type]
@@ -259,7 +259,7 @@ class View:
             self._append(self._pending[1].save, start, entries)
         if len(entries) != end - start:
             self.monitors.violated("I12", f"{self.id} saves {len(entries)} from {start} to {end}")
-        self._judge()
+        self._check()
 
     def saving(self, save: tuple[Any, ...]) -> None:
         """The node hands storage one save."""
@@ -294,7 +294,7 @@ class View:
             self.applied = self.restored_index = index
         self.disk.queue.append(Write(ticket, snapshot, keep_log))
         if self._pending is not None and self._pending[1].save is None:
-            self._judge()
+            self._check()
 
     def saved(self, ticket: int) -> None:
         """Storage reports what is durable."""
@@ -377,7 +377,7 @@ class WatchedServer:
     """A core whose steps are seen; all else is the core's own."""
 
     def __init__(self, server: Any, view: View, short_share: float) -> None:
-        """Offer `short_share` of the lone events to the short way."""
+        """Offer `short_share` of the single events to the fast path."""
         object.__setattr__(self, "_short_share", short_share)
         object.__setattr__(self, "_server", server)
         object.__setattr__(self, "_view", view)

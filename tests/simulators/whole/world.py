@@ -68,9 +68,9 @@ class World:
     releases: Releases = field(init=False)
     rates: dict[str, float] = Factory(dict)
     errors: Counter[str] = Factory(Counter)
-    """What clients were told, by the name of the error."""
+    """The errors that clients got, by name."""
     fired: Counter[str] = Factory(Counter)
-    """How often each trouble came about."""
+    """How often each fault came about."""
     journal: deque[str] = Factory(lambda: deque(maxlen=JOURNAL_LINES))
     ended: Callable[[Host], None] = lambda _: None
     """Called when a server has ended by itself, or could not start."""
@@ -144,12 +144,12 @@ class World:
 
     @property
     def seed(self) -> int:
-        """The seed of all chance."""
+        """The seed of all randomness."""
         return self.swarm.seed
 
     @property
     def events(self) -> int:
-        """How much has happened: events of cores, and pieces that came over the network."""
+        """How much has happened: events of cores, and chunks that came over the network."""
         return self.monitors.events + self.network.segments
 
     @property
@@ -172,12 +172,12 @@ class World:
         self._numbers += 1
         return self._numbers
 
-    def disk_chance(self, host: str) -> random.Random:
+    def disk_rng(self, host: str) -> random.Random:
         """Return what decides what a loss of power leaves on this disk, this time."""
         self._crashes[host] += 1
         return random.Random(f"{self.seed}/{host}/power/{self._crashes[host]}")
 
-    def tell(self, who: str, what: str) -> None:
+    def log(self, who: str, what: str) -> None:
         """Write a line for the transcript."""
         self.journal.append(f"{self.timeline.now:9.4f} {who}: {what}")
 
@@ -195,15 +195,15 @@ class World:
         return next(client.address for client in self.clients if client.name == name)
 
     def may_damage(self, host: Host) -> bool:
-        """Tell whether one more disk may lose what was durable: a minority's, in all."""
+        """Return whether one more disk may lose what was durable: a minority's, in all."""
         voters = set(self.configuration().voters if self.swarm.change_seconds else self.hosts)
         damaged = {each.id for each in self.hosts.values() if each.is_damaged} | {host.id}
         return len(damaged & voters) <= (len(voters) - 1) // 2
 
     def is_pinned(self, host: Host) -> bool:
-        """Tell whether all others know `host` by its directory: then no other passes for it.
+        """Return whether all others know `host` by its directory: then no other passes for it.
 
-        And whether nothing is under way that could make the loss of it one too many.
+        Also whether nothing is in flight that could make the loss of it one too many.
         """
         index, configuration = (self.monitors.configurations or [(0, Configuration())])[-1]
         is_changing = configuration.is_joint or configuration.target

@@ -18,7 +18,7 @@ from raft.storage.wal.log import WriteAheadLog
 from raft.storage.wal.thread import RETRY_SECONDS, Queued, WriterThread
 
 if TYPE_CHECKING:
-    from tests.simulators.disk import ImaginedDisk
+    from tests.simulators.disk import SimulatedDisk
     from tests.simulators.whole.process import DelayedCall, Process
 
 
@@ -64,7 +64,7 @@ class ClockedWriter(WriterThread):
     process: Any = None
     turn_seconds: Callable[[], float] = lambda: 0.0
     _turn_call: DelayedCall | None = None
-    _waits_for_room: bool = False
+    _waits_for_space: bool = False
     _is_over: bool = False
 
     def start(self) -> None:
@@ -78,15 +78,15 @@ class ClockedWriter(WriterThread):
 
     def _wake(self) -> None:
         call = self._turn_call
-        if call is not None and call.active() and not self._waits_for_room:
+        if call is not None and call.active() and not self._waits_for_space:
             return
         if call is not None and call.active():
             call.cancel()
-        self._waits_for_room = False
+        self._waits_for_space = False
         self._turn_call = self.process.callLater(self.turn_seconds(), self._work)
 
     def works_within(self, seconds: float) -> bool:
-        """Tell whether the disk will have done what is queued by then."""
+        """Return whether the disk will have done what is queued by then."""
         call = self._turn_call
         if call is None or not call.active():
             return False
@@ -99,7 +99,7 @@ class ClockedWriter(WriterThread):
         self._work()
 
     def _work(self) -> None:
-        self._waits_for_room = False
+        self._waits_for_space = False
         if self._is_over or (self.queue.empty() and not self._untidy):
             return
         try:
@@ -114,11 +114,11 @@ class ClockedWriter(WriterThread):
         elif self._untidy or not self.queue.empty():
             self._wake()
         elif self.writer.full:
-            # The thread waits as long for something to write, and then asks for room again.
-            self._waits_for_room = True
-            self._turn_call = self.process.callLater(RETRY_SECONDS, self._ask_for_room)
+            # The thread waits as long for something to write, and then tries to allocate again.
+            self._waits_for_space = True
+            self._turn_call = self.process.callLater(RETRY_SECONDS, self._retry_allocation)
 
-    def _ask_for_room(self) -> None:
+    def _retry_allocation(self) -> None:
         self._untidy = True
         self._work()
 
@@ -131,7 +131,7 @@ class ClockedWriter(WriterThread):
 
 def clocked_log(
     process: Process,
-    disk: ImaginedDisk,
+    disk: SimulatedDisk,
     directory: str,
     segment_size_bytes: int,
     incarnation: str,
