@@ -26,6 +26,8 @@ from attrs import Factory, asdict, define, evolve, frozen
 from tests.mutants.living import graft
 
 MEMORY_BYTES = 4 << 30
+WAIT: dict[str, object] = {"name": ""}
+"""The order to answer all earlier orders before the next one is read."""
 UNCHANGED = "the change changes no function"
 """The error for a change that is no mutant, such as an assertion for a type checker."""
 
@@ -78,6 +80,10 @@ class Bench:
         items = {item.nodeid: item for item in session.items}
         running: dict[int, tuple[int, Order, float]] = {}
         for order in self.orders():
+            if not order.name:
+                while running:
+                    self._reap(running)
+                continue
             order = evolve(order, tests=tuple(_chosen(order.tests, items)))
             missing = [test for test in order.tests if test not in items]
             if missing or not order.tests:

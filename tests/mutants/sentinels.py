@@ -21,11 +21,6 @@ class Sentinel:
     new: str
     killer: str
 
-    @property
-    def room(self) -> str:
-        """The part of the package that it is in."""
-        return self.module.split(".")[1]
-
 
 SENTINELS = (
     Sentinel(

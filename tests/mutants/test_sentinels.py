@@ -7,9 +7,13 @@ the package may be installed or not.
 
 from __future__ import annotations
 
+from itertools import islice
+from typing import Any
+
 import pytest
 from attrs import frozen
 
+from tests.mutants.bench import WAIT
 from tests.mutants.living import source_of
 from tests.mutants.mutation import answers, bench, send
 from tests.mutants.sentinels import SENTINELS
@@ -17,7 +21,6 @@ from tests.mutants.watches import WATCHERS, watches
 from tests.simulation.broken_promises import BROKEN
 from tests.simulation.monitor_rules import ONCE, RULES
 
-MODULES = sorted({each.room for each in SENTINELS})
 SPEAKS = "tests/simulation/test_monitors.py::test_"
 KILLERS = {
     place: f"{SPEAKS}{test}[{place}]"
@@ -32,7 +35,7 @@ KILLERS = {
 
 
 @frozen
-class Planted:
+class Injected:
     """A module with a bug in it, and the test that is to notice."""
 
     name: str
@@ -41,31 +44,35 @@ class Planted:
     killer: str
 
 
-def told_by_a_bench(planted: list[Planted]) -> dict[str, str]:
+def complaints(injected: list[Injected]) -> dict[str, str]:
     """Return what there is to complain of, by the bug's name."""
-    tests = sorted({each.killer for each in planted})
+    tests = sorted({each.killer for each in injected})
     process = bench(tests, children=2)
-    for test in tests:
-        send(process, {"name": test, "tests": [test], "cpu_seconds": 60})
-    for each in planted:
-        order = {"name": each.name, "module": each.module, "source": each.source}
-        send(process, {**order, "tests": [each.killer], "cpu_seconds": 60})
-    if process.stdin is not None:
-        process.stdin.close()
-    wrong: dict[str, str] = {}
-    count = 0
-    for answer in answers(process):
-        count += 1
-        name = str(answer["name"])
-        if answer["error"]:
-            wrong[name] = str(answer["error"])
-        elif name in tests and answer["killer"]:
-            wrong[name] = "it fails without any bug"
-        elif name not in tests and not answer["killer"]:
-            wrong[name] = "no test notices it"
+    answered = answers(process)
+
+    def outcomes(orders: list[dict[str, Any]]) -> dict[str, Any]:
+        for order in orders:
+            send(process, order)
+        send(process, WAIT)
+        return {each["name"]: each for each in islice(answered, len(orders))}
+
+    clean = outcomes([{"name": test, "tests": [test], "cpu_seconds": 60} for test in tests])
+    orders = [
+        {"name": each.name, "module": each.module, "source": each.source, "tests": [each.killer]}
+        # Some bugs keep their test from ending.
+        | {"cpu_seconds": int(3 + 5 * clean[each.killer]["seconds"])}
+        for each in injected
+    ]
+    broken = outcomes(orders)
+    process.stdin.close()
+    assert list(answered) == []
     process.wait()
-    assert count == len(tests) + len(planted)
-    return wrong
+    assert (len(clean), len(broken)) == (len(tests), len(injected))
+    return (
+        {name: "it fails without any bug" for name, each in clean.items() if each["killer"]}
+        | {name: "no test notices it" for name, each in broken.items() if not each["killer"]}
+        | {name: each["error"] for name, each in (clean | broken).items() if each["error"]}
+    )
 
 
 def test_each_sentinel_still_fits_its_place() -> None:
@@ -77,30 +84,28 @@ def test_each_sentinel_still_fits_its_place() -> None:
 
 @pytest.mark.slow
 @pytest.mark.deadline(300)
-@pytest.mark.parametrize("room", MODULES)
-def test_each_sentinel_is_killed_by_its_test(room: str) -> None:
+def test_each_sentinel_is_killed_by_its_test() -> None:
     """And that test passes without it."""
-    planted = [
-        Planted(
+    injected = [
+        Injected(
             each.name,
             each.module,
             source_of(each.module).replace(each.old, each.new),
             each.killer,
         )
         for each in SENTINELS
-        if each.room == room
     ]
-    assert told_by_a_bench(planted) == {}
+    assert complaints(injected) == {}
 
 
 @pytest.mark.slow
 @pytest.mark.deadline(300)
 def test_each_watcher_that_is_switched_off_is_missed() -> None:
     """In each place where one speaks, by the test that breaks its promise, and not by another."""
-    planted = [
-        Planted(watch.place, module, watch.source, KILLERS[watch.place])
+    injected = [
+        Injected(watch.place, module, watch.source, KILLERS[watch.place])
         for module in WATCHERS
         for watch in watches(module)
     ]
-    assert len(planted) > 70
-    assert told_by_a_bench(planted) == {}
+    assert len(injected) > 70
+    assert complaints(injected) == {}
