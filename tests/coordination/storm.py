@@ -100,7 +100,7 @@ class Program:
 
     async def _lead(self) -> None:
         async with self.coordination.election("e").lead("me") as term:
-            await term.log("still me")
+            await term.tell("still me")
             await self._rest()
 
     async def _write(self) -> None:
@@ -219,7 +219,7 @@ class FaultRun:
             world.timeline.after(seconds, process.resume)
         else:
             name = next(each.name for each in world.clients if each.address == process.host)
-            faults._befall(["cut", [[name, id] for id in world.hosts], seconds])
+            faults._inject(["cut", [[name, id] for id in world.hosts], seconds])
 
     def _check(self) -> None:
         audit = self.audit
