@@ -104,6 +104,7 @@ async def test_a_leader_that_is_told_to_end_hands_over_first(shared: ProcessClus
     await shared.wait_until_equal()
 
 
+@pytest.mark.no_fork
 @pytest_twisted.ensureDeferred
 async def test_signals_that_come_twice_or_during_the_start_lose_nothing(
     shared: ProcessCluster,

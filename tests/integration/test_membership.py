@@ -55,5 +55,6 @@ async def test_join_under_load_remove_a_dead_node_replace_a_dead_node(
         fifth.address,
     )
     del cluster.nodes[first], cluster.nodes[second]
+    await load.progress(51 - len(load.ledger.acknowledged))
     await load.settle()
     assert len(load.ledger.acknowledged) > 50
