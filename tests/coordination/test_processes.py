@@ -126,6 +126,7 @@ def test_effects_never_overlap_after_a_stop_and_a_kill_under_load(
             while not ended.is_set():
                 writes = [client.write(["delete", "load"]) for _ in range(100)]
                 await asyncio.gather(*writes, return_exceptions=True)
+                await asyncio.sleep(0.05)
 
     with ThreadPoolExecutor() as pool, BlockingClient(files.addresses) as client:
         until(fences)

@@ -25,6 +25,13 @@ def _the_tested_package_is_found() -> Iterator[None]:
         yield
 
 
+@pytest.fixture(scope="session")
+def releases(tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytest.Config) -> Path:
+    """The directory in which all workers of a run share the unpacked releases."""
+    own = tmp_path_factory.getbasetemp()
+    return own.parent if hasattr(pytestconfig, "workerinput") else own
+
+
 def started(cluster: ProcessCluster) -> ProcessCluster:
     pytest_twisted.blockon(Deferred.fromCoroutine(cluster.start()))
     return cluster

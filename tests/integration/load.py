@@ -24,6 +24,13 @@ WRITE_SECONDS = 2.0
 PROGRESS_SECONDS = 15.0
 
 
+async def pause(writes: int = 1) -> None:
+    """Pace a load that only has to keep writes flowing, after it has made so many."""
+    from twisted.internet import reactor
+
+    await deferLater(reactor, writes * PAUSE_SECONDS)  # type: ignore[arg-type]
+
+
 @define(eq=False)
 class Load:
     """Some clients, each of which writes one key after another until `stop`.
@@ -49,13 +56,11 @@ class Load:
         return load
 
     async def _run(self, name: str, client: RaftClient) -> None:
-        from twisted.internet import reactor
-
         number = 0
         while self._goes_on:
             number += 1
             await self.ledger.write(client, f"{name} {number}", number, WRITE_SECONDS)
-            await deferLater(reactor, PAUSE_SECONDS)  # type: ignore[arg-type]
+            await pause()
 
     async def progress(self, count: int = 5) -> None:
         """Wait until so many more writes are acknowledged."""

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import signal
 import subprocess
+import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -19,23 +21,37 @@ COMMIT = "297b231"
 
 
 def unpacked(commit: str, directory: Path) -> list[str]:
-    """Return the words that run a command with the release of `commit`."""
+    """Return the words that run a command with the release of `commit`.
+
+    The release is put into `directory / commit`, unless it is there. Pass the fixture `releases`.
+    """
+    target = directory / commit
+    with (directory / f"{commit}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not target.exists():
+            _unpack(commit, target)
+    return ["env", f"PYTHONPATH={target}"]
+
+
+def _unpack(commit: str, target: Path) -> None:
     checkout = os.environ.get("RAFT_CHECKOUT", Path(__file__).parents[2])
     archive = subprocess.run(
         ["git", "-C", checkout, "archive", commit, "raft", "twisted"], capture_output=True
     )
     if archive.returncode:
         pytest.skip(f"needs git, and the commit {commit}: {archive.stderr.decode()[:200]}")
-    subprocess.run(["tar", "x", "-C", directory], input=archive.stdout, check=True)
-    return ["env", f"PYTHONPATH={directory}"]
+    target.mkdir()
+    subprocess.run(["tar", "x", "-C", target], input=archive.stdout, check=True)
+    # Otherwise each of the nodes that start together would compile it.
+    subprocess.run([sys.executable, "-m", "compileall", "-q", target], check=True)
 
 
-@pytest.fixture(scope="module")
-def release(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
+@pytest.fixture
+def release(releases: Path) -> list[str]:
     """Return the command that runs `twistd` with the first release."""
     if not hasattr(WrappingFactory, "__class_getitem__"):
         pytest.skip("the first release does not run with this old Twisted")
-    return [*unpacked(COMMIT, tmp_path_factory.mktemp("release")), *twistd()]
+    return [*unpacked(COMMIT, releases), *twistd()]
 
 
 async def restarted(cluster: ProcessCluster, node: NodeProcess, program: list[str]) -> None:

@@ -14,7 +14,9 @@ from twisted.internet.threads import deferToThread
 
 from raft.errors import BadBackup
 from raft.testing.processes import twistd
+from tests.integration.load import pause
 from tests.integration.releases import FORMER_COMMIT, MACHINES, restarted, unpacked
+from tests.tiers import ci_and_deep
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(240)]
 
@@ -65,15 +67,14 @@ async def raft(cluster, *words):
     return done.stdout
 
 
-@pytest.mark.parametrize("machine", WORK)
+@pytest.mark.parametrize("machine", ci_and_deep(["app:App", "sqlite"], 1))
 @pytest_twisted.ensureDeferred
 async def test_all_nodes_are_upgraded_restarted_and_taken_back(
-    make_cluster, connect, tmp_path, machine
+    make_cluster, connect, tmp_path, releases, machine
 ):
     first, command, query, numbers = WORK[machine]
-    (tmp_path / "release").mkdir()
-    former = [*unpacked(FORMER_COMMIT, tmp_path / "release"), *twistd()]
-    cluster = make_cluster(machine=machine, settings={"snapshot_entries": 300})
+    former = [*unpacked(FORMER_COMMIT, releases), *twistd()]
+    cluster = make_cluster(machine=machine, settings={"snapshot_entries": 50})
     files = {id: node.config_path.read_text() for id, node in cluster.nodes.items()}
 
     async def install(is_new):
@@ -92,6 +93,7 @@ async def test_all_nodes_are_upgraded_restarted_and_taken_back(
         while running:
             await client.write(command(len(written)))
             written.append(len(written))
+            await pause()
 
     (cluster.directory / "app.py").write_text(FORMER_CLASS)
     for node in cluster.nodes.values():

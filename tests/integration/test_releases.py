@@ -19,6 +19,7 @@ from raft.client import RaftClient
 from raft.coordination import Coordination
 from raft.errors import BadConfiguration
 from raft.testing.processes import ProcessCluster, twistd
+from tests.integration.load import pause
 from tests.integration.releases import MACHINES, restarted, unpacked
 from tests.integration.releases import release as release
 
@@ -40,7 +41,7 @@ async def test_a_cluster_of_the_first_release_is_upgraded_under_writes(
 ) -> None:
     """sc-U1: each command takes effect once, and no server is taken for diverged."""
     first, command, query, numbers = MACHINES[machine]
-    cluster = make_cluster(machine=machine, settings={"snapshot_entries": 200})
+    cluster = make_cluster(machine=machine, settings={"snapshot_entries": 50})
     for node in cluster.nodes.values():
         node.program = release
     await cluster.start()
@@ -53,15 +54,18 @@ async def test_a_cluster_of_the_first_release_is_upgraded_under_writes(
         while running:
             await client.write(command(written))
             written += 1
+            await pause()
 
     loading = Deferred.fromCoroutine(load())
     for node in cluster.nodes.values():
         await restarted(cluster, node, twistd())
         await deferLater(cluster._reactor, COMPARED_SECONDS)
         assert not loading.called
+    while written <= 100:
+        assert not loading.called
+        await pause()
     running = False
     await loading
-    assert written > 100
     assert numbers(await client.read(query)) == list(range(written))
     statuses = await cluster.statuses()
     assert {id: status and status["diverged"] for id, status in statuses.items()} == {
@@ -84,12 +88,14 @@ async def work(c: Coordination, number: int) -> None:
 
 @pytest_twisted.ensureDeferred
 async def test_the_coordination_machine_switches_once_all_nodes_are_upgraded(
-    make_cluster: Callable[..., ProcessCluster], connect: Callable[..., RaftClient], tmp_path: Path
+    make_cluster: Callable[..., ProcessCluster],
+    connect: Callable[..., RaftClient],
+    tmp_path: Path,
+    releases: Path,
 ) -> None:
     """No node is taken for diverged, and each release's clients work with the other's nodes."""
-    (tmp_path / "release").mkdir()
-    released = unpacked(COORDINATION_COMMIT, tmp_path / "release")
-    cluster = make_cluster(machine="coordination", settings={"snapshot_entries": 200})
+    released = unpacked(COORDINATION_COMMIT, releases)
+    cluster = make_cluster(machine="coordination", settings={"snapshot_entries": 50})
     first, second, third = cluster.nodes.values()
     for node in cluster.nodes.values():
         node.program = [*released, *twistd()]
@@ -102,6 +108,7 @@ async def test_the_coordination_machine_switches_once_all_nodes_are_upgraded(
         while running:
             await work(c, rounds)
             rounds += 1
+            await pause(5)
 
     async def is_upgraded() -> bool:
         statuses = await cluster.statuses()
@@ -131,7 +138,7 @@ async def test_the_coordination_machine_switches_once_all_nodes_are_upgraded(
     killed = await cluster.wait_for_leader()
     cluster.kill(killed)
     killed_at, before, dates = datetime.now(UTC), rounds, []
-    while rounds < before + 5 or not dates or dates[-1] < killed_at:
+    while rounds < max(before + 5, 15) or not dates or dates[-1] < killed_at:
         dates.append((await c.queue("beats").get()).due)
     running = False
     await loading

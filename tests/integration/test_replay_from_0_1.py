@@ -116,11 +116,10 @@ class Site:
 
 
 @pytest.fixture
-def make_site(make_cluster, connect, tmp_path, monkeypatch):
+def make_site(make_cluster, connect, releases, monkeypatch):
     # The versions of app.py may have one size and one time.
     monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
-    (tmp_path / "release").mkdir()
-    former = unpacked(FORMER_COMMIT, tmp_path / "release")
+    former = unpacked(FORMER_COMMIT, releases)
 
     async def make(code):
         cluster = make_cluster(size=1, machine="app:App")

@@ -40,7 +40,7 @@ def until(condition: Callable[[], object], what: Callable[[], str]) -> None:
     deadline = time.monotonic() + WAIT_SECONDS
     while not condition():
         assert time.monotonic() < deadline, what()
-        time.sleep(0.1)
+        time.sleep(0.3)
 
 
 @define
@@ -320,14 +320,13 @@ def test_each_symptom_is_shown_and_its_remedy_helps(operator: Operator) -> None:
 
 
 def test_a_cluster_is_upgraded_taken_back_and_upgraded_for_good(
-    operator: Operator, tmp_path: Path
+    operator: Operator, tmp_path: Path, releases: Path
 ) -> None:
     """The SQLite machine has a new version in this release, so there is a switch to wait for."""
-    former, present = tmp_path / "former", tmp_path / "present"
-    former.mkdir()
+    former, present = releases / FORMER_COMMIT, tmp_path / "present"
     # A checkout without the package stands for the one under test.
     present.mkdir()
-    as_former = shlex.join(unpacked(FORMER_COMMIT, former))
+    as_former = shlex.join(unpacked(FORMER_COMMIT, releases))
 
     going_back = "upgrade/remove-key", "upgrade/install"
 

@@ -196,7 +196,9 @@ async def test_the_restore_of_a_state_on_disk_costs_no_leader(make_cluster, conn
     assert "restore() of the state machine took" in cluster.node(behind).log
 
 
-async def test_a_peer_of_the_first_release_takes_keepalives(make_cluster, connect, tmp_path):
+async def test_a_peer_of_the_first_release_takes_keepalives(
+    make_cluster, connect, tmp_path, releases
+):
     (tmp_path / "slow_on_one.py").write_text(
         "from raft.machines.echo import Echo\n"
         "class Machine(Echo):\n"
@@ -207,7 +209,8 @@ async def test_a_peer_of_the_first_release_takes_keepalives(make_cluster, connec
     os.environ["PYTHONPATH"] += f"{os.pathsep}{tmp_path}"
     cluster = make_cluster(size=2, machine="slow_on_one:Machine", settings=TIMINGS)
     old = cluster.node("node2")
-    old.program = [*unpacked(COMMIT, tmp_path), *twistd()]
+    env, path = unpacked(COMMIT, releases)
+    old.program = [env, f"{path}{os.pathsep}{tmp_path}", *twistd()]
     await cluster.start()
     client = connect(cluster, timeout_seconds=SECONDS)
     for leader in cluster.nodes:

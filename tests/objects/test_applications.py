@@ -67,7 +67,7 @@ def applications(request, tmp_path):
             "klein": f'"{code}/with_klein.py" "{config}" {port}',
             "fastapi": f'-m uvicorn --app-dir "{code}" --port {port} with_fastapi:app',
         }[request.param]
-        node.program = ["sh", "-c", f'RAFT_CONFIG="{config}" exec "{sys.executable}" -B {line}']
+        node.program = ["sh", "-c", f'RAFT_CONFIG="{config}" exec "{sys.executable}" {line}']
     try:
         cluster.start_processes()
         yield list(cluster.nodes.values())
@@ -78,6 +78,7 @@ def applications(request, tmp_path):
 def book(nodes, seats, booked, is_over):
     """Book seats at any node. One that is taken was booked by a try without an answer."""
     while not is_over.is_set():
+        time.sleep(0.04)
         number = next(seats)
         for tries in count():
             status, answer = answer_of(web_port(nodes[(number + tries) % 3]), f"/seats/{number}")

@@ -287,8 +287,5 @@ def test_a_started_process_is_not_walked_over_by_every_full_collection() -> None
     """A full collection is a pause of the whole node, however little of it is garbage."""
     before = gc.get_freeze_count()
     kept = [[number] for number in range(1000)]
-    try:
-        tap.freeze_heap()
-        assert gc.get_freeze_count() >= before + len(kept)
-    finally:
-        gc.unfreeze()
+    tap.freeze_heap()
+    assert gc.get_freeze_count() >= before + len(kept)
