@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from raft.machines.coordination.machine import COMMANDS, QUERIES
+from tests.tiers import ci_and_deep
 
 ROOT = Path(__file__).parents[1]
 
@@ -42,6 +43,13 @@ RUNS = {
         r"largest resident size \d+",
     ),
 }
+VERBS = {
+    "coordination": " ".join([*COMMANDS.functions, *(f"{q}?" for q in QUERIES.functions)]),
+    "kv": "set delete cas append get? scan? count?",
+    "sqlite": "execute many query? check_schema?",
+}
+IN_CI = ("boxes", "wal", "security", "pace", "snapshot_pauses")
+"""The others start clusters of processes, and run in the deep tier."""
 
 
 def output_of(arguments: list[str], directory: Path) -> str:
@@ -62,7 +70,7 @@ def output_of(arguments: list[str], directory: Path) -> str:
 
 @pytest.mark.slow
 @pytest.mark.integration
-@pytest.mark.parametrize("name", RUNS)
+@pytest.mark.parametrize("name", ci_and_deep(dict.fromkeys([*IN_CI, *RUNS]), len(IN_CI)))
 def test_a_benchmark_prints_its_result(name: str, tmp_path: Path) -> None:
     if name == "pace" and not Path("/proc/self/schedstat").exists():
         pytest.skip("the system does not report the CPU time of threads")
@@ -76,6 +84,7 @@ def test_a_benchmark_prints_its_result(name: str, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.integration
+@pytest.mark.deep
 def test_the_comparison_measures_this_library_and_bare_tcp(tmp_path: Path) -> None:
     """Other systems take part only where they are installed, so they are left out."""
     program = (
@@ -98,26 +107,19 @@ def test_the_comparison_of_failovers_measures_this_library(tmp_path: Path) -> No
 
 @pytest.mark.slow
 @pytest.mark.integration
-@pytest.mark.parametrize(
-    ("machine", "verbs"),
-    [
-        ("kv", "set delete cas append get? scan? count?"),
-        ("coordination", " ".join([*COMMANDS.functions, *(f"{q}?" for q in QUERIES.functions)])),
-        ("sqlite", "execute many query? check_schema?"),
-    ],
-    ids=["kv", "coordination", "sqlite"],
-)
+@pytest.mark.parametrize("machine", ci_and_deep(VERBS, 1))
 def test_the_longest_steps_are_measured_for_every_command_and_query(
-    machine: str, verbs: str, tmp_path: Path
+    machine: str, tmp_path: Path
 ) -> None:
     script = str(ROOT / "benchmarks/longest_steps.py")
     output = output_of([script, "--size", "0.001", machine], tmp_path)
     assert re.search(r"restore of the backup( +\d+){5} ", output)
-    assert f"sent: {' '.join(sorted(verbs.split()))}\n" in output
+    assert f"sent: {' '.join(sorted(VERBS[machine].split()))}\n" in output
 
 
 @pytest.mark.slow
 @pytest.mark.integration
+@pytest.mark.deep
 def test_the_comparison_of_clients_measures_this_library(tmp_path: Path) -> None:
     script = str(ROOT / "benchmarks/peers/python_clients.py")
     arguments = "--alone --rounds 1 --seconds 0.4 write one-lock queue watch async-get".split()

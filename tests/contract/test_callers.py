@@ -10,6 +10,7 @@ from twisted.internet.task import deferLater
 from raft.coordination import blocks, locks
 from tests.contract import callers
 from tests.contract.callers import MAY_DROP_A_SOCKET, Caller, Plan, faults_of
+from tests.tiers import ci_and_deep
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(120), MAY_DROP_A_SOCKET]
 
@@ -18,7 +19,7 @@ PLAIN = Caller("block", "mutex", True, "return", 0, 0.0, 1)
 
 
 @APIS
-@pytest.mark.parametrize("seed", range(1, 6))
+@pytest.mark.parametrize("seed", ci_and_deep(range(1, 6), 2))
 @pytest_twisted.ensureDeferred
 async def test_the_contract_holds_whatever_callers_do(api: str, address: str, seed: int) -> None:
     from twisted.internet import reactor

@@ -78,5 +78,5 @@ def test_the_checker_sees_a_read_that_skips_the_quorum(monkeypatch: pytest.Monke
         return Outcome(succeed(PLAIN.decode_result(encoded)))
 
     monkeypatch.setattr(Node, "read", stale)
-    verdicts = [check(run(seed)[0]).verdict for seed in SEEDS]
+    verdicts = (check(run(seed)[0]).verdict for seed in SEEDS)
     assert Verdict.ILLEGAL in verdicts

@@ -12,12 +12,12 @@ from tests.tiers import ci_and_deep
 pytestmark = [pytest.mark.slow, pytest.mark.deadline(240)]
 
 
-@pytest.mark.parametrize("first", ci_and_deep([0, 15], 1))
-def test_a_class_equals_its_model_and_an_edit_is_refused_or_keeps_all_values(first):
+@pytest.mark.parametrize("seeds", ci_and_deep([range(6), range(6, 15), range(15, 30)], 1), ids=str)
+def test_a_class_equals_its_model_and_an_edit_is_refused_or_keeps_all_values(seeds):
     counts = Counter()
-    hashes = [run_seed(seed, counts) for seed in range(first, first + 15)]
+    hashes = [run_seed(seed, counts) for seed in seeds]
     assert min(counts[each] for each in ("calls refused", "edits refused", "edits accepted")) > 0
-    assert with_another_hash_seed(range(first, first + 3)) == hashes[:3]
+    assert with_another_hash_seed(seeds[:3]) == hashes[:3]
 
 
 @pytest.mark.parametrize(

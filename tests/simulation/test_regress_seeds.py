@@ -7,6 +7,7 @@ told in few steps, a test of its own beside this one.
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -14,9 +15,14 @@ from tests.simulators.cores.simulator import simulate
 from tests.simulators.whole.run import simulate as simulate_nodes
 
 
-def seeds(name: str) -> list[list[str]]:
+def seeds(name: str) -> list[Any]:
+    """Return a file's lines as parameters. Those about a fault of a simulator itself are deep."""
     lines = Path(__file__).with_name(name).read_text().splitlines()
-    return [line.split(maxsplit=2) for line in lines if not line.startswith("#")]
+    rows = [line.split(maxsplit=2) for line in lines if not line.startswith("#")]
+    return [
+        pytest.param(*row, marks=pytest.mark.deep if row[2].startswith("the simulator ") else ())
+        for row in rows
+    ]
 
 
 @pytest.mark.slow

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from functools import cache
 
 import pytest
 from click.testing import CliRunner
@@ -31,6 +32,7 @@ from tests.tiers import ci_and_deep
 CHUNK = 25
 CI_CHUNKS = 2
 CHUNKS = 24
+report_of = cache(simulate)
 
 
 @pytest.mark.slow
@@ -41,13 +43,13 @@ def test_every_property_holds_in_every_world(first: int) -> None:
     sc-R15, sc-N3, sc-N5, sc-N6, sc-R13.
     """
     for seed in range(first, first + CHUNK):
-        simulate(seed)
+        report_of(seed)
 
 
 @pytest.fixture(scope="module")
 def reports() -> list[Report]:
     """Return what some worlds were like."""
-    return [simulate(seed) for seed in range(40)]
+    return [report_of(seed) for seed in range(40)]
 
 
 @pytest.mark.slow
@@ -91,20 +93,27 @@ def test_the_same_seed_tells_the_same_story(first: int) -> None:
 
 
 @pytest.mark.integration
-def test_the_story_does_not_depend_on_the_order_of_sets() -> None:
+@pytest.mark.parametrize("count", ci_and_deep([4, 12], 1))
+def test_the_story_does_not_depend_on_the_order_of_sets(count: int) -> None:
     """I23: also with another hash seed, in another process."""
     told = {
         subprocess.run(
-            [sys.executable, "-m", "tests.simulators.cores.simulator", "--count", "12", "--digest"],
+            [
+                sys.executable,
+                "-m",
+                "tests.simulators.cores.simulator",
+                f"--count={count}",
+                "--digest",
+            ],
             env={**os.environ, "PYTHONHASHSEED": hash_seed},
             capture_output=True,
             text=True,
             check=True,
-        ).stdout.rpartition("\n12 seeds")[0]
+        ).stdout.rpartition(f"\n{count} seeds")[0]
         for hash_seed in ("1", "2")
     }
     (story,) = told
-    assert len(story.splitlines()) == 12
+    assert len(story.splitlines()) == count
 
 
 def test_different_seeds_draw_different_worlds() -> None:
