@@ -20,7 +20,6 @@ from raft.machines.kv import KeyValueStore
 from raft.storage.memory import MemoryStorage
 from tests.node.deployment import Deployment
 from tests.node.firewall import block_dials
-from tests.tiers import ci_and_deep
 
 SLOW_SECONDS = 4.0
 """Longer than the request timeout."""
@@ -189,9 +188,8 @@ def run_seed(seed):
 
 @pytest.mark.slow
 @pytest.mark.deadline(240)
-@pytest.mark.parametrize("seeds", ci_and_deep([range(10), range(10, 30)], 1), ids=str)
-def test_the_status_tells_what_a_write_gets_and_service_resumes(seeds):
-    assert {run_seed(seed) for seed in seeds} == {True, False}
+def test_the_status_tells_what_a_write_gets_and_service_resumes():
+    assert {run_seed(seed) for seed in range(30)} == {True, False}
 
 
 @pytest.mark.parametrize("condition", [full_disk, refused_certificate, blocked_client_port])
