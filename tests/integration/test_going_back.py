@@ -16,7 +16,6 @@ from raft.errors import BadBackup
 from raft.testing.processes import twistd
 from tests.integration.load import pause
 from tests.integration.releases import FORMER_COMMIT, MACHINES, restarted, unpacked
-from tests.tiers import ci_and_deep
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(240)]
 
@@ -67,7 +66,7 @@ async def raft(cluster, *words):
     return done.stdout
 
 
-@pytest.mark.parametrize("machine", ci_and_deep(["app:App", "sqlite"], 1))
+@pytest.mark.parametrize("machine", WORK)
 @pytest_twisted.ensureDeferred
 async def test_all_nodes_are_upgraded_restarted_and_taken_back(
     make_cluster, connect, tmp_path, releases, machine

@@ -239,5 +239,5 @@ def test_the_description_depends_on_the_class_and_not_on_its_file_or_process(tmp
     text = PROGRAM % "'S', 'M', 'L'"
     assert described("one.py", text) == described("two.py", f"NODE = 2\n{text}")
     assert described("one.py", text) != described("two.py", PROGRAM % "'S', 'M'")
-    assert described("one.py", text) != described("two.py", text.replace("@frozen", "@frozen()"))
+    assert described("one.py", text) != described("two.py", text.replace("frozen\n", "frozen()\n"))
     assert b"size" in subprocess.check_output([sys.executable, "-c", text])

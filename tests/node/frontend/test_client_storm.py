@@ -234,6 +234,8 @@ def check(driver: ClientsUnderFaults) -> Counter[str]:
     assert max(times.values()) == 1, "a command was applied twice"
     for application in driver.applications:
         own = [tag for tag in times if application.name == tag // 1_000_000]
+        # The unanswered write of an application that has died may arrive after its successor's.
+        own = [tag for tag in own if any(each.values for each in application.outcomes[tag])]
         assert own == sorted(own), "applied out of order"
         for tag, outcomes in application.outcomes.items():
             for told in outcomes:
