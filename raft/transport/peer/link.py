@@ -183,12 +183,14 @@ class PeerLink:
             self.refusal, self.is_port_closed = None, False
             self.start()
 
-    def check_silence(self, has_answered: bool, now: float) -> None:
+    def answered(self) -> None:
+        """Record that the peer has answered a request, so the connection works."""
+        self.silence.answered()
+        self.is_renewing = False
+
+    def check_silence(self, now: float) -> None:
         """Dial again if the peer answers nothing. The connection stays until another one works."""
-        if has_answered:
-            self.silence.answered()
-            self.is_renewing = False
-        elif self.silence.check(now) and self.ready is not None and not self.is_renewing:
+        if self.silence.check(now) and self.ready is not None and not self.is_renewing:
             self.is_renewing = True
             self._log_once("it does not answer on the present connection")
             self.start()

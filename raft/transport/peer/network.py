@@ -284,8 +284,10 @@ class PeerNetwork:
                 each.has_answered = False
                 answered.add(each.speaker)
         for peer, link in self._links.items():
-            if peer in answered or link.connection is not None:
-                link.check_silence(peer in answered, now)
+            if peer in answered:
+                link.answered()
+            elif link.connection is not None:
+                link.check_silence(now)
 
     def address_of(self, peer: str) -> str:
         """Return the address at which `peer` is connected, or "" if it is not connected."""
@@ -434,6 +436,8 @@ class PeerNetwork:
 
     def _incoming_lost(self, text: str, connection: Incoming) -> str:
         self._incoming.pop(connection, None)
+        if connection.has_answered and (link := self._links.get(connection.speaker)) is not None:
+            link.answered()
         if connection.has_handshake:
             self._check_down(connection.speaker)
         return text
