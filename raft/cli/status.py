@@ -128,7 +128,8 @@ def problems_in(rows: Sequence[Row]) -> list[dict[str, Any]]:
         if row.status and row.status.get("role") == "diverged":
             # Its status has no list, and the others forget its divergence when they restart.
             members = (reporting[0].status or {}).get("members", []) if reporting else []
-            found.setdefault(("diverged", row.id), *problems(row.status | {"members": members}))
+            (own,) = problems(row.status | {"members": members})
+            found.setdefault((own["kind"], row.id), own)
     answered = {row.id for row in rows if row.status}
     errors = {row.id: row.error for row in rows if row.id and not row.status}
     leaders = {str(row.status.get("leader")) for row in rows if row.status}
@@ -244,7 +245,8 @@ def _divergence_texts(rows: Sequence[Row]) -> list[str]:
     engines: set[str] = set()
     for row in rows:
         said = row.status or {}
-        diverged, sides = said.get("diverged"), said.get("disputed")
+        diverged = None if said.get("database_damaged") else said.get("diverged")
+        sides = said.get("disputed")
         members = said.get("members")
         for each in members if isinstance(members, list) else ():
             if isinstance(each, dict) and each.get("engine"):

@@ -138,8 +138,8 @@ class NodeTable:
     )
     repair: bool = config_key(
         as_flag,
-        "Repair a damaged log with entries from the other nodes; with `false`, a node with a "
-        "damaged log refuses to start.",
+        "Repair a damaged log with entries from the other nodes, and build a damaged SQLite "
+        "database again from the log; with `false`, such a node refuses to start.",
         default=False,
     )
     machine_path: Path = config_key(

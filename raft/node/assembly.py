@@ -37,6 +37,7 @@ from raft.node.health.start_report import log_start
 from raft.node.health.unfit_leader import UnfitLeader
 from raft.node.integrity.checkpoints import CheckpointWriter, checkpoint_index, replay_to_checkpoint
 from raft.node.integrity.copied_state import CopiedState
+from raft.node.integrity.damage import DamageSearch, open_state
 from raft.node.integrity.divergence import DivergenceFound, DivergenceWatch
 from raft.node.log.entries import stored_records
 from raft.node.log.node_log import NodeLog
@@ -190,7 +191,7 @@ def _recover(node: Components, directory: DataDirectory) -> Recovered:
     recovered, repair = recover(node.storage, directory, node.settings.repair)
     node.log_repair = LogRepair(node.reactor, directory, repair)
     run = node.machine_calls.run
-    run("open", node.replica.open)
+    run("open", open_state, node.replica, node.settings.repair)
     if recovered.snapshot is not None and recovered.snapshot.index > node.replica.last_applied:
         meta, chunks = node.storage.open_snapshot(recovered.snapshot.index)
         run("restore", node.replica.restore, meta, chunks)
@@ -326,7 +327,13 @@ def _build_frontend(node: Components, api: NodeApi) -> None:
     )
     node.backups = Backups(context, serving, pending, node.snapshots)
     node.restorations = Restorations(
-        context, serving, log, pending, node.replica.codec, node.versions
+        context,
+        serving,
+        log,
+        pending,
+        node.replica.codec,
+        node.versions,
+        node.snapshots.threads.call,
     )
     node.skipping = Skipping(context, serving, log, pending)
     only_queues = None if node.parked is None else node.parked.only_queues
@@ -369,8 +376,13 @@ def _build_health_checks(node: Components) -> None:
         context, node.pending, node.reports, client_port, has_expired, node.log, limit
     )
     node.slow_calls = SlowCalls(context, node.network, node.slowness, node.reports)
+    alarm, damage = node.replica.damage, None
+    if alarm.machine is not None:
+        damage = DamageSearch(context, alarm.machine, node.snapshots.threads.call)
+        # The request that has met the damage must get its answer first.
+        alarm.stop = partial(node.reactor.callLater, 0, node.turn.fail)
     node.self_check = SelfCheck(
-        node.turn, node.slow_calls, outages, node.row_checks, node.transfer_leadership
+        node.turn, node.slow_calls, outages, node.row_checks, damage, node.transfer_leadership
     )
     node.unfit_leader = UnfitLeader(
         context, outages.own_fault, outages.can_lead, node.transfer_leadership

@@ -17,7 +17,7 @@ from twisted.logger import Logger
 from raft.core import events as ev
 from raft.core import messages as ms
 from raft.core.server import Server
-from raft.errors import BadCommand, NodeStopped, RaftError
+from raft.errors import BadCommand, NodeStopped, RaftError, cause_of
 from raft.interfaces import IStorage, Recovered
 from raft.node.settings import NodeSettings
 from raft.node.watchdog.calls import MachineCalls
@@ -169,6 +169,10 @@ class Serving:
     def refusal(self) -> RaftError:
         """Return the error that callers get while the node is not serving."""
         return self.failure if isinstance(self.failure, RaftError) else NodeStopped()
+
+    def stopped(self) -> NodeStopped:
+        """Return the error for a client's write or read, which it can retry at another node."""
+        return NodeStopped(cause_of(self.failure)) if self.failure else NodeStopped()
 
     def check_thread(self) -> None:
         """Raise `WrongThread` unless the caller is in the reactor's thread."""

@@ -39,6 +39,7 @@ from raft.node.components import Components
 from raft.node.context import NodeContext
 from raft.node.frontend.http_calls import HttpCalls
 from raft.node.health.observers import Observer, ServingEnded
+from raft.node.integrity.damage import record_damage
 from raft.node.integrity.divergence import DivergenceFound
 from raft.node.log.entries import entry_at
 from raft.node.members.changes import Edit
@@ -107,7 +108,8 @@ class RaftService(Service):
             because in an embedded node it would describe the whole application.
         date: returns the wall clock for entries and ticks; a test may set it before the start.
         ended: fires with None after a stop, or with the exception that stopped the node. A node
-            with a diverged state still reports its status, and ends only when it is stopped.
+            with a diverged or damaged state still reports its status, and ends only when it is
+            stopped.
     """
 
     def __init__(
@@ -670,7 +672,7 @@ class RaftService(Service):
 
     @property
     def is_set_aside(self) -> bool:
-        """Whether the node's state has diverged, so that it only reports its status."""
+        """Whether the node only reports its status, because its state is diverged or damaged."""
         return isinstance(self.failure, Diverged)
 
     @property
@@ -886,6 +888,9 @@ class RaftService(Service):
         """Stop serving because of a fatal error, and log it. The process may keep running."""
         if isinstance(error, MemoryError):
             error = out_of_memory()
+        if (damaged := record_damage(self.replica, error)) is not None:
+            error = damaged
+            self.components.self_check.report_damage()
         self.components.serving.failure = error
         _log.critical("{id} stops serving: {error}", id=self.id, error=error)
         closed = self._close()

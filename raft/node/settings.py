@@ -48,7 +48,8 @@ class NodeSettings:
         timeout_seconds: the default timeout of `write` and `read`.
         hold: vote and replicate, but apply nothing. Use it to skip an entry that stops every node
             (`RaftService.skip`).
-        repair: if the log is found damaged at the start, repair it from the other nodes.
+        repair: if the log is found damaged at the start, repair it from the other nodes. A SQLite
+            database that was found damaged is built again from the snapshot and the log.
         session_limits: the limits for all sessions of the cluster. They take effect when this node,
             as leader, opens a session.
         tls: the credentials for mutual TLS with peers and clients, or None. If `allow_plaintext` is

@@ -25,6 +25,7 @@ from raft.node.turn.turn import Turn
 from raft.ops.problems import GONE, problems
 from raft.release import VERSION
 from raft.replica import Replica
+from raft.replica.damage import StateDamaged
 from raft.replica.skips import SWITCH
 
 
@@ -37,6 +38,7 @@ def stopped_status(id: str, replica: Replica, failure: BaseException | None) -> 
             "last_applied": replica.last_applied,
             "digest": replica.digest,
             "diverged": {id: failure.index},
+            "database_damaged": isinstance(failure, StateDamaged),
             "failure": str(failure),
         }
     return {"id": id, "role": "stopped", "failure": str(failure) if failure else ""}
@@ -243,6 +245,7 @@ def _compared(node: Components) -> dict[str, object]:
     divergence, rows = node.divergence, node.self_check.rows
     dispute = divergence.dispute or (rows.dispute if rows else None)
     return {
+        "database_damaged": False,
         "changed_replay": list(node.changed_replay or ()),
         "rows_compared_index": rows.agreed_index if rows else None,
         "compared_index": divergence.agreed_index,

@@ -65,6 +65,7 @@ KINDS: Final = {
     "changed-replay": ("critical", "The state of {id} changed when it was restarted"),
     "disk-full": ("critical", "The disk of {id} is full"),
     "damaged-log": ("critical", "The log of {id} is damaged"),
+    "damaged-database": ("critical", "The database of {id} is damaged"),
     "quota-full": ("critical", "The state has reached its quota"),
     "held": ("critical", "{id} applies no entries: it runs with --hold"),
     "expired": ("critical", "The certificate of {id} has expired"),
@@ -130,7 +131,8 @@ def seen_from_outside(
         leaders: the nodes that followers report as their leader, if no leader answered.
         expired: the nodes whose certificate the client has found to be expired.
     """
-    refused = {each["node"] for each in found if each["kind"] in ("refused", "diverged")}
+    excluding = ("refused", "diverged", "damaged-database")
+    refused = {each["node"] for each in found if each["kind"] in excluding}
     corrected = []
     for each in found:
         kind, id = each["kind"], each["node"]
@@ -230,6 +232,23 @@ def _damaged_log(status: Facts, id: str) -> Problem:
     return _problem("damaged-log", id, effect, (wait, ""), (save, "raft backup FILE"))
 
 
+def _damaged_database(id: str, others: str) -> Problem:
+    return _problem(
+        "damaged-database",
+        id,
+        f"It has stopped serving, so that the damage does not spread. {others}".strip(),
+        ("Check its disk:", "dmesg"),
+        (
+            (
+                "Set repair = true under [node] in its file, and restart it. It builds the "
+                "database again from its own snapshot and log, and loses no write."
+            ),
+            "",
+        ),
+        ("If the damage returns, see docs/howto/troubleshooting.md.", ""),
+    )
+
+
 def _problem(kind: str, id: str, effect: str, *remedy: tuple[str, str]) -> Problem:
     level, title = KINDS[kind]
     steps = [{"say": say, "run": run} for say, run in remedy]
@@ -240,6 +259,8 @@ def _problem(kind: str, id: str, effect: str, *remedy: tuple[str, str]) -> Probl
 def _outside(status: Facts) -> Problem | None:
     """Return the problem of a node that is not taking part in a cluster, or None."""
     id = status["id"]
+    if status.get("database_damaged"):
+        return _damaged_database(id, "")
     if status["role"] == "diverged":
         return _diverged(status, id, status["diverged"][id], "")
     if status["role"] == "stopped":
@@ -503,6 +524,8 @@ def _of_gone(status: Facts, member: Facts) -> Iterator[Problem]:
     id = member["id"]
     if member["state"] == "set-aside":
         yield _diverged(status, id, member["diverged_index"], _remaining_tolerance(status))
+    elif member.get("database_damaged"):
+        yield _damaged_database(id, _remaining_tolerance(status))
     elif member.get("stale_node"):
         yield _must_join(status, id, member, _remaining_tolerance(status))
     elif member.get("refusal"):

@@ -73,7 +73,8 @@ KEYS: Final[Mapping[str, str]] = {
     "`diverged_index`, `sync_seconds` and `stall_seconds` (medians of 10 s), `slow`, `log_bytes`, "
     "`snapshot_index`, `snapshot_bytes`, `snapshot_error`, `uptime_seconds`, `storage_full`, "
     "`machine_held`, `slow_call` (one that is running, or that ended in the last minute), "
-    "`low_memory`, `log_damaged`, `quota_bytes` (the quota that the member wants).",
+    "`low_memory`, `log_damaged`, `database_damaged`, `quota_bytes` (the quota that the member "
+    "wants).",
     "machine_held": "Whether the node was started with `--hold`, and applies nothing.",
     "skipped": "The entries that were skipped.",
     "paused": "What the leader has stopped appending after a skip: `switch`, `ticks`, or nothing.",
@@ -149,6 +150,8 @@ KEYS: Final[Mapping[str, str]] = {
     ),
     "compared_index": "The last entry at which a majority had the same digest as this node.",
     "diverged": "Members whose digest differs from the majority's, with the first known entry.",
+    "database_damaged": "Whether this node's role is `diverged` because its SQLite database is "
+    "damaged.",
     "disputed_index": "The entry at which digests differ without a majority, or 0.",
     "disputed": "The nodes, grouped by their digest at `disputed_index`.",
     "encryption_key": "The name of the key that encrypts new files, or empty.",

@@ -28,6 +28,7 @@ from raft.errors import (
     CommandFailed,
     InvariantViolated,
     NodeFailed,
+    NodeStopped,
     NotFound,
     Overloaded,
     RaftError,
@@ -72,6 +73,7 @@ from raft.interfaces import (
 from raft.internal_interfaces import IClassMachine, ITimerMachine, MigrationFailed, NewerState
 from raft.replica import schemas
 from raft.replica.checksums import MARKER
+from raft.replica.damage import DamageAlarm, IRepairableStateMachine
 from raft.replica.digest import BLOCK_ENTRIES, EFFECTS_FORMAT, FORMAT, Digest
 from raft.replica.durable import IPreviewingStateMachine, MachineNotes, NeedsNewBatch, progress_of
 from raft.replica.error_facts import class_name, encoded_error
@@ -192,6 +194,7 @@ class Replica:
         quota: the state machine if it has a quota, or else None.
         batching: the state machine if it has a fast path for runs of commands, or else None.
         encoded: the state machine if it stores values in encoded form, or else None.
+        damage: stops the node at an error that damage of the state machine's files has caused.
         is_restoring: whether `apply` has paused while restoring a backup. The state machine is then
             between two states and must not be called.
         configuration: the members as of the last applied entry.
@@ -237,7 +240,7 @@ class Replica:
             IBatchStateMachine(machine, None) if codec.keeps_nothing else None
         )
         self.encoded: IEncodedStateMachine | None = IEncodedStateMachine(machine, None)
-        self._work = Work(clock)
+        self._work, self.damage = Work(clock), DamageAlarm(IRepairableStateMachine(machine, None))
         self.is_restoring = self.is_diverged = False
         self.versions = Versions.of(self.machine)
         self.codec = codec
@@ -1232,7 +1235,7 @@ class Replica:
 
         A query changes nothing, so an exception from the state machine does not stop the node. Any
         exception other than `CommandError` becomes `CommandFailed` with the class name. The codec's
-        limits are checked.
+        limits are checked. Only damage of the state machine's files stops the node.
         """
         if self._failure is not None:
             raise self._failure
@@ -1306,6 +1309,9 @@ class Replica:
         except KeyboardInterrupt:
             raise
         except BaseException as error:
+            if self.damage.stops_at(error):
+                # Clients retry this at another node.
+                return encoded_error(NodeStopped("this node's database is damaged"))
             self._outcomes.log_unforeseen(error, self.last_applied)
             return encoded_error(CommandFailed(class_name(error)))
         # A query applies nothing, so an answer that cannot be encoded is a failure.

@@ -39,6 +39,7 @@ PROBLEMS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "disputed": ({"disputed": [["a"], ["b"]], "disputed_index": 7}, {}),
     "disk-full": ({}, {"storage_full": True}),
     "damaged-log": ({}, {"log_damaged": True}),
+    "damaged-database": ({"voters_up": 2}, {"state": "unreachable", "database_damaged": True}),
     "quota-full": ({"state_bytes": 99 << 20, "quota_bytes": 100 << 20}, {}),
     "held": ({"machine_held": True}, {}),
     "expired": ({"tls": TLS | {"expires_seconds": -1}}, {}),

@@ -51,12 +51,18 @@ def is_foreign(path: Path) -> bool:
         try:
             names = {name for (name,) in database.execute("SELECT name FROM sqlite_schema")}
         except sqlite3.DatabaseError as error:
-            if error.sqlite_errorcode == sqlite3.SQLITE_NOTADB:
+            if error.sqlite_errorcode == sqlite3.SQLITE_NOTADB and path != _only_generation(path):
                 return True
             raise
         if "_raft_notes" in names and database.execute("SELECT 1 FROM _raft_notes").fetchone():
             return False
         return bool(names - {"_raft_notes"})
+
+
+def _only_generation(path: Path) -> Path | None:
+    """Return the only database beside `path`. If that has no header, it is damaged, not foreign."""
+    found = [name for name in os.listdir(path.parent) if _GENERATION.fullmatch(name)]
+    return path.with_name(found[0]) if len(found) == 1 else None
 
 
 def remove_leftovers(current: Path) -> None:
@@ -70,6 +76,11 @@ def remove_leftovers(current: Path) -> None:
         with suppress(sqlite3.Error, OSError):
             if database.suffix == ".tmp" or not is_foreign(database):
                 current.with_name(name).unlink()
+
+
+def own_files(directory: Path) -> list[Path]:
+    """Return the files in `directory` that have one of the state machine's names."""
+    return [directory / name for name in sorted(os.listdir(directory)) if _OWN_NAME.fullmatch(name)]
 
 
 def remove_database(path: Path) -> None:

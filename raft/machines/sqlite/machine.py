@@ -34,8 +34,9 @@ import math
 import os
 import secrets
 import sqlite3
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from threading import Timer
 from typing import Any, Final, TypeVar
@@ -55,7 +56,7 @@ from raft.interfaces import (
     LongQuery,
     Value,
 )
-from raft.machines.sqlite import ids
+from raft.machines.sqlite import damage, ids
 from raft.machines.sqlite.callbacks import Callbacks
 from raft.machines.sqlite.checksums import ChecksumView
 from raft.machines.sqlite.commands import (
@@ -92,6 +93,7 @@ from raft.machines.sqlite.snapshots import snapshot_of
 from raft.machines.sqlite.statements import ResultBudget, checked_parameters, run, run_portably
 from raft.replica.backups import IBackupCheckingStateMachine
 from raft.replica.checksums import IChecksummedStateMachine, IChecksumView
+from raft.replica.damage import IDamageCheck, IRepairableStateMachine
 from raft.replica.durable import IPreviewingStateMachine, NeedsNewBatch
 
 QUERY_STEPS: Final = 1_000_000
@@ -142,6 +144,7 @@ class _Command:
     IChecksummedStateMachine,
     IPreviewingStateMachine,
     IBackupCheckingStateMachine,
+    IRepairableStateMachine,
 )
 class SQLiteDatabase:
     """The SQLite state machine. The module docstring lists its commands and queries."""
@@ -205,17 +208,23 @@ class SQLiteDatabase:
         unfinished database files are removed.
 
         Raises:
-            StateMachineFailed: the newest generation was not made by a node.
+            StateMachineFailed: the newest generation was not made by a node, or is damaged.
         """
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._generation = newest_generation(self._directory)
-        if is_foreign(self.path):
-            raise StateMachineFailed(
-                f"{self.path} is not a database that a node has written, so the other nodes would "
-                "lack its rows: move it out of that directory and start the node again. To "
-                "replicate a database, load it into the running cluster: raft sql load FILE"
-            )
-        self._connect()
+        damage.refuse_marked(self._directory)
+        try:
+            if is_foreign(self.path):
+                raise StateMachineFailed(
+                    f"{self.path} is not a database that a node has written, so the other nodes "
+                    "would lack its rows: move it out of that directory and start the node again. "
+                    "To replicate a database, load it into the running cluster: raft sql load FILE"
+                )
+            self._connect()
+        except sqlite3.Error as error:
+            if damage.is_unknown_syntax(error):
+                raise self._unreadable(error) from None
+            raise
         found = self._own(_READ_NOTES)
         remove_leftovers(self.path)
         return found
@@ -612,6 +621,21 @@ class SQLiteDatabase:
                 timer.cancel()
                 timer.join()
 
+    # Damage; see `IRepairableStateMachine`.
+
+    def _damage_in(self, error: BaseException) -> str:
+        finding = damage.finding_in(error)
+        return finding and f"the database {self.path} is damaged ({finding})"
+
+    def _damage_check(self) -> IDamageCheck:
+        return damage.PageCheck(self.path)
+
+    def _mark_damaged(self, error: BaseException) -> None:
+        damage.write_mark(self._directory, damage.finding_in(error))
+
+    def _move_damaged_files(self) -> str:
+        return str(damage.move_marked(self._directory) or "")
+
     # Snapshots.
 
     def snapshot(self) -> Iterator[bytes]:
@@ -649,13 +673,17 @@ class SQLiteDatabase:
                 connection.execute("DELETE FROM _raft_notes")
                 yield connection
         except sqlite3.Error as error:
-            is_schema = str(error).startswith("malformed database schema")
-            remedy = "; upgrade SQLite, or change that definition" if is_schema else ""
-            raise StateMachineFailed(
-                f"{self.engine} cannot open the database: {error}{remedy}"
-            ) from error
+            # With this cause, it would count as damage of the node's own database.
+            raise self._unreadable(error) from None
 
-    def _checking(self, chunks: Iterator[bytes], doubtful: list[str]) -> Iterator[None]:
+    def _unreadable(self, error: sqlite3.Error) -> StateMachineFailed:
+        is_schema = damage.is_unknown_syntax(error)
+        remedy = "; upgrade SQLite, or change that definition" if is_schema else ""
+        return StateMachineFailed(f"{self.engine} cannot open the database: {error}{remedy}")
+
+    def _checking(
+        self, chunks: Iterator[bytes], doubtful: list[str]
+    ) -> Iterator[Callable[[], None] | None]:
         """See `IBackupCheckingStateMachine`."""
         kind = type(self)
         if (kind.restore, kind.restoring) != (SQLiteDatabase.restore, SQLiteDatabase.restoring):
@@ -664,6 +692,7 @@ class SQLiteDatabase:
         path = self._directory / f"backup-{secrets.token_hex(8)}.tmp"
         try:
             yield from writing(path, chunks)
+            yield partial(damage.check_backup, path)
             with self._received(path) as backup:
                 doubtful += doubtful_definitions(backup.execute, self._own)
         finally:

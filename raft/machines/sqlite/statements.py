@@ -35,6 +35,10 @@ _LOCAL_CODES: Final = frozenset(
     )
 )
 
+_REBUILD: Final = (
+    "; if only this node has that error, move its database's directory away, and the next start "
+    "builds the database again"
+)
 _REFUSED_BY_FUNCTION: Final = "user-defined function raised exception"
 _WRONG_TYPE: Final = 3091
 """The code of a value that a STRICT table refuses, which Python calls "unknown"."""
@@ -164,7 +168,8 @@ def refusal(error: sqlite3.Error) -> CommandError | StateMachineFailed:
     if code is None:
         return CommandError("bad-command", _MALFORMED)
     if code & 0xFF in _LOCAL_CODES:
-        return StateMachineFailed(f"SQLite says {error.sqlite_errorname}: {error}")
+        remedy = _REBUILD if code == sqlite3.SQLITE_CORRUPT_INDEX else ""
+        return StateMachineFailed(f"SQLite says {error.sqlite_errorname}: {error}{remedy}")
     if code & 0xFF == sqlite3.SQLITE_INTERRUPT:
         return CommandError("too-long", "it takes too many steps; add an index or a limit")
     # Any failure to prepare is called SCHEMA if the connection has to read a schema again.

@@ -9,7 +9,7 @@ from itertools import repeat
 from attrs import define, field
 
 from raft.codec import Codec
-from raft.errors import NodeStopped, NotAppended, RaftError
+from raft.errors import NotAppended, RaftError
 from raft.formats.records import Kind, session_payloads
 from raft.interfaces import PLAIN_TERMS, ReadTerms, Stated, StatedAnswer
 from raft.node.context import NodeContext, Serving
@@ -127,7 +127,7 @@ class ClientRequests:
         raised.
         """
         if not self.serving.is_on:
-            raise NodeStopped()
+            raise self.serving.stopped()
         if self._withheld.kept and self._answers_retry(session, len(commands), answer):
             return
         overloaded = self.pending.backlog.refusal(timeout_seconds, len(commands))
@@ -226,7 +226,7 @@ class ClientRequests:
         for a single query with the default terms. Raises `NodeStopped` if the node is not serving.
         """
         if not self.serving.is_on:
-            raise NodeStopped()
+            raise self.serving.stopped()
         if len(queries) == 1 and terms is PLAIN_TERMS:
             if self._passes(queries[0], answer, self.codec.check):
                 self._reads.read(queries[0], timeout_seconds, answer)

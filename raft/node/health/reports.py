@@ -58,6 +58,7 @@ class Condition(msgspec.Struct, frozen=True):
     low_memory: bool = False
     quota_bytes: int | None = None
     log_damaged: bool = False
+    database_damaged: bool = False
 
 
 class RowsReport(msgspec.Struct, frozen=True):

@@ -105,6 +105,8 @@ class RowChecks:
         if isinstance(result, int):
             self.own = RowsReport(index, result, self.is_copied)
         elif isinstance(result, Failure) and not result.check(ChecksumAbandoned):
+            if self.context.replica.damage.stops_at(result.value):
+                return
             _log.error(
                 "The rows cannot be read for their checksum, so this node's SQLite database is "
                 "not compared with the others this time: {error}",

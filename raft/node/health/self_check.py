@@ -22,6 +22,7 @@ from raft.node.health.reports import Condition, NodeReport
 from raft.node.health.row_checks import RowChecks
 from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slow_leader import SlowLeader
+from raft.node.integrity.damage import DamageSearch
 from raft.node.turn.alarm import LATE_SECONDS
 from raft.node.turn.turn import Turn
 
@@ -50,6 +51,7 @@ class SelfCheck:
         slow_calls: SlowCalls,
         outages: Outages,
         rows: RowChecks | None,
+        damage: DamageSearch | None,
         transfer_leadership: Callable[[str, float], Deferred[str]],
     ) -> None:
         """Create the checks without starting them."""
@@ -61,6 +63,7 @@ class SelfCheck:
             turn.pending.writes.commit_seconds, syncs, turn.log.saves.sizes
         )
         self.reports, self.outages, self.rows = outages.reports, outages, rows
+        self._damage = damage
         self.memory = Memory(context, turn.pending, self.reports.quotas)
         self.slow_leader = SlowLeader(context, self.measurements, self.reports, transfer_leadership)
         self.election_count = 0
@@ -82,6 +85,14 @@ class SelfCheck:
         self.outages.client_port.stop()
         if self.rows is not None:
             self.rows.stop()
+        if self._damage is not None:
+            self._damage.stop()
+
+    def report_damage(self) -> None:
+        """Send a last report, so that the other members can say why this node has stopped."""
+        condition = Condition(database_damaged=True)
+        self.reports.send(NodeReport(condition=condition, fault="its database is damaged"))
+        self.reports.network.flush()
 
     def _plan(self, now: float) -> None:
         self._checked_at, self.due = now, now + CHECK_SECONDS
@@ -142,7 +153,7 @@ class SelfCheck:
         """Take the measurements of the last second, and send a report if anything has changed.
 
         A node that is not idle and healthy reports every time, and any other once in `IDLE_CHECKS`
-        runs. This also checks the client port and the row checksums, and sets `due`.
+        runs. This also checks the client port and a SQLite database, and sets `due`.
         """
         context, reports, alarm = self._context, self.reports, self._turn.alarm
         server, seconds = context.server, now - self._checked_at
@@ -172,6 +183,8 @@ class SelfCheck:
             self.measurements.rest(stalled)
         if self.rows is not None:
             self.rows.check(now)
+        if self._damage is not None and context.turns.is_open:
+            self._damage.check(now)
         if reports.is_news:
             reports.is_news = False
             self.has_news()

@@ -15,6 +15,9 @@ V5  A starting node replays its log up to its last checkpoint, and refuses to st
     checked for an on-disk state machine, with `hold`, or if a skip has changed the replay.
 V6  A SQLite node whose checksum of rows differs from the majority's has diverged, unless no node of
     that majority runs its version of SQLite.
+V7  A node that meets damage in its SQLite database stops serving, also after a restart, until it
+    has built the database again from its snapshot and log. The pages of a snapshot are checked
+    before it is kept, and those of a backup before it is restored.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ long, the leader appends an entry that aborts it, so that nodes may take snapsho
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import suppress
 from typing import Any, Final
 
@@ -80,6 +80,7 @@ class Restorations:
     pending: PendingRequests
     codec: Codec
     versions: MachineVersions
+    in_thread: Callable[..., Deferred[object]]
     _current: Current | None = None
 
     def begin(self, id: bytes, meta_bytes: bytes, replace: bool) -> None:
@@ -198,14 +199,18 @@ class Restorations:
             )
             self.versions.check_engines(doubtful)
 
-    async def _run_check(self, current: Current, begin: Callable[[], Iterator[None]]) -> None:
-        """Run a check step by step, and let the reactor serve other requests in between."""
+    async def _run_check(self, current: Current, begin: Callable[[], Iterator[object]]) -> None:
+        """Run a check step by step, and let the reactor serve other requests in between.
+
+        A step that yields a function leaves it to be called in another thread.
+        """
         context, current.is_busy = self.context, True
+        steps: Iterator[object] = iter(())
         try:
             steps, pause_at = begin(), 0.0
-            while context.calls.run("check_schema", next, steps, False) is None:
-                if context.clock() >= pause_at:
-                    await deferLater(context.reactor, 0)
+            while (step := context.calls.run("check_schema", next, steps, False)) is not False:
+                if callable(step) or context.clock() >= pause_at:
+                    await (self.in_thread(step) if step else deferLater(context.reactor, 0))
                     if self._of_this_term() is not current:
                         raise RestoreAbandoned("the leader has changed; start the restore again")
                     pause_at = context.clock() + CHECK_SECONDS
@@ -215,6 +220,8 @@ class Restorations:
             raise BadBackup(cause_of(error)) from error
         finally:
             current.is_busy = False
+            if isinstance(steps, Generator):
+                steps.close()
 
     def _end(self, current: Current) -> None:
         """Forget the restore `current`, whose final entry is in the log, if it is still current."""

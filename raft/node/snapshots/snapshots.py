@@ -32,6 +32,7 @@ from raft.node.snapshots.installing import Installing
 from raft.node.snapshots.policy import SnapshotPolicy, first_kept
 from raft.node.snapshots.receiving import Receiving
 from raft.node.snapshots.sending import ByteRateLimiter, SendingSnapshots
+from raft.replica.damage import IDamageCheck
 from raft.replica.snapshot_format import GivenUp
 
 _log = Logger()
@@ -110,6 +111,8 @@ class Snapshots:
     """The chunks that are being read from the state machine."""
     _closing: Iterator[None] | None = None
     """The remaining steps of the cleanup of an abandoned snapshot."""
+    _check: IDamageCheck | None = None
+    """The check of the state that the snapshot copies from the state machine's files."""
 
     def __attrs_post_init__(self) -> None:
         """Create the components that send, receive and install snapshots."""
@@ -214,10 +217,15 @@ class Snapshots:
     def _taken(self, result: int | Failure) -> None:
         self.is_taking = self._by_policy = False
         self.last_error, self._open = "", None
+        check, self._check = self._check, None
+        if check is not None:
+            check.cancel()
         if self.context.replica.restorations.is_waiting:
             self.context.turns.schedule()
         if isinstance(result, Failure) and not result.check(RestoreInProgress):
-            if result.check(CancelledError):
+            if self.context.replica.damage.stops_at(result.value):
+                result = Failure(NodeStopped(self.context.replica.damage.damage_in(result.value)))
+            elif result.check(CancelledError) or not self.context.turns.is_open:
                 result = Failure(NodeStopped())
             self.failed_count += 1
             self.last_error = str(result.value)
@@ -242,6 +250,8 @@ class Snapshots:
         meta, chunks = context.calls.run("snapshot", context.replica.snapshot)
         writer, size_bytes, self._open = None, 0, chunks
         try:
+            if (machine := context.replica.damage.machine) is not None:
+                self._check = context.calls.run("snapshot", machine._damage_check)
             writer = context.storage.create_snapshot(meta)
             while (chunk := self._next_chunk(chunks)) is not None:
                 if chunk:
@@ -250,6 +260,9 @@ class Snapshots:
                 else:
                     await self._next_turn()
                 self._check_running()
+            if self._check is not None:
+                # The pages were copied unread, and may go to other nodes and backups [RULES V7].
+                await self.threads.call(self._check.run)
             await self.threads.call(writer.commit)
             self._check_running()
         except Exception as error:
@@ -337,6 +350,8 @@ class Snapshots:
         """Abort all snapshot work. `idle` fires once its threads have finished."""
         self.receiving.drop()
         self.sending.stop()
+        if self._check is not None:
+            self._check.cancel()
         if self._pause is not None:
             self._pause.cancel()
         self.installing.drop()
