@@ -110,8 +110,13 @@ def start_node(
                 "config is a node, which already has a state machine; pass the machine to "
                 "make_node(..., machine=...), and leave it out here"
             )
-        node.startService()
+        # The state machine may use the name while the start replays the log.
         _nodes[name] = node
+        try:
+            node.startService()
+        except BaseException:
+            _forget(name, node, None)
+            raise
         node.ended.addCallback(lambda ended: _forget(name, node, ended))
         return node
 

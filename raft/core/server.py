@@ -224,6 +224,11 @@ class Server:
         self.commit_to(index)
         self.apply_end = index + 1
 
+    def begin_at(self, now: float) -> None:
+        """Begin the first election timeout at `now`, if the first step follows `recover` late."""
+        self.now = now
+        elections.reset_timer(self)
+
     # Properties that the node reads.
 
     @property

@@ -35,11 +35,11 @@ from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slowness import SlownessWatch
 from raft.node.health.start_report import log_start
 from raft.node.health.unfit_leader import UnfitLeader
-from raft.node.integrity.checkpoints import CheckpointWriter, checkpoint_index, replay_to_checkpoint
+from raft.node.integrity.checkpoints import CheckpointWriter
 from raft.node.integrity.copied_state import CopiedState
 from raft.node.integrity.damage import DamageSearch, open_state
 from raft.node.integrity.divergence import DivergenceFound, DivergenceWatch
-from raft.node.log.entries import stored_records
+from raft.node.integrity.start_replay import StartReplay
 from raft.node.log.node_log import NodeLog
 from raft.node.members.bootstrap import BootstrapWatch, has_committed
 from raft.node.members.changes import Changes
@@ -100,12 +100,15 @@ class Assembly:
     def build(self) -> Recovered:
         """Recover the log and create all components, without starting any.
 
-        This records the start in the data directory, and restores the state machine from the
-        snapshot. It returns what was found in the storage, which `begin` needs.
+        This restores the state machine from the snapshot, replays the log, and records the start
+        in the data directory. It returns what was found in the storage, which `begin` needs.
         """
         node, directory = self.node, self.directory
         node.storage = self.make_storage(node.settings, directory.identity.incarnation)
         recovered = _recover(node, directory)
+        replay = node.replay = StartReplay.of(
+            node.replica, directory, recovered, node.settings.hold
+        )
         # The order matters: recording this start fsyncs the directory, which makes the histories
         # that are read here durable.
         noted = directory.peer_start_histories()
@@ -126,6 +129,7 @@ class Assembly:
             node.network,
             node.turns,
             node.machine_calls,
+            replay.last_entry,
         )
         _build_agreement(node, self.diverged)
         _build_log(node, recovered, self.date)
@@ -135,6 +139,10 @@ class Assembly:
         _build_frontend(node, self.api)
         _build_health_checks(node)
         node.network.attach(handshakes=HandshakePolicy(node), events=PeerEvents(node))
+        node.started_at = node.clock()
+        replay.begin(node.context, node.serving)
+        identity = evolve(identity, start_history=directory.begin_life())
+        node.network.identity = node.listener.identity = identity
         return recovered
 
     def begin(self, recovered: Recovered, built_from: float) -> None:
@@ -158,7 +166,7 @@ class Assembly:
 
 
 def _identity(node: Components, directory: DataDirectory) -> Identity:
-    """Record this start in the data directory, and return the identity for handshakes."""
+    """Return the identity for handshakes, as yet without the start history."""
     found, versions = directory.identity, node.replica.versions
     return Identity(
         found.cluster_id,
@@ -166,7 +174,6 @@ def _identity(node: Components, directory: DataDirectory) -> Identity:
         found.incarnation,
         node.settings.peer_address,
         versions=(versions.oldest, versions.newest),
-        start_history=directory.begin_life(),
         digests=digest.FORMAT,
         reports=node.settings.reports,
         schema=schemas.fingerprint(node.replica.schemas.schema) if node.replica.schemas else "",
@@ -179,14 +186,6 @@ def _identity(node: Components, directory: DataDirectory) -> Identity:
     )
 
 
-def _is_joining(recovered: Recovered, directory: DataDirectory) -> bool:
-    """Return whether the last stored configuration lacks this node's data directory."""
-    known = [recovered.snapshot.configuration] if recovered.snapshot else []
-    known += [each for _, each in recovered.configurations]
-    member = known[-1].member(directory.identity.server_id) if known else None
-    return member is None or member.incarnation not in ("", directory.identity.incarnation)
-
-
 def _recover(node: Components, directory: DataDirectory) -> Recovered:
     recovered, repair = recover(node.storage, directory, node.settings.repair)
     node.log_repair = LogRepair(node.reactor, directory, repair)
@@ -195,28 +194,6 @@ def _recover(node: Components, directory: DataDirectory) -> Recovered:
     if recovered.snapshot is not None and recovered.snapshot.index > node.replica.last_applied:
         meta, chunks = node.storage.open_snapshot(recovered.snapshot.index)
         run("restore", node.replica.restore, meta, chunks)
-    stored = directory.checkpoint()
-    node.checkpoint_index = checkpoint_index(stored, node.replica, recovered)
-    if node.settings.hold or directory.divergence() is not None:
-        return recovered
-    is_joining, first = _is_joining(recovered, directory), node.replica.last_applied + 1
-
-    skipped = recovered.skips.values()
-
-    def check_unapplied() -> None:
-        records = stored_records(node.storage, recovered, node.replica.last_applied + 1)
-        run("check_schema", node.replica.check_log, records, skipped, is_joining)
-
-    check_unapplied()
-    node.changed_replay = replay_to_checkpoint(
-        node.replica, node.machine_calls, node.storage, recovered, stored
-    )
-    if node.replica.revived_index >= first:
-        # The schema of a restored backup is known only now.
-        check_unapplied()
-    if stored and not is_joining and (machine := node.replica.class_machine) is not None:
-        records = stored_records(node.storage, recovered, node.replica.last_applied + 1)
-        run("check_schema", schemas.check_unfinished_switch, machine, records, skipped)
     return recovered
 
 
@@ -240,7 +217,9 @@ def _build_log(node: Components, recovered: Recovered, date: Callable[[], float]
 def _build_state_checks(node: Components, directory: DataDirectory) -> None:
     """Create the components that record digests and checksums of the state."""
     context, divergence, in_thread = node.context, node.divergence, node.snapshots.threads.call
-    node.checkpoints = CheckpointWriter(context, directory, in_thread)
+    node.checkpoints = CheckpointWriter(
+        context, directory, in_thread, stored_index=node.replay.checkpoint_index
+    )
     node.reports = Reports(context, node.network)
     rows = None
     machine = IChecksummedStateMachine(node.replica.machine, None)

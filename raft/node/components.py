@@ -35,6 +35,7 @@ from raft.node.health.unfit_leader import UnfitLeader
 from raft.node.integrity.checkpoints import CheckpointWriter
 from raft.node.integrity.copied_state import CopiedState
 from raft.node.integrity.divergence import DivergenceWatch
+from raft.node.integrity.start_replay import StartReplay
 from raft.node.log.node_log import NodeLog
 from raft.node.members.bootstrap import BootstrapWatch
 from raft.node.members.changes import Changes
@@ -102,8 +103,7 @@ class Components:
     divergence: DivergenceWatch
     checkpoints: CheckpointWriter
     copied_state: CopiedState
-    changed_replay: tuple[int, int] | None = None
-    checkpoint_index: int = 0
+    replay: StartReplay
     unfit_leader: UnfitLeader
     slowness: SlownessWatch
     slow_calls: SlowCalls
@@ -264,6 +264,10 @@ class Components:
             part = getattr(self, name, None)
             if part is not None:
                 part.stop()
+        if hasattr(self, "write_once"):
+            # The state machine may have made requests during the replay.
+            self.write_once.close()
+            self.waiters.fail_all(NodeStopped())
         self.machine_calls.run("close", self.replica.close)
         storage = getattr(self, "storage", None)
         if storage is not None:

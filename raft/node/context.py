@@ -253,8 +253,13 @@ class NodeContext:
         network: Network,
         turns: TurnQueue,
         calls: MachineCalls,
+        replayed: tuple[int, int] | None = None,
     ) -> NodeContext:
-        """Resume from `found`, the recovered storage. `replica` has restored the snapshot."""
+        """Resume from `found`, the recovered storage. `replica` has restored the snapshot.
+
+        `replayed` is the index and term of a committed entry up to which the node is about to
+        replay its log.
+        """
         snapshot = None
         if (meta := found.snapshot) is not None:
             snapshot = (meta.index, meta.term, meta.configuration, meta.configuration_index)
@@ -269,7 +274,7 @@ class NodeContext:
             prev_term=found.prev_term,
             runs=found.runs,
             configurations=found.configurations,
-            applied=(replica.last_applied, replica.last_applied_term),
+            applied=replayed or (replica.last_applied, replica.last_applied_term),
             incarnation=network.identity.incarnation,
             lost=found.lost,
         )

@@ -115,7 +115,7 @@ def _plain(node: Components, usage: Mapping[str, object]) -> dict[str, Any]:
         "founding_waits_for": [] if is_barred(context.server) else node.founding.awaited,
         "commit_index": server.commit_index,
         "last_applied": replica.last_applied,
-        "checkpoint_index": node.checkpoint_index,
+        "checkpoint_index": node.replay.checkpoint_index,
         "last_index": log.last_index,
         "first_index": log.first_index,
         "snapshot_index": server.snapshot_index,
@@ -246,7 +246,7 @@ def _compared(node: Components) -> dict[str, object]:
     dispute = divergence.dispute or (rows.dispute if rows else None)
     return {
         "database_damaged": False,
-        "changed_replay": list(node.changed_replay or ()),
+        "changed_replay": list(node.replay.changed or ()),
         "rows_compared_index": rows.agreed_index if rows else None,
         "compared_index": divergence.agreed_index,
         "diverged": divergence.diverged,

@@ -13,10 +13,9 @@ from twisted.python.failure import Failure
 
 from raft.errors import BadConfiguration
 from raft.formats.checkpoint import Checkpoint
-from raft.interfaces import IStorage, Recovered
+from raft.interfaces import Recovered
 from raft.node.context import NodeContext
 from raft.node.log.entries import READ_BYTES
-from raft.node.watchdog.calls import MachineCalls
 from raft.replica import Replica
 from raft.storage.directory.data_directory import DataDirectory
 
@@ -29,14 +28,23 @@ BURST: Final = 16
 _GUIDE: Final = "docs/howto/replay.md"
 
 
+def usable_checkpoint(
+    stored: Checkpoint | None, replica: Replica, recovered: Recovered
+) -> Checkpoint | None:
+    """Return `stored` if a starting node can replay its log up to it, or else None."""
+    return stored if stored is not None and _is_usable(stored, replica, recovered) else None
+
+
+def may_refuse_start(context: NodeContext, stored: Checkpoint) -> bool:
+    """Return whether a replay to another digest keeps this node from starting [RULES V5]."""
+    _, configuration = context.server.log.configuration_at(stored.last_index)
+    return context.replica.class_machine is not None or len(configuration.voters) != 1
+
+
 def replay_to_checkpoint(
-    replica: Replica,
-    calls: MachineCalls,
-    storage: IStorage,
-    recovered: Recovered,
-    stored: Checkpoint | None,
+    context: NodeContext, recovered: Recovered, stored: Checkpoint
 ) -> tuple[int, int] | None:
-    """Apply the log up to the checkpoint, before the node takes part in its cluster [RULES V5].
+    """Apply the log up to a usable checkpoint, before the node's first turn [RULES V5].
 
     Returns:
         The first and last index of the replay if its digest differs but the node may start anyway,
@@ -46,11 +54,8 @@ def replay_to_checkpoint(
         BadConfiguration: the digest differs.
         NodeFailed: the state machine failed, or the log cannot be read.
     """
-    first = replica.last_applied + 1
-    if stored is None or not _is_usable(stored, replica, recovered):
-        return None
-    last = stored.last_index
-    replica.restorations.read = storage.read
+    replica, calls, storage = context.replica, context.calls, context.storage
+    first, last = replica.last_applied + 1, stored.last_index
     for named in recovered.skips.values():
         if first <= named <= last:
             replica.skips.expect(named)
@@ -72,7 +77,7 @@ def replay_to_checkpoint(
         "state than this node had before: the state machine was changed without a new version, "
         "or it is not deterministic"
     )
-    if replica.class_machine is None and len(replica.configuration.voters) == 1:
+    if not may_refuse_start(context, stored):
         _log.error(
             "The state may be wrong, because {cause}; see {guide}", cause=cause, guide=_GUIDE
         )
@@ -82,12 +87,6 @@ def replay_to_checkpoint(
         f"`raft replay` finds the first command that differs; {_GUIDE} says how, and how to "
         "accept the new state"
     )
-
-
-def checkpoint_index(stored: Checkpoint | None, replica: Replica, recovered: Recovered) -> int:
-    """Return the last entry that a starting node is known to have applied as the log says."""
-    is_usable = stored is not None and _is_usable(stored, replica, recovered)
-    return stored.last_index if stored is not None and is_usable else replica.last_applied
 
 
 def _is_usable(stored: Checkpoint, replica: Replica, recovered: Recovered) -> bool:
@@ -123,7 +122,8 @@ class CheckpointWriter:
     _paid_until: float = float("-inf")
     """Each write advances this time by one period, which limits the rate of writes."""
     _lock: Lock = Factory(Lock)
-    _stored_index: int = 0
+    stored_index: int = 0
+    """The index in the file, which a node that stops before its replay must not lower."""
 
     def write(self, now: float) -> None:
         """Start writing the current state's digest and log index to the checkpoint file.
@@ -140,9 +140,9 @@ class CheckpointWriter:
     def _store(self, checkpoint: Checkpoint, is_synced: bool) -> None:
         with self._lock:
             # `write_now` may have overtaken the thread.
-            if checkpoint.last_index >= self._stored_index:
+            if checkpoint.last_index >= self.stored_index:
                 self.directory.write_checkpoint(checkpoint, is_synced)
-                self._stored_index = checkpoint.last_index
+                self.stored_index = checkpoint.last_index
 
     def _current(self) -> Checkpoint | None:
         # With `hold` the log is not replayed, so the stored checkpoint is the later one.

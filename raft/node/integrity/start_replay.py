@@ -1,0 +1,131 @@
+"""The replay and the checks of the log with which a node starts [RULES V5].
+
+A state machine may call its node, so the replay runs in a complete node that knows no leader yet.
+That node accepts requests, but takes no turn until the replay has ended.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from attrs import define
+
+from raft.errors import RaftError
+from raft.formats.checkpoint import Checkpoint
+from raft.formats.records import Record
+from raft.interfaces import Recovered
+from raft.node.context import NodeContext, Serving
+from raft.node.integrity.checkpoints import (
+    may_refuse_start,
+    replay_to_checkpoint,
+    usable_checkpoint,
+)
+from raft.node.log.entries import stored_records
+from raft.replica import Replica, schemas
+from raft.storage.directory.data_directory import DataDirectory
+
+
+@define(eq=False)
+class StartReplay:
+    """Replays a node's log up to its checkpoint, and checks that the code can apply the rest.
+
+    Attributes:
+        checkpoint_index: the last entry that the node is known to have applied before its start.
+        is_off: whether the node applies nothing, so that there is nothing to check.
+        checkpoint: the checkpoint up to which the log is replayed, or None.
+        changed: the first and last index of a replay that gave another digest, or None.
+    """
+
+    recovered: Recovered
+    checkpoint_index: int
+    is_off: bool
+    checkpoint: Checkpoint | None
+    _has_run_before: bool
+    changed: tuple[int, int] | None = None
+
+    @classmethod
+    def of(
+        cls,
+        replica: Replica,
+        directory: DataDirectory,
+        recovered: Recovered,
+        is_held: bool,
+    ) -> StartReplay:
+        """Plan the replay of a node whose `replica` has restored the snapshot."""
+        stored = directory.checkpoint()
+        usable = usable_checkpoint(stored, replica, recovered)
+        index = replica.last_applied if usable is None else usable.last_index
+        is_off = is_held or directory.divergence() is not None
+        return cls(recovered, index, is_off, None if is_off else usable, stored is not None)
+
+    @property
+    def last_entry(self) -> tuple[int, int] | None:
+        """The index and term of the last entry to replay, or None."""
+        return self.checkpoint and (self.checkpoint.last_index, self.checkpoint.term)
+
+    def begin(self, context: NodeContext, serving: Serving) -> None:
+        """Run the checks and the replay. One that cannot refuse the start runs in the first turn.
+
+        The application may then complete its state machine after the start has returned, as by
+        giving it the node. Otherwise the only voter would serve without the commands that fail.
+
+        Raises:
+            BadConfiguration: the code cannot replay the log, or replays it to another state.
+            NodeFailed: the state machine failed, or the log cannot be read.
+        """
+        if self.is_off:
+            return
+        self._check_unapplied(context)
+        if self.checkpoint is not None and not may_refuse_start(context, self.checkpoint):
+            self._replay_in_first_turn(context)
+            return
+        turns = context.turns
+        turns.is_open = serving.is_begun = True
+        try:
+            self._replay(context)
+        finally:
+            serving.is_begun = False
+        if self.checkpoint is not None:
+            context.server.begin_at(context.clock())
+        turns.release(at_once=False)
+
+    def _replay_in_first_turn(self, context: NodeContext) -> None:
+        turns, take = context.turns, context.turns.take
+
+        def first(has_read: bool) -> None:
+            turns.take = take
+            try:
+                self._replay(context)
+            except (RaftError, MemoryError) as error:
+                turns.fail(error)
+            turns.is_held = False
+            take(has_read)
+            turns.release(at_once=False)
+
+        turns.take = first
+
+    def _replay(self, context: NodeContext) -> None:
+        replica, first = context.replica, context.replica.last_applied + 1
+        context.turns.is_held = True
+        if self.checkpoint is not None:
+            self.changed = replay_to_checkpoint(context, self.recovered, self.checkpoint)
+        if replica.revived_index >= first:
+            # The schema of a restored backup is known only now.
+            self._check_unapplied(context)
+        machine = replica.class_machine
+        if machine is not None and self._has_run_before and not self._is_joining(context):
+            check, skipped = schemas.check_unfinished_switch, self.recovered.skips.values()
+            context.calls.run("check_schema", check, machine, self._unapplied(context), skipped)
+
+    def _check_unapplied(self, context: NodeContext) -> None:
+        arguments = self._unapplied(context), self.recovered.skips.values()
+        check = context.replica.check_log
+        context.calls.run("check_schema", check, *arguments, self._is_joining(context))
+
+    def _unapplied(self, context: NodeContext) -> Iterator[Record]:
+        return stored_records(context.storage, self.recovered, context.replica.last_applied + 1)
+
+    def _is_joining(self, context: NodeContext) -> bool:
+        """Return whether the last stored configuration lacks this node's data directory."""
+        member = context.server.configuration.member(context.id)
+        return member is None or member.incarnation not in ("", context.identity.incarnation)
