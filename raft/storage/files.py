@@ -16,6 +16,8 @@ import errno
 import fcntl
 import os
 import stat
+import struct
+import sys
 from collections.abc import Sequence
 from typing import Protocol
 
@@ -27,6 +29,10 @@ MOST_BUFFERS = 512
 """The most buffers passed to one write. It is below IOV_MAX, which is 1024 on Linux."""
 
 _DSYNC: int = getattr(os, "RWF_DSYNC", 0)
+_FLAGS = struct.Struct("I")
+_LONG_BYTES = struct.calcsize("l")
+_GET_FLAGS, _SET_FLAGS = 0x80006601 | _LONG_BYTES << 16, 0x40006602 | _LONG_BYTES << 16
+_NO_COW = 0x00800000
 
 NO_DESCRIPTOR = (errno.EMFILE, errno.ENFILE)
 NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
@@ -119,6 +125,8 @@ class RealFiles:
 
     def allocate(self, fd: int, offset: int, size_bytes: int) -> None:
         """Preallocate space. If the file system cannot, the caller's zero fill allocates it."""
+        if not offset:
+            _overwrite_in_place(fd)
         if hasattr(os, "posix_fallocate"):
             try:
                 os.posix_fallocate(fd, offset, size_bytes)
@@ -163,6 +171,18 @@ class RealFiles:
     def names(self, path: str) -> list[str]:
         """List the directory."""
         return sorted(os.listdir(path))
+
+
+def _overwrite_in_place(fd: int) -> None:
+    """Turn copy-on-write off for an empty file, as `chattr +C` does; see ioctl_iflags(2).
+
+    Otherwise btrfs needs new space for each write into allocated space, and fails if it has none.
+    That write could not be retried [RULES D3, D4]. Other file systems refuse the flag.
+    """
+    if sys.platform == "linux":
+        with contextlib.suppress(OSError):
+            flags = _FLAGS.unpack_from(fcntl.ioctl(fd, _GET_FLAGS, bytes(_LONG_BYTES)))[0]
+            fcntl.ioctl(fd, _SET_FLAGS, _FLAGS.pack(flags | _NO_COW).ljust(_LONG_BYTES, b"\0"))
 
 
 def keys_of(files: Files) -> Keyring:
