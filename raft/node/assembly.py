@@ -345,6 +345,7 @@ def _build_health_checks(node: Components) -> None:
     client_port = ClientPortCheck(
         context,
         node.listener.counters,
+        lambda: node.listener.counters.connected + node.listener.over_limit_count,
         lambda: node.forwarder.failed_dials,
         lambda: node.forwarder.leader_address,
         tls,

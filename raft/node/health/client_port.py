@@ -38,6 +38,8 @@ class ClientPortCheck:
 
     Attributes:
         counters: the counters of this node's client port.
+        arrivals: returns how many clients have reached that port. Those that a connection limit
+            has refused count, because every other leader would be as full.
         failed_forwards: returns how often this node could not connect to forward a request.
         leader_address: returns the leader's client address, or "".
         is_conclusive: whether the last failure was specific to the leader's address.
@@ -45,6 +47,7 @@ class ClientPortCheck:
 
     context: NodeContext
     counters: Counters
+    arrivals: Callable[[], int]
     failed_forwards: Callable[[], int]
     leader_address: Callable[[], str]
     tls: NodeTls | None
@@ -54,7 +57,7 @@ class ClientPortCheck:
     _redirected_at: float = -math.inf
     _retried_at: float = -math.inf
     _forwarded_at: float = -math.inf
-    _handshakes: int = 0
+    _arrival_count: int = 0
     _commit_index: int = 0
     _arrived_at: float = -math.inf
     _committed_at: float = -math.inf
@@ -92,7 +95,7 @@ class ClientPortCheck:
         now = self.context.clock()
         # A node that has stalled has not seen the clients that are waiting for it.
         is_awake = now - self._checked_at < RECENT_SECONDS
-        is_unchanged = self.counters.connected == self._handshakes
+        is_unchanged = self.arrivals() == self._arrival_count
         return is_awake and is_unchanged and now - since >= QUIET_SECONDS
 
     def check(self, now: float) -> None:
@@ -103,8 +106,8 @@ class ClientPortCheck:
             # have been in the same slow call.
             self.stop()
             self._failure = "", ""
-        if counters.connected != self._handshakes or has_stalled:
-            self._handshakes, self._arrived_at = counters.connected, now
+        if (arrivals := self.arrivals()) != self._arrival_count or has_stalled:
+            self._arrival_count, self._arrived_at = arrivals, now
         if context.server.commit_index != self._commit_index:
             self._commit_index, self._committed_at = context.server.commit_index, now
         if (forwards := self.failed_forwards()) != self._forwards:

@@ -7,7 +7,9 @@ or predicts an outage before the first write has failed. Followers repeat the le
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable
+from typing import Final
 
 from attrs import define
 
@@ -22,6 +24,9 @@ from raft.node.requests.answers import nobody
 from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
 from raft.node.upgrades.apply_limit import ApplyLimit
+
+REMEMBERED_SECONDS: Final = 120.0
+"""For this long, a leader that clients did not reach is not given the leadership again."""
 
 
 @define(eq=False)
@@ -41,6 +46,8 @@ class Outages:
     limit: ApplyLimit
     _write_seconds: float = 0.0
     """How long this leader's most recent writes took."""
+    _unreached_at: float = -math.inf
+    """When this node was last a leader that clients did not reach."""
 
     def check(self, now: float, write_seconds: float | None) -> None:
         """Record `write_seconds`, the median latency of the last second's writes, if any.
@@ -69,7 +76,15 @@ class Outages:
             return "it runs with --hold"
         if self.log.is_damaged:
             return "its log is damaged"
-        return self._closed_port(only_conclusive=True)
+        if self.has_expired():
+            return "its certificate has expired"
+        if isinstance(self.context.server.state, Leader):
+            if closed := self._closed_port(only_conclusive=True):
+                self._unreached_at = self.context.clock()
+            return closed
+        # Only a leader learns of this fault. If all nodes have it, they must not take turns.
+        is_recent = self.context.clock() < self._unreached_at + REMEMBERED_SECONDS
+        return "clients did not reach it when it was the leader" if is_recent else ""
 
     def _closed_port(self, only_conclusive: bool = False) -> str:
         if self.has_expired():

@@ -46,7 +46,8 @@ class UnfitLeader:
         context, now = self.context, self.context.clock()
         if context.server.role is not Role.LEADER or not (fault := self.fault()):
             self._since = None
-            if now > self._ended_at + 2 * self._wait_seconds + 10 and not self.fault():
+            # The other nodes may each lead for as long before this one's turn comes again.
+            if now > self._ended_at + 2 * self._wait_seconds + LONGEST_SECONDS and not self.fault():
                 self._wait_seconds = FIRST_SECONDS
             return
         self._ended_at = now

@@ -53,6 +53,7 @@ class ClientListener:
     Attributes:
         identity: this node's identity; replace it when the cluster id becomes known.
         counters: the events so far.
+        over_limit_count: the connections that were closed at once because of a connection limit.
         reading: the time budget for reading from clients, which `flush` resets.
         unflushed: the connections that have responses for the next `flush`.
     """
@@ -72,6 +73,7 @@ class ClientListener:
         self.identity = identity
         self._describe = told
         self.counters = Counters()
+        self.over_limit_count = 0
         self.limits = limits or ClientLimits()
         most = most_connections(reactor, self.limits.connections)
         self._is_capped = most < self.limits.connections
@@ -145,6 +147,7 @@ class ClientListener:
             or (host and self._addresses[host] >= limits.connections_of_address)
         ):
             self.counters.refused += 1
+            self.over_limit_count += 1
             return None
         make = ClientServer if self._tls is None else partial(AuthorizingServer, self._tls)
         connection = make(
