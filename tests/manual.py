@@ -391,6 +391,7 @@ FORMATS = {
     "survivor.pending": "raft.storage.directory.survivor",
     "checkpoint": "raft.storage.directory.checkpoint",
     "diverged": "raft.storage.directory.divergence",
+    "Hints": "raft.storage.directory.hints",
     "repair": "raft.storage.repair.execution",
     "Recordings of raft replay": "raft.tools.replay.recording",
     "State hashes in a recording": "raft.tools.replay.states",

@@ -59,11 +59,13 @@ from raft.node.turn.turn import Turn
 from raft.node.upgrades.apply_limit import ApplyLimit
 from raft.node.upgrades.machine_versions import MachineVersions
 from raft.node.upgrades.migration_outcome import MigrationOutcome
+from raft.node.upgrades.new_cluster import NewCluster
 from raft.node.upgrades.policy import Upgrades
 from raft.node.upgrades.skipping import Skipping
 from raft.release import VERSION
 from raft.replica import digest, schemas
 from raft.replica.checksums import IChecksummedStateMachine
+from raft.storage.directory import hints
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.directory.starts import PeerStartHistories
 from raft.storage.repair.plan import recover
@@ -131,7 +133,7 @@ class Assembly:
             node.machine_calls,
             replay.last_entry,
         )
-        _build_agreement(node, self.diverged)
+        _build_agreement(node, directory, self.diverged)
         _build_log(node, recovered, self.date)
         _build_state_checks(node, directory)
         _build_turn(node, self.failed)
@@ -143,6 +145,7 @@ class Assembly:
         replay.begin(node.context, node.serving)
         identity = evolve(identity, start_history=directory.begin_life())
         node.network.identity = node.listener.identity = identity
+        node.upgrades.new_cluster.begin(directory.read_hint(hints.NEW_CLUSTER))
         return recovered
 
     def begin(self, recovered: Recovered, built_from: float) -> None:
@@ -197,12 +200,17 @@ def _recover(node: Components, directory: DataDirectory) -> Recovered:
     return recovered
 
 
-def _build_agreement(node: Components, diverged: Callable[[DivergenceFound], None]) -> None:
+def _build_agreement(
+    node: Components, directory: DataDirectory, diverged: Callable[[DivergenceFound], None]
+) -> None:
     """Create the components that know whether the members agree on their states and their code."""
     context, network = node.context, node.network
     node.divergence = DivergenceWatch(context, network, diverged)
     migration = MigrationOutcome(node.replica, node.divergence)
-    node.upgrades = Upgrades(context, network, node.waiters, node.divergence, migration)
+    new_cluster = NewCluster(context, partial(directory.write_hint, hints.NEW_CLUSTER))
+    node.upgrades = Upgrades(
+        context, network, node.waiters, node.divergence, migration, new_cluster
+    )
 
 
 def _build_log(node: Components, recovered: Recovered, date: Callable[[], float]) -> None:
@@ -411,6 +419,7 @@ class HandshakePolicy:
             committed=has_committed(server),
             member_index=self.node.members.own_index,
             is_new=self.node.founding.is_open,
+            new_cluster=self.node.upgrades.new_cluster.is_new,
             withheld=tuple(sorted(self.node.upgrades.own_withheld(), reverse=True)[:16]),
             skipped=tuple(skips.targets(self.node.replica, server.log)[-SKIPPED_LIMIT:]),
         )

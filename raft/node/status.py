@@ -78,7 +78,7 @@ def _of_health(node: Components, members: list[dict[str, Any]]) -> dict[str, obj
         "reads_work": outage is None or outage.reads_work,
         "outage": None if outage is None else {"kind": outage.kind, "cause": outage.cause},
         "upgrade": upgrades.state,
-        "upgrades": "manual" if upgrades.is_manual else "automatic",
+        "upgrades": "manual" if upgrades.is_set_to_manual else "automatic",
         "cluster": node.context.settings.cluster_name,
         "unready": "it was removed from the cluster"
         if node.members.is_removed

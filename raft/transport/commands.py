@@ -235,6 +235,8 @@ class Hello(Question):
       they shared with it.
     - `unanswered`: the sender dials because its requests got no answers. The receiver then replaces
       its own connection to the sender too.
+    - `new_cluster`: as far as the sender knows, only its own release has run the cluster, which
+      has no first version or schema yet. Manual upgrades do not hold those back.
     - `token`: a client's access token, in place of a certificate. It is only read from the first
       box.
     - `forwards`: the sender is a member that forwards client requests. Each of its later boxes has
@@ -276,6 +278,7 @@ class Hello(Question):
         (b"member_index", _OPTIONAL_INTEGER),
         (b"is_new", _OPTIONAL_BOOLEAN),
         (b"unanswered", _OPTIONAL_BOOLEAN),
+        (b"new_cluster", _OPTIONAL_BOOLEAN),
         (b"token", _OPTIONAL_UNICODE),
         (b"forwards", _OPTIONAL_BOOLEAN),
     ]
@@ -301,6 +304,7 @@ class Hello(Question):
         (b"committed", _OPTIONAL_BOOLEAN),
         (b"member_index", _OPTIONAL_INTEGER),
         (b"is_new", _OPTIONAL_BOOLEAN),
+        (b"new_cluster", _OPTIONAL_BOOLEAN),
         (b"command_bytes", _OPTIONAL_INTEGER),
         (b"recovered_at", _OPTIONAL_INTEGER),
         (b"reports", _OPTIONAL_BOOLEAN),

@@ -78,8 +78,9 @@ def prices(cluster):
 def expensive_backup(format, path):
     with Deployment(Shop, nodes=1, upgrades="manual") as source:
         if format == 1:
-            # After a restart, a cluster with manual upgrades keeps to the format of txraft 0.1.
+            # With manual upgrades, a cluster that is not new keeps to the format of txraft 0.1.
             source.advance(2)
+            (source.directory("n1") / "new-cluster").unlink()
             source.install("n1")
         put(source, 250)
         assert source.nodes["n1"].replica.machine.active.format == format

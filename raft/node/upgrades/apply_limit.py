@@ -5,7 +5,8 @@ skip, and the entries behind a migration whose outcome may still change. These r
 
 U1  A node stops at a switch to a version that it does not support. A leader therefore appends a
     switch only while all members are connected and support it. With manual upgrades it also waits
-    for `raft upgrade finalize`, unless its code cannot run the version in force.
+    for `raft upgrade finalize`, unless its code cannot run the version in force, or no other code
+    has ever run the cluster.
 U2  A command is skipped only if a committed skip entry names it. A node that has executed that
     command stops at the skip entry. A switch whose migration fails counts as skipped.
 U3  A node does not apply an entry that an uncommitted skip entry in its log names. It also waits at

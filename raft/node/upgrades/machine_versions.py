@@ -260,6 +260,8 @@ class MachineVersions:
         """
         server = self.context.server
         due_index, self._due_index = self._due_index, 0
+        if self.upgrades.new_cluster.is_new:
+            self.upgrades.update_new_cluster()
         replica, versions = self.context.replica, self.context.replica.versions
         if not replica.skips.unconfirmed and self.limit.awaits_majority():
             self._await_digests(replica.last_applied)

@@ -17,6 +17,7 @@ from raft.node.integrity.agreement import Agreement
 from raft.node.requests.refusals import refusal
 from raft.node.requests.waiters import Waiters
 from raft.node.upgrades.migration_outcome import MigrationOutcome
+from raft.node.upgrades.new_cluster import NewCluster
 from raft.replica.schemas import fingerprint
 from raft.replica.skips import SWITCH
 from raft.transport.handshake import Handshake
@@ -41,6 +42,7 @@ class Upgrades:
     waiters: Waiters
     agreement: Agreement
     migration: MigrationOutcome
+    new_cluster: NewCluster
     _finalizing: list[int] = Factory(list)
     """For each waiting call of `finalize`, the number of skipped entries when it began."""
 
@@ -63,26 +65,20 @@ class Upgrades:
         return self.own_withheld().union(*(each.withheld for each in self.handshakes().values()))
 
     @property
-    def is_manual(self) -> bool:
-        """Whether upgrades are manual, so that entries must suit the previous release.
-
-        One connected member with that setting is enough. It is False in a cluster that the running
-        processes have bootstrapped, because no release preceded them.
-        """
-        return MANUAL in self.withheld() and not self._is_new_cluster
+    def is_set_to_manual(self) -> bool:
+        """Whether this node or a connected member has manual upgrades."""
+        return MANUAL in self.withheld()
 
     @property
-    def _is_new_cluster(self) -> bool:
-        """Whether the running processes bootstrapped the cluster, so no release preceded them."""
-        context = self.context
-        first_ids = {each.id for each in context.settings.first_members}
-        counts = {
-            context.identity.start_history.count,
-            *(e.start_history.count for e in self.handshakes().values()),
-        }
-        # A restored backup may be from a former release, and so may another node's snapshot of it.
-        is_own_state = not (context.replica.revived_index or context.replica.copied_index)
-        return is_own_state and counts == {1} and first_ids == context.server.configuration.ids
+    def is_manual(self) -> bool:
+        """Whether entries must suit the previous release, which a new cluster does not have."""
+        self.update_new_cluster()
+        return self.is_set_to_manual and not self.new_cluster.is_new
+
+    def update_new_cluster(self) -> None:
+        """Notice if the cluster has ceased to be new."""
+        if self.new_cluster.is_new:
+            self.new_cluster.update(self.handshakes().values())
 
     def first_schema(self) -> bytes:
         """Return the schema with which a new cluster starts, or b"" for this node's own schema.

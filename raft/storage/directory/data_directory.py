@@ -40,7 +40,7 @@ from zlib_ng.zlib_ng import crc32
 from raft.errors import BadConfiguration, StorageDamaged
 from raft.formats.checkpoint import Checkpoint
 from raft.formats.start_history import StartHistory
-from raft.storage.directory import rewriting, survivor
+from raft.storage.directory import hints, rewriting, survivor
 from raft.storage.directory.bootstrap import discard_bootstrap_log, is_derived
 from raft.storage.directory.checkpoint import read_checkpoint, write_checkpoint
 from raft.storage.directory.divergence import Divergence, read_divergence, write_divergence
@@ -325,6 +325,14 @@ class DataDirectory:
             replace_file(self._files, self.path, COPIED_NAME, b"")
         elif self.is_copied():
             self._files.unlink(os.path.join(self.path, COPIED_NAME))
+
+    def read_hint(self, name: str) -> str:
+        """Return one of the `raft.storage.directory.hints`, or "". Blocks."""
+        return hints.read_hint(self._files, self.path, name)
+
+    def write_hint(self, name: str, text: str) -> None:
+        """Replace a hint, or remove it if `text` is empty. It blocks, and ignores errors."""
+        hints.write_hint(self._files, self.path, name, text)
 
     def release(self) -> None:
         """Release the lock. A second call does nothing."""

@@ -1,0 +1,43 @@
+"""Hints: small files with one line of text, whose loss does no harm to the data.
+
+Format, as the manual shows it:
+
+A hint is one line of ASCII. One that is missing or cannot be read counts as empty.
+
+    new-cluster  while the cluster has no first version or schema, and only this code has run it:
+                 the release, the state machine's newest version, and the id of the last start
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from typing import Final
+
+from raft.storage.files import Files, read_all, replace_file
+
+NEW_CLUSTER: Final = "new-cluster"
+
+_MOST_BYTES: Final = 1024
+
+
+def read_hint(files: Files, path: str, name: str) -> str:
+    """Return the hint `name` of the directory `path`, or "". Blocks."""
+    try:
+        fd = files.open(os.path.join(path, name))
+        try:
+            return read_all(files, fd, _MOST_BYTES, 0).decode("ascii", "replace").strip()
+        finally:
+            files.close(fd)
+    except OSError:
+        return ""
+
+
+def write_hint(files: Files, path: str, name: str, text: str) -> None:
+    """Replace the hint `name`, or remove it if `text` is empty. It blocks, and ignores errors."""
+    with contextlib.suppress(OSError):
+        if text:
+            replace_file(files, path, name, f"{text}\n".encode("ascii"))
+        else:
+            files.unlink(os.path.join(path, name))
+            files.sync_directory(path)
