@@ -19,6 +19,7 @@ import resource
 import signal
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, cast
 
@@ -224,7 +225,7 @@ class NodeProcess(MultiService):
         """End the process, but only once: a failed start may be reported in two ways."""
         if not self._failed:
             self._failed, self._reserve = True, b""
-            fatal(self._reactor, f"{self._config.path}: {error}")
+            fatal(self._reactor, f"{self._config.path}: {error}", log=self.log)
 
 
 def session_limits_of(limits: LimitsTable) -> SessionLimits:
@@ -396,19 +397,20 @@ def keep_freed_memory() -> None:
 
 
 def fatal(
-    reactor: Any, message: str, at_exit: Callable[[Callable[[], None]], object] = atexit.register
+    reactor: Any,
+    message: str,
+    at_exit: Callable[[Callable[[], None]], object] = atexit.register,
+    log: ProcessLog | None = None,
 ) -> None:
     """Stop the reactor gracefully, and make the process exit with code 1.
 
     `reactor.stop()` alone would exit with 0, and the reactor swallows SystemExit. The usual
-    cleanup, such as stopping services and removing the pid file, still runs. `message` is written
-    as one line to both standard error and the log.
+    cleanup, such as stopping services and removing the pid file, still runs. `message` is logged
+    at once. After the cleanup it becomes the last line of standard error, and of `log`.
     """
     line = " ".join(message.split())
     _log.critical("The node is exiting: {reason}", reason=line)
-    # twistd has redirected `sys.stderr` to its log.
-    print(f"raft: {line}", file=sys.__stderr__)
-    at_exit(_leave)
+    at_exit(partial(_leave, line, log))
     core = cast(IReactorCore, reactor)
     if core.running:
         # A signal may have stopped it already.
@@ -423,8 +425,14 @@ def refuse(message: str) -> NoReturn:
     raise SystemExit(f"raft: {' '.join(message.split())}")
 
 
-def _leave() -> None:
-    for stream in (sys.__stdout__, sys.__stderr__):
-        if stream is not None:
-            stream.flush()
-    os._exit(FAILED_EXIT_CODE)
+def _leave(line: str, log: ProcessLog | None) -> None:
+    try:
+        if log is not None and not log.is_standard_output:
+            # twistd has stopped its logging by now.
+            Logger(observer=log).critical("The node has exited: {reason}", reason=line)
+        if sys.__stdout__ is not None:
+            with contextlib.suppress(OSError):
+                sys.__stdout__.flush()
+        print(f"raft: {line}", file=sys.__stderr__, flush=True)
+    finally:
+        os._exit(FAILED_EXIT_CODE)

@@ -72,7 +72,7 @@ if TYPE_CHECKING:
 _log = Logger()
 
 STOP_SECONDS = 1.0
-"""How long a stopping node waits for the leadership transfer, and then for pending results."""
+"""How long a stopping node waits for the leadership transfer, for results, and to send them."""
 CHANGE_SECONDS = 60.0
 """The default timeout of a membership change, in which a new member has to catch up."""
 BACKUP_SECONDS = 60.0
@@ -866,15 +866,16 @@ class RaftService(Service):
                 await self.components.waiters.wait(
                     self.components.has_answered, STOP_SECONDS, "some writes are still unanswered"
                 )
-        await self._close_ops()
+        # This gives every request its result or error, which the ports then deliver.
         await self._close()
+        await self._close_ops(STOP_SECONDS)
         await self.components.listener.stop()
         self._end(None if self.is_set_aside else self.failure)
 
-    def _close_ops(self) -> Deferred[None]:
+    def _close_ops(self, seconds: float = 0.0) -> Deferred[None]:
         """Close the HTTP server. It stays open after a failure so that it can report that."""
         server, self.ops = self.ops, None
-        return server.stop() if server else succeed(None)
+        return server.stop(seconds) if server else succeed(None)
 
     def _close(self) -> Deferred[None]:
         if self._closing is None:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IListeningPort
+from twisted.web.http import HTTPChannel
 from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request, Site
 
@@ -141,13 +142,19 @@ class HttpServer:
         self.port = self._server.port = port
         return port
 
-    def stop(self) -> Deferred[None]:
-        """Close the port and every connection; fires once the port is closed."""
+    def stop(self, seconds: float = 0.0) -> Deferred[None]:
+        """Close the port and every connection; fires once they are closed.
+
+        Responses that are being made or sent get `seconds` to reach their clients.
+        """
         self._metrics.stop()
         self._events.stop()
         port, self.port = self.port, None
-        self._server.abort()
-        return (port.stopListening() if port else None) or succeed(None)
+        for stream in list(self._events.streams):
+            stream.transport.abort()
+        finished = self._server.finish(seconds)
+        closed = (port.stopListening() if port else None) or succeed(None)
+        return closed.addCallback(lambda _: finished)
 
 
 class _Pages(Resource):
@@ -347,6 +354,8 @@ class _Request(Request):
         connection: Any = self.transport
         connection.is_serving = False
         super().finish()  # type: ignore[no-untyped-call]
+        if connection.is_finishing:
+            connection.finish()
 
     def gotLength(self, length: int | None) -> None:
         """Start the body without storing it; Twisted would write a large body to a file."""
@@ -364,11 +373,25 @@ class _Request(Request):
             self.channel.forceAbortClient()
 
 
+class _QuietChannel(HTTPChannel):
+    """Closes connections without Twisted's log line, which a monitor would cause at each scrape."""
+
+    def timeoutConnection(self) -> None:
+        """Close an idle connection. `HttpConnection` aborts it if that takes too long."""
+        self.loseConnection()  # type: ignore[no-untyped-call]
+
+    def forceAbortClient(self) -> None:
+        """Close the connection at once."""
+        connection: Any = self.transport
+        connection.abort()
+
+
 class _QuietSite(Site):
     """A `Site` without an access log, which would get a line for every request of a monitor."""
 
     displayTracebacks = False
     noisy = False
+    protocol: Any = _QuietChannel
 
     def __init__(self, pages: Resource, reactor: Any, api: Api | None) -> None:
         super().__init__(  # type: ignore[no-untyped-call]

@@ -12,7 +12,7 @@ from itertools import islice
 from typing import Any, Final, TypeVar
 
 from attrs import frozen
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IAddress, IPushProducer
 from twisted.internet.protocol import connectionDone
 from twisted.logger import Logger
@@ -95,6 +95,7 @@ class HttpConnection(ProtocolWrapper):
 
     Attributes:
         is_serving: whether a request is being answered.
+        is_finishing: whether the connection is to be closed after the current response.
         opened_at: when the connection was accepted, by the reactor's clock.
     """
 
@@ -103,7 +104,7 @@ class HttpConnection(ProtocolWrapper):
 
     def __init__(self, factory: Any, wrapped: Any) -> None:
         super().__init__(factory, wrapped)
-        self.is_serving = False
+        self.is_serving = self.is_finishing = False
         self.opened_at: float = factory.reactor.seconds()
         self._unparsed = bytearray()
         self._process: Callable[[], object] | None = None
@@ -149,7 +150,7 @@ class HttpConnection(ProtocolWrapper):
         self._regulate()
 
     def _next_step(self) -> Callable[[], None] | None:
-        if self._is_lost or self.disconnecting:
+        if self._is_lost or self.disconnecting or self.is_finishing:
             return None
         if self._process is not None:
             return None if self._has_unread_answers else self._begin
@@ -211,6 +212,16 @@ class HttpConnection(ProtocolWrapper):
             self.transport.resumeProducing()
         super().loseConnection()  # type: ignore[no-untyped-call]
 
+    def finish(self) -> None:
+        """Serve no further request, and close once the current response has been sent."""
+        self.is_finishing = True
+        if not (self.is_serving or self._is_lost or self.disconnecting):
+            self._close()
+
+    def _close(self) -> None:
+        channel: Any = self.wrappedProtocol
+        channel.loseConnection()
+
     def abort(self) -> None:
         """Close at once."""
         self._forget()
@@ -260,6 +271,7 @@ class HttpConnections(WrappingFactory):
         self._open: dict[HttpConnection, None] = {}
         """The open connections, least recently used first."""
         self._retry: Any = None
+        self._emptied: Deferred[None] | None = None
 
     def logPrefix(self) -> str:
         """Return the name under which Twisted logs the port."""
@@ -298,12 +310,25 @@ class HttpConnections(WrappingFactory):
     def forget(self, connection: HttpConnection) -> None:
         """Stop counting `connection` towards the limit."""
         self._open.pop(connection, None)
+        if self._emptied is not None and not (self._open or self._emptied.called):
+            self._emptied.callback(None)
 
-    def abort(self) -> None:
-        """Abort all connections, and cancel all scheduled work."""
+    def finish(self, seconds: float) -> Deferred[None]:
+        """Close each connection after its current response, or abort it after `seconds`."""
         if self._retry is not None:
             self._retry.cancel()
         self.port = self._retry = None
+        if not (seconds and self._open):
+            self._abort()
+            return succeed(None)
+        emptied = self._emptied = Deferred()
+        emptied.addTimeout(seconds, self.reactor).addBoth(lambda _: self._abort())
+        for connection in list(self._open):
+            connection.finish()
+        return emptied
+
+    def _abort(self) -> None:
+        """Abort all connections, and cancel all scheduled work."""
         for connection in list(self._open):
             connection.abort()
         self.turns.stop()

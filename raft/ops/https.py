@@ -117,6 +117,12 @@ class HttpsConnection(HttpConnection):
             except Unauthorized:
                 self.transport.abortConnection()
 
+    def _close(self) -> None:
+        super()._close()
+        if self._session is not None:
+            # TLS has sent close_notify, and would wait for that of an idle client.
+            self.transport.protocol.transport.loseConnection()
+
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Release this connection's slot among the pending TLS handshakes."""
         if self._session is not None:

@@ -38,11 +38,13 @@ class ProcessLog:
 
     Attributes:
         file: the log file, or None for syslog and standard output.
+        is_standard_output: whether the log goes there.
     """
 
     def __init__(self, path: str, syslog_prefix: str | None = None) -> None:
         """Log to syslog, or to the file `path`, or to standard output if that is `-`."""
         self.file: LogFile | None = None
+        self.is_standard_output = path == "-" and syslog_prefix is None
         self._quiet_until = -math.inf
         self._write: Callable[[LogEvent], None]
         if syslog_prefix is not None:
