@@ -115,7 +115,10 @@ class Model:
     type=click.IntRange(1, NODES_END - 1),
     default=3,
     show_default=True,
-    help="The number of nodes. Four tolerate only one failure, like three.",
+    help=(
+        "The number of nodes, unless --host is given more often. Four tolerate only one "
+        "failure, like three."
+    ),
 )
 @click.option(
     "--base-port",
@@ -178,7 +181,7 @@ def init(
     hosts = [host[1:-1] if host[:1] + host[-1:] == "[]" else host for host in hosts]
     _check_encryption(hosts, tls, allow_plaintext)
     try:
-        first_members = places(nodes, base_port, hosts) if joining is None else []
+        first_members = places(_count(nodes, hosts), base_port, hosts) if joining is None else []
         everyone = first_members if joining is None else [newcomer(joining, base_port, hosts)]
     except BadConfiguration as error:
         raise click.UsageError(str(error)) from None
@@ -208,6 +211,15 @@ def init(
         _explain_tls(directory / TLS_DIRECTORY, first_members)
     if joining is not None:
         _explain_join(paths[0], directory / TLS_DIRECTORY / "admin.pem" if tls else None)
+
+
+def _count(nodes: int, hosts: Sequence[str]) -> int:
+    """Return --nodes, or else the number of hosts if that exceeds the default.
+
+    Two nodes tolerate no failure, so that number must be explicit.
+    """
+    is_given = click.get_current_context().get_parameter_source("nodes") != ParameterSource.DEFAULT
+    return nodes if is_given else max(nodes, len(hosts))
 
 
 def _check_absent(paths: Sequence[Path]) -> None:

@@ -123,7 +123,8 @@ def places(nodes: int, base_port: int, hosts: Sequence[str]) -> list[NodePlace]:
     """
     if len(hosts) not in (1, nodes):
         raise BadConfiguration(
-            f"--host is given {len(hosts)} times for {nodes} nodes; give it once, or once for each"
+            f"--host is given {len(hosts)} times for {nodes} nodes; give it once, or once for "
+            "each, or correct --nodes"
         )
     shared = len(hosts) == 1
     highest = base_port + HTTP_ABOVE_PEERS + (nodes if shared else 1)
