@@ -75,7 +75,7 @@ node.frontend       node.recovery node.requests node.snapshots node.watchdog num
 node.frontend       transport
 node.health         codec core errors formats interfaces node.context node.integrity node.log
 node.health         node.requests node.turn node.upgrades node.watchdog ops replica runtime storage
-node.health         transport
+node.health         security transport
 node.components     core errors interfaces node.context node.frontend node.health node.integrity
 node.components     node.log node.members node.recovery node.requests node.settings node.snapshots
 node.components     node.turn node.upgrades node.watchdog replica runtime storage transport

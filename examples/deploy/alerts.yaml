@@ -116,6 +116,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot load its new certificates. Run raft status."
+      - alert: RaftAuthoritiesDiffer
+        expr: max by (job) (raft_problems{kind="authority"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The nodes of {{ $labels.job }} do not trust the same CA. Run raft status."
       - alert: RaftFewFilesLeft
         expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) raft_ready >= 0
         for: 5m

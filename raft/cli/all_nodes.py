@@ -19,22 +19,26 @@ from raft.transport.client.failures import connect_timed_out
 
 LONGEST_SECONDS = 5.0
 X509_EXPIRED = 10
+X509_UNKNOWN_CA = (2, 7, 18, 19, 20, 21)
 
 
 @frozen
 class Row:
     """One node's status, or the error that prevented fetching it.
 
-    `splits` are the problems of that kind that a node reports whose status is not accepted.
+    `foreign` is a status that was not accepted, because it is from another cluster or from before
+    a recovery.
     """
 
     address: str
     id: str = ""
     status: dict[str, Any] | None = None
     error: str = ""
-    splits: tuple[dict[str, Any], ...] = ()
+    foreign: dict[str, Any] | None = None
     has_expired: bool = False
     """Whether the error is that the node's certificate has expired."""
+    is_untrusted: bool = False
+    """Whether the error is that the node's certificate is from an unknown CA."""
     is_relayed: bool = False
     """Whether the status came through a node that forwards."""
 
@@ -160,16 +164,22 @@ def _fetch(client: BlockingClient, row: Row, arrivals: SimpleQueue[Row]) -> None
             status = client.status(row.id if row.is_relayed else row.address)
         found = evolve(row, id=str(status.get("id") or row.id), status=status)
     except RaftError as error:
-        found = evolve(row, error=cause_of(error), has_expired=_is_expiry(error))
+        code = _verify_code(error)
+        found = evolve(
+            row,
+            error=cause_of(error),
+            has_expired=code == X509_EXPIRED,
+            is_untrusted=code in X509_UNKNOWN_CA,
+        )
     finally:
         arrivals.put(found)
 
 
-def _is_expiry(error: BaseException | None) -> bool:
-    """Return whether `error` was caused by OpenSSL's finding that a certificate has expired."""
-    while error is not None and getattr(error, "verify_code", None) != X509_EXPIRED:
+def _verify_code(error: BaseException | None) -> int:
+    """Return OpenSSL's finding about a certificate that has caused `error`, or 0."""
+    while error is not None and not hasattr(error, "verify_code"):
         error = error.__cause__ or error.__context__
-    return error is not None
+    return getattr(error, "verify_code", 0)
 
 
 def of_one_cluster(rows: list[Row], found: FoundCluster) -> Iterator[Row]:
@@ -186,8 +196,7 @@ def of_one_cluster(rows: list[Row], found: FoundCluster) -> Iterator[Row]:
             found.meet(theirs, (said.get("recovered") or {}).get("time", 0))
             yield row
         except RaftError as error:
-            splits = tuple(each for each in said.get("problems", ()) if each["kind"] == "split")
-            yield Row(row.address, "", None, cause_of(error), splits)
+            yield Row(row.address, "", None, cause_of(error), said)
 
 
 def members_of(row: Row) -> dict[str, str]:

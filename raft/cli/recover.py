@@ -92,7 +92,8 @@ def recover(
     message = (
         f"{chosen.identity.server_id} is now the only member of cluster "
         f"{intended.note.cluster_id}. Start it; then empty the data directories of the other "
-        "nodes, and add them with raft join."
+        "nodes, and add them with raft join. Until then there is one voter, and one copy of "
+        "the data."
     )
     print_result(as_json, message, survivor=as_mapping(chosen), cluster_id=intended.note.cluster_id)
     return 0

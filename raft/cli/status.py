@@ -11,7 +11,7 @@ from raft.cli.all_nodes import Row, gather, members_of
 from raft.cli.cluster_options import Cluster, cluster_options
 from raft.cli.json_output import to_json
 from raft.cli.tables import print_table, say
-from raft.ops.problems import problems, seen_from_outside, verdict
+from raft.ops.problems import left_behind, problems, seen_from_outside, verdict
 from raft.transport.endpoints import readable
 
 FAILING = 1
@@ -20,7 +20,9 @@ REMARKED = ("diverged", "disputed")
 IN_THE_VERDICT = ("outage", "no-writes")
 """Problems whose title is the first line of the output."""
 NO_ANSWER = (
-    "Check the addresses, the certificate, and that the nodes run: docs/howto/troubleshooting.md."
+    "Check that the nodes run. One that runs but gives no answer in time may be busy with a "
+    "migration or another slow call, which its log reports; then wait. Otherwise check the "
+    "addresses and the certificate: docs/howto/troubleshooting.md."
 )
 
 
@@ -42,6 +44,7 @@ def status(cluster: Cluster, as_json: bool) -> int:
         heads = "node role term leader commit applied last members address".split()
         print_table(heads, [_cells(row) for row in rows], [_colour(row) for row in rows])
         _print_remarks(rows)
+        _print_authorities(rows)
         _print_problems(rows)
         _print_stale_endpoints(rows, cluster.context)
         if held := [row.id for row in rows if (row.status or {}).get("machine_held")]:
@@ -102,12 +105,52 @@ def _print_remarks(rows: Sequence[Row]) -> None:
 def _print_stale_endpoints(rows: Sequence[Row], context: str) -> None:
     """Point out endpoints of the context that belong to no member, as after a replacement."""
     members = next((members_of(row) for row in rows if row.leads), None)
-    strays = [readable(row.address) for row in rows if not row.id]
-    if context and members and strays and not any(row.splits for row in rows):
+    behind = _missed_recovery(rows)
+    strays = [readable(row.address) for row in rows if not row.id and row.address not in behind]
+    if context and members and strays and all(it["kind"] != "split" for it in behind.values()):
         say(
             f"No member has the address {' or '.join(strays)}; "
             f"correct the context {context} with `raft context set`."
         )
+
+
+def _print_authorities(rows: Sequence[Row]) -> None:
+    """Print the CAs that the nodes use and trust, if there are several, as during a rotation."""
+    statuses = [row.status for row in rows if row.status]
+    known = {each["id"]: each for status in statuses for each in status.get("members", ())}
+    known |= {each["id"]: each["tls"] for each in statuses if each.get("tls")}
+    groups: dict[tuple[str, ...], list[str]] = {}
+    for id, each in sorted(known.items()):
+        if each.get("signed_by") and each.get("trusts"):
+            names = (
+                f"{it['name']} (key {it['key'][:8]})"
+                for it in (each["signed_by"][0], *each["trusts"])
+            )
+            groups.setdefault(tuple(names), []).append(id)
+    if len(groups) > 1 or any(len(names) > 2 for names in groups):
+        for (signer, *trusted), ids in groups.items():
+            say(f"{', '.join(ids)}: signed by {signer}; trusting {' and '.join(trusted)}.")
+
+
+def _missed_recovery(rows: Sequence[Row]) -> dict[str, dict[str, Any]]:
+    """Return the problem of each node that has missed a recovery, by its address."""
+    statuses = {row.address: row.status or row.foreign or {} for row in rows}
+    ids = {address: str(each.get("cluster_id", "")) for address, each in statuses.items()}
+
+    def generation(address: str) -> tuple[bool, int]:
+        return "+" in ids[address], (statuses[address].get("recovered") or {}).get("time", 0)
+
+    found = {}
+    for address, id in ids.items():
+        related = (each for each in ids if ids[each].partition("+")[0] == id.partition("+")[0])
+        newest = max(related, key=generation)
+        if id != ids[newest] and generation(address) < generation(newest):
+            # A node that serves knows best with which node it is in a split.
+            own = (
+                each for each in statuses[address].get("problems", ()) if each["kind"] == "split"
+            )
+            found[address] = next(own, None) or left_behind(statuses[address], statuses[newest])
+    return found
 
 
 def problems_in(rows: Sequence[Row]) -> list[dict[str, Any]]:
@@ -117,9 +160,12 @@ def problems_in(rows: Sequence[Row]) -> list[dict[str, Any]]:
     Every other node adds only those about itself, and a split. The list is then corrected for which
     nodes answered this command.
     """
-    reporting = [row for row in rows if "problems" in (row.status or {})]
+    behind = _missed_recovery(rows)
+    reporting = [
+        row for row in rows if "problems" in (row.status or {}) and row.address not in behind
+    ]
     reporting.sort(key=lambda row: (not row.leads, row.id not in members_of(row)))
-    found = {(each["kind"], each["node"]): each for row in rows for each in row.splits}
+    found = {(each["kind"], each["node"]): each for each in behind.values()}
     for row in reporting:
         for each in (row.status or {})["problems"]:
             if row is reporting[0] or each["node"] == row.id or each["kind"] == "split":
@@ -134,8 +180,9 @@ def problems_in(rows: Sequence[Row]) -> list[dict[str, Any]]:
     errors = {row.id: row.error for row in rows if row.id and not row.status}
     leaders = {str(row.status.get("leader")) for row in rows if row.status}
     expired = {row.id for row in rows if row.has_expired}
+    untrusted = {row.id for row in rows if row.is_untrusted}
     return seen_from_outside(
-        list(found.values()), answered, errors, () if _leader(rows) else leaders, expired
+        list(found.values()), answered, errors, () if _leader(rows) else leaders, expired, untrusted
     )
 
 
@@ -176,7 +223,11 @@ def as_json_text(rows: Sequence[Row]) -> str:
 
 def _cells(row: Row) -> list[object]:
     if row.status is None:
-        return [row.id or "?", "unreachable", *[""] * 5, row.error, readable(row.address)]
+        id, role = (
+            row.id or (row.foreign or {}).get("id"),
+            "foreign" if row.foreign else "unreachable",
+        )
+        return [id or "?", role, *[""] * 5, row.error, readable(row.address)]
     columns = ("role", "term", "leader", "commit_index", "last_applied", "last_index")
     said = [row.status.get(column, "") for column in columns]
     return [row.id or "?", *said, _members_text(row), readable(row.address)]

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import attrs
-from attrs import frozen
+from attrs import field, frozen
 
 from raft.codec import COMMAND_LIMIT_BYTES, Codec
 from raft.config.machines import load_machine
@@ -51,6 +51,8 @@ class NodeConfig:
     credentials: NodeCredentials | None = None
     """The credentials from `[tls]`, or None if the file has no such table."""
     encryption: EncryptionTable | None = None
+    inherits_upgrades: bool = field(default=False, kw_only=True, eq=False)
+    """Whether the file leaves `node.upgrades` out."""
 
     def read_keys(self) -> Keyring:
         """Load the keys that `[encryption]` names. This blocks, and may raise BadConfiguration."""

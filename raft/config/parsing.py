@@ -7,7 +7,7 @@ import stat
 import tomllib
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import attrs
 
@@ -120,6 +120,7 @@ def _config(toml: dict[str, object], path: Path) -> NodeConfig:
         members=members,
         timings=read_section(TimingsTable, toml, "timings", {}),
         limits=read_section(LimitsTable, toml, "limits", {}),
+        inherits_upgrades="upgrades" not in cast("dict[str, object]", toml["node"]),
     )
     if "tls" in toml:
         credentials = read_section(TlsTable, toml, "tls").credentials(path.parent, node.cluster)

@@ -152,7 +152,8 @@ class NodeTable:
         as_one_of("automatic", "manual"),
         'When a new state machine version or schema takes effect: `"automatic"` once all members '
         'support it, or `"manual"` on `raft upgrade finalize`. Until then you can roll back to '
-        "the previous release.",
+        "the previous release. Without this key, a node that joins takes over manual upgrades "
+        "from the members.",
         default="automatic",
     )
 

@@ -57,6 +57,7 @@ from raft.node.turn.applying import Applying
 from raft.node.turn.ticks import Ticks
 from raft.node.turn.turn import Turn
 from raft.node.upgrades.apply_limit import ApplyLimit
+from raft.node.upgrades.inheritance import InheritedUpgrades
 from raft.node.upgrades.machine_versions import MachineVersions
 from raft.node.upgrades.migration_outcome import MigrationOutcome
 from raft.node.upgrades.new_cluster import NewCluster
@@ -146,6 +147,7 @@ class Assembly:
         identity = evolve(identity, start_history=directory.begin_life())
         node.network.identity = node.listener.identity = identity
         node.upgrades.new_cluster.begin(directory.read_hint(hints.NEW_CLUSTER))
+        node.upgrades.inherited.begin(directory.read_hint(hints.UPGRADES))
         return recovered
 
     def begin(self, recovered: Recovered, built_from: float) -> None:
@@ -208,8 +210,9 @@ def _build_agreement(
     node.divergence = DivergenceWatch(context, network, diverged)
     migration = MigrationOutcome(node.replica, node.divergence)
     new_cluster = NewCluster(context, partial(directory.write_hint, hints.NEW_CLUSTER))
+    inherited = InheritedUpgrades(context, partial(directory.write_hint, hints.UPGRADES))
     node.upgrades = Upgrades(
-        context, network, node.waiters, node.divergence, migration, new_cluster
+        context, network, node.waiters, node.divergence, migration, new_cluster, inherited
     )
 
 
@@ -370,7 +373,13 @@ def _build_health_checks(node: Components) -> None:
         # The request that has met the damage must get its answer first.
         alarm.stop = partial(node.reactor.callLater, 0, node.turn.fail)
     node.self_check = SelfCheck(
-        node.turn, node.slow_calls, outages, node.row_checks, damage, node.transfer_leadership
+        node.turn,
+        node.slow_calls,
+        outages,
+        node.row_checks,
+        damage,
+        dict if tls is None else tls.authorities,
+        node.transfer_leadership,
     )
     node.unfit_leader = UnfitLeader(
         context, outages.own_fault, outages.can_lead, node.transfer_leadership
@@ -429,6 +438,7 @@ class HandshakePolicy:
         reason = self.node.members.check_handshake(handshake)
         if reason is None:
             self.node.turn.log.encoding.skips.heard(handshake.skipped)
+            self.node.upgrades.heard(handshake)
         return reason
 
     def excluded_index(self, handshake: Handshake) -> int:

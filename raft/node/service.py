@@ -653,10 +653,16 @@ class RaftService(Service):
 
         Raises:
             NotLeader, ElectionInProgress: this node does not lead; ask the leader.
-            Refused: a member runs different code, or is not connected.
+            Refused: a member runs different code or is not connected, or full disks prevent writes.
             Timeout: the switch may still happen; it is safe to ask again.
         """
-        return self.serving.run(timeout, lambda seconds: self.components.upgrades.finalize(seconds))
+        parts = self.components
+        return self.serving.run(
+            timeout,
+            lambda seconds: parts.upgrades.finalize(
+                seconds, parts.self_check.outages.storage_obstacle
+            ),
+        )
 
     # -- Status --------------------------------------------------------------------------
 

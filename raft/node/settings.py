@@ -48,6 +48,8 @@ class NodeSettings:
         timeout_seconds: the default timeout of `write` and `read`.
         hold: vote and replicate, but apply nothing. Use it to skip an entry that stops every node
             (`RaftService.skip`).
+        inherits_upgrades: if the node joins a cluster with manual upgrades, it keeps them, whatever
+            `upgrades` says. It is true for a configuration file without `node.upgrades`.
         repair: if the log is found damaged at the start, repair it from the other nodes. A SQLite
             database that was found damaged is built again from the snapshot and the log.
         session_limits: the limits for all sessions of the cluster. They take effect when this node,
@@ -95,6 +97,7 @@ class NodeSettings:
     http_hosts: tuple[str, ...] = field(default=(), kw_only=True)
     http_api: bool = field(default=False, kw_only=True)
     upgrades: Literal["automatic", "manual"] = field(default="automatic", kw_only=True)
+    inherits_upgrades: bool = field(default=False, kw_only=True)
 
 
 def check_settings(settings: NodeSettings) -> None:

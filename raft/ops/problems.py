@@ -8,7 +8,9 @@ quoted.
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
+from itertools import permutations, product
 from shlex import quote
 from typing import Any, Final
 
@@ -34,6 +36,10 @@ PEER_PORT_REMEDY: Final = (
 RENEWAL: Final = (
     "Renew it where the CA is kept, and install the new file on the host; no restart is needed:",
     "raft certs renew DIRECTORY",
+)
+_ROTATION: Final = (
+    "Install its current certificate and authorities.pem; no restart is needed. To compare files:",
+    "raft certs show FILE",
 )
 _OUTAGE_REMEDIES: Final = {
     "client-port": (CLIENT_PORT_REMEDY, ""),
@@ -86,6 +92,7 @@ KINDS: Final = {
     "slow-reactor": ("warning", "The process of {id} is slow"),
     "behind": ("warning", "{id} is behind"),
     "snapshot": ("warning", "{id} cannot take a snapshot"),
+    "authority": ("warning", "{id} and other nodes do not trust the same CA"),
     "expires": ("warning", "The certificate of {id} expires soon"),
     "reload": ("warning", "{id} cannot load its new certificates"),
     "no-spare": ("warning", "The cluster tolerates no node failure"),
@@ -102,7 +109,7 @@ def problems(status: Facts) -> list[Problem]:
     if outside := _outside(status):
         return [outside]
     found = [*_of_cluster(status), *_of_certificates(status["id"], status.get("tls") or {})]
-    found += _of_code(status)
+    found += [*_of_code(status), *_of_authorities(status["members"])]
     if quota := quota_problem(status):
         found.append(quota)
     for member in status["members"]:
@@ -121,6 +128,7 @@ def seen_from_outside(
     errors: Mapping[str, str],
     leaders: Collection[str] = (),
     expired: Collection[str] = (),
+    untrusted: Collection[str] = (),
 ) -> list[Problem]:
     """Refine the nodes' problems with what a client has learned by querying every node.
 
@@ -130,6 +138,7 @@ def seen_from_outside(
         errors: for each member that did not answer, the reason.
         leaders: the nodes that followers report as their leader, if no leader answered.
         expired: the nodes whose certificate the client has found to be expired.
+        untrusted: the nodes whose certificate is from a CA that the client does not trust.
     """
     excluding = ("refused", "diverged", "damaged-database")
     refused = {each["node"] for each in found if each["kind"] in excluding}
@@ -154,12 +163,16 @@ def seen_from_outside(
                 "",
             )
             remedy = RENEWAL if id in expired else (CLIENT_PORT_REMEDY, "")
+            remedy = _ROTATION if id in untrusted else remedy
             is_slow = any((each["kind"], each["node"]) == ("slow-call", id) for each in found)
             wait = [("If it is in a slow call, such as a migration, wait for its end.", "")]
             steps = [*wait, remedy, again] if is_slow else [remedy, again]
             corrected.insert(0, _problem("outage", id, effect, *steps))
         elif id in expired and id not in explained:
             corrected.append(_expired(id))
+        elif id in untrusted and id not in explained:
+            effect = "This command trusts the other nodes' certificates, but not its one."
+            corrected.append(_problem("authority", id, effect, _ROTATION))
     return sorted(corrected, key=lambda each: each["level"] != "critical")
 
 
@@ -332,6 +345,20 @@ def _of_cluster(status: Facts) -> Iterator[Problem]:
             "Both voters are needed: if one stops, writes and reads stop.",
             ("Start a third node, and let it join:", _joined(status)),
         )
+    elif (
+        status["voters"] == 1
+        and len((status.get("recovered") or {}).get("previous_members", ())) > 1
+    ):
+        yield _problem(
+            "no-spare",
+            "",
+            f"The recovery has left one voter, {status['leader']}: if it stops, writes and reads "
+            "stop, and if its disk is lost, so is the data.",
+            (
+                "Start two more nodes with empty data directories, and let each join:",
+                _joined(status),
+            ),
+        )
     if status["disputed"]:
         yield _dispute(status)
 
@@ -385,6 +412,18 @@ def _must_join(status: Facts, id: str, member: Facts, others: str) -> Problem:
     # A recovery has removed it already.
     remedy = steps[1:] if member["refusal_kind"] in _RECOVERIES else steps
     return _problem("refused", id, _refusal_text(reason, others), *remedy)
+
+
+def left_behind(status: Facts, recovered: Facts) -> Problem:
+    """Return the problem of a node that missed a recovery, given a status from after that."""
+    id = status["id"]
+    if status.get("leader"):
+        return _split(id, recovered["id"])
+    own = (each for each in recovered.get("members", ()) if each["id"] == recovered["id"])
+    member = {"id": recovered["id"], "state": "", "client_address": "", **next(own, {})}
+    reason = f"the cluster was recovered as {recovered['cluster_id']} without it"
+    refusal = {"refusal": reason, "refusal_kind": RejectionKind.LEFT_BEHIND}
+    return _must_join(status, id, member | refusal, "")
 
 
 def _split(id: str, recovered: str) -> Problem:
@@ -480,12 +519,11 @@ def _no_majority(status: Facts) -> Problem:
     gone = [each["id"] for each in away] or ["a voter that is being removed"]
     lost = [each["id"] for each in away if each["state"] == "set-aside" or each.get("stale_node")]
     missing = [each for each in gone if each not in lost]
-    recovery = f"read docs/howto/lost-majority.md, stop {id}, and preview a recovery:"
-    dry_run = f"raft recover --dry-run {quote(status['data_directory'])}"
+    recovery, command = _recovery(status)
     if lost and len(missing) < needed:
         missing = []
         say = f"Unless {_names(lost, 'or')} can run with the right data directory, {recovery}"
-        remedy = [(say, dry_run)]
+        remedy = [(say, command)]
     else:
         which = _names(missing, "or") if needed == 1 else f"{needed} of {_names(missing)}"
         start = _started(missing[0]) if away else ""
@@ -493,13 +531,30 @@ def _no_majority(status: Facts) -> Problem:
             (f"Start {which} again, with the data directory as it is:", start),
             (f"If they are running, check the network: they may be serving without {id}.", ""),
             ("If their logs report a call that does not return, see docs/howto/skip.md.", ""),
-            (f"Only if their disks are permanently lost: {recovery}", dry_run),
+            (f"Only if their disks are permanently lost: {recovery}", command),
         ]
     effect = (
         f"No quorum: {id} cannot reach a majority, because {_names(gone)} "
         f"{'is' if len(gone) == 1 else 'are'} missing."
     )
     return {**_problem("no-majority", "", effect, *remedy), "missing": missing}
+
+
+def _recovery(status: Facts) -> tuple[str, str]:
+    """Return the first step of a recovery. No node is named while another may have more entries."""
+    id, directory = status["id"], quote(status["data_directory"])
+    others = [each for each in status["members"] if each["id"] != id]
+    # Beyond three members, a second one can survive without being enough for a majority.
+    if len(others) > 2 or any(
+        each["state"] not in GONE or each["role"] != "voter" for each in others
+    ):
+        say = (
+            "read docs/howto/lost-majority.md, and stop all nodes. Only the survivor with the most "
+            f"recent log may be recovered, so compare them, each on its host; for {id}:"
+        )
+        return say, f"raft recover --survey {directory}"
+    say = f"read docs/howto/lost-majority.md, stop {id}, and preview a recovery:"
+    return say, f"raft recover --dry-run {directory}"
 
 
 def _expired(id: str) -> Problem:
@@ -518,6 +573,32 @@ def _of_certificates(id: str, tls: Facts) -> Iterator[Problem]:
     if tls.get("reload_error"):
         remedy = "Correct the file; until then the node keeps its previous certificates.", ""
         yield _problem("reload", id, tls["reload_error"], remedy)
+
+
+def _of_authorities(members: list[Facts]) -> Iterator[Problem]:
+    """Yield a problem for each of the fewest members without which all would trust each other."""
+    running = [each for each in members if each["state"] not in GONE]
+    refusals = [
+        (one["id"], other["id"])
+        for one, other in permutations(running, 2)
+        if not _accepts(one.get("trusts") or (), other.get("signed_by") or ())
+    ]
+    while refusals:
+        involved = Counter(id for pair in refusals for id in pair)
+        refusing = Counter(id for id, _ in refusals)
+        id = max(sorted(involved), key=lambda each: (involved[each], refusing[each]))
+        others = sorted({each for pair in refusals if id in pair for each in pair} - {id})
+        refusals = [pair for pair in refusals if id not in pair]
+        effect = f"Its open connections last, but it can make no new one with {_names(others)}."
+        yield _problem("authority", id, effect, _ROTATION)
+
+
+def _accepts(trusts: Collection[Facts], signed_by: Collection[Facts]) -> bool:
+    """Return whether a node that `trusts` these CAs accepts a certificate; True if unknown."""
+    return not (trusts and signed_by) or any(
+        signer["key"] == each["key"] if signer["key"] else signer["name"] == each["name"]
+        for signer, each in product(signed_by, trusts)
+    )
 
 
 def _of_gone(status: Facts, member: Facts) -> Iterator[Problem]:

@@ -74,7 +74,7 @@ KEYS: Final[Mapping[str, str]] = {
     "`snapshot_index`, `snapshot_bytes`, `snapshot_error`, `uptime_seconds`, `storage_full`, "
     "`machine_held`, `slow_call` (one that is running, or that ended in the last minute), "
     "`low_memory`, `log_damaged`, `database_damaged`, `quota_bytes` (the quota that the member "
-    "wants).",
+    "wants), `signed_by` and `trusts` (as in `tls`).",
     "machine_held": "Whether the node was started with `--hold`, and applies nothing.",
     "skipped": "The entries that were skipped.",
     "paused": "What the leader has stopped appending after a skip: `switch`, `ticks`, or nothing.",
@@ -157,7 +157,9 @@ KEYS: Final[Mapping[str, str]] = {
     "encryption_key": "The name of the key that encrypts new files, or empty.",
     "tls": (
         "Null without `[tls]`. Otherwise the node's `name`; `expires_at`, `expires_seconds` and "
-        "`expires_soon` of its certificate or CA; `reloads`; `reload_error` while it keeps using "
+        "`expires_soon` of its certificate or CA; `signed_by`, the CAs above its certificate, and "
+        "`trusts`, the CAs from which it accepts nodes, each with `name` and a hash of its `key` "
+        "(a list of over 16 is left empty); `reloads`; `reload_error` while it keeps using "
         "its previous files; `allow_plaintext`; `plaintext_connections` of clients; and "
         "`unauthorized`, the refused requests by command."
     ),

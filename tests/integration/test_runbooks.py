@@ -296,7 +296,8 @@ def lose_the_majority(operator: Operator) -> None:
     host = operator.site.hosts[2]
     until(lambda: len({n.get("last_index") for n in operator.nodes().values()}) == 1, lambda: "lag")
     operator.site.destroy(3)
-    host.run("systemctl stop raft@node2")
+    for number in (1, 2):
+        operator.follow_on(number, "lost-majority/survey")
     operator.follow_on(1, "lost-majority/recover")
     host.run("systemctl start --no-block raft@node2")
 

@@ -16,6 +16,7 @@ def refused(kind: str, stale_node: str) -> dict[str, str]:
 
 
 TLS = {"expires_seconds": 86_400, "expires_soon": False, "reload_error": ""}
+OLD_CA, NEW_CA = {"name": "CN=old", "key": "01"}, {"name": "CN=new", "key": "02"}
 
 PROBLEMS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "no-majority": ({"voters_up": 1, "leader": ""}, {"state": "unreachable"}),
@@ -57,6 +58,7 @@ PROBLEMS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "slow-reactor": ({}, {"slow": "slow-reactor", "stall_seconds": 0.2}),
     "behind": ({}, {"behind_entries": 9000, "behind_seconds": 8.0}),
     "snapshot": ({}, {"snapshot_error": "no room"}),
+    "authority": ({}, {"signed_by": [OLD_CA], "trusts": [OLD_CA]}),
     "expires": ({"tls": TLS | {"expires_soon": True}}, {}),
     "reload": ({"tls": TLS | {"reload_error": "no key"}}, {}),
     "no-spare": ({"voters": 2, "voters_up": 2}, {}),
@@ -72,7 +74,7 @@ def status_with(kind: str = "", name: str = "c") -> dict[str, Any]:
     well = asdict(Condition())
     member = well | {"role": "voter", "state": "follower", "behind_entries": 0, "behind_seconds": 0}
     member |= {"peer_address": "unix:/peers", "client_address": "unix:/clients"}
-    member |= {"engine": "SQLite 3.40.1"}
+    member |= {"engine": "SQLite 3.40.1", "signed_by": [NEW_CA], "trusts": [NEW_CA]}
     members = [{"id": "a", "state": "leader"}, {"id": "b"}, {"id": name, **third}]
     status = well | {"id": "a", "role": "leader", "leader": "a", "term": 2, "cluster": name}
     status |= {"voters": 3, "voters_up": 3, "voters_needed": 2, "removed": False, "disputed": []}

@@ -186,12 +186,16 @@ class Outages:
         server = self.context.server
         return server.match_index(id) <= server.commit_index
 
+    def storage_obstacle(self) -> str:
+        """Return why this leader can commit no entry, if that is known in advance, or else ""."""
+        if self.context.storage.full:
+            return f"the disk of the leader, {self.context.id}, is full"
+        return self._without_majority(self.reports.away())
+
     def _refusal_of_writes(self) -> str:
         """Return why no write can succeed, if that is known in advance, or else ""."""
         context = self.context
-        if context.storage.full:
-            return f"the disk of the leader, {context.id}, is full"
-        if cause := self._without_majority(self.reports.away()):
+        if cause := self.storage_obstacle():
             return cause
         if context.replica.versions.is_behind:
             return "not all members support the state machine's version"

@@ -21,6 +21,7 @@ from raft.core.outputs import Role
 from raft.core.roles import Leader
 from raft.node.context import NodeContext
 from raft.node.health.measurements import Load
+from raft.security.trust import AuthorityName
 from raft.transport.peer.network import PeerNetwork
 
 MISSED: Final = 3
@@ -59,6 +60,8 @@ class Condition(msgspec.Struct, frozen=True):
     quota_bytes: int | None = None
     log_damaged: bool = False
     database_damaged: bool = False
+    signed_by: list[AuthorityName] | None = None
+    trusts: list[AuthorityName] | None = None
 
 
 class RowsReport(msgspec.Struct, frozen=True):

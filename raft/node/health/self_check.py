@@ -52,6 +52,7 @@ class SelfCheck:
         outages: Outages,
         rows: RowChecks | None,
         damage: DamageSearch | None,
+        authorities: Callable[[], dict[str, Any]],
         transfer_leadership: Callable[[str, float], Deferred[str]],
     ) -> None:
         """Create the checks without starting them."""
@@ -63,7 +64,7 @@ class SelfCheck:
             turn.pending.writes.commit_seconds, syncs, turn.log.saves.sizes
         )
         self.reports, self.outages, self.rows = outages.reports, outages, rows
-        self._damage = damage
+        self._damage, self._authorities = damage, authorities
         self.memory = Memory(context, turn.pending, self.reports.quotas)
         self.slow_leader = SlowLeader(context, self.measurements, self.reports, transfer_leadership)
         self.election_count = 0
@@ -172,7 +173,7 @@ class SelfCheck:
             *(reports.network.counters.connected, reports.away()),
             self.slow_calls.last and self.slow_calls.recent,
             self.rows and self.rows.report(),
-            self._turn.log.has_damaged_file,
+            *(self._turn.log.has_damaged_file, self._authorities()),
             *(outages.current(), outages.has_expired(), outages.client_port.failure),
         )
         is_new = seen != self._seen or unsaved > 0 or stalled > LATE_SECONDS
@@ -244,4 +245,5 @@ class SelfCheck:
             low_memory=self.memory.is_low,
             quota_bytes=self.memory.own_quota,
             log_damaged=self._turn.log.has_damaged_file,
+            **self._authorities(),
         )

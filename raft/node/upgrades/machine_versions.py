@@ -53,7 +53,7 @@ AGREEMENT_SECONDS = 0.05
 
 _NOT_FINAL = (
     "which would prevent a rollback to the previous release; run raft upgrade finalize first, or "
-    "restart the nodes without node.upgrades"
+    'restart the nodes with node.upgrades = "automatic"'
 )
 
 Span = tuple[int, int]

@@ -6,16 +6,18 @@ upgrades announces that in its handshake, and one such member is enough to hold 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from attrs import Factory, define
 
 from raft.core.outputs import Refusal, Role
-from raft.errors import MachineHeld, NotAppended, OutcomeUnknown, Refused
+from raft.errors import MachineHeld, NotAppended, OutcomeUnknown, Refused, Timeout
 from raft.node.context import NodeContext
 from raft.node.integrity.agreement import Agreement
 from raft.node.requests.refusals import refusal
 from raft.node.requests.waiters import Waiters
+from raft.node.upgrades.inheritance import InheritedUpgrades
 from raft.node.upgrades.migration_outcome import MigrationOutcome
 from raft.node.upgrades.new_cluster import NewCluster
 from raft.replica.schemas import fingerprint
@@ -43,6 +45,7 @@ class Upgrades:
     agreement: Agreement
     migration: MigrationOutcome
     new_cluster: NewCluster
+    inherited: InheritedUpgrades
     _finalizing: list[int] = Factory(list)
     """For each waiting call of `finalize`, the number of skipped entries when it began."""
 
@@ -58,7 +61,13 @@ class Upgrades:
         `MANUAL` if this node's upgrades are manual.
         """
         skipped = self.context.replica.skips.withheld
-        return skipped | {MANUAL} if self.context.settings.upgrades == "manual" else skipped
+        is_manual = self.context.settings.upgrades == "manual" or self.inherited.is_manual
+        return skipped | {MANUAL} if is_manual else skipped
+
+    def heard(self, handshake: Handshake) -> None:
+        """Learn from the handshake of an accepted peer, before this node answers it."""
+        if MANUAL in handshake.withheld:
+            self.inherited.met_manual(handshake.server_id)
 
     def withheld(self) -> set[str]:
         """Return the union of `own_withheld` over this node and the connected members."""
@@ -166,8 +175,8 @@ class Upgrades:
             "ready" if len(found) + 1 >= len(self.context.server.configuration.ids) else "rolling"
         )
 
-    async def finalize(self, timeout_seconds: float) -> bool:
-        """See `RaftService.finalize_upgrade`."""
+    async def finalize(self, timeout_seconds: float, storage_obstacle: Callable[[], str]) -> bool:
+        """See `RaftService.finalize_upgrade`. `storage_obstacle` says why no entry can commit."""
         context, server = self.context, self.context.server
         if server.role is not Role.LEADER:
             raise refusal(server, Refusal.NOT_LEADER)
@@ -177,12 +186,21 @@ class Upgrades:
             raise Refused(f"the upgrade cannot be finalized: {self._obstacle()}")
         if not (self.has_switch or self.migration.is_undecided()):
             return False
+        if cause := storage_obstacle():
+            raise Refused(f"the upgrade cannot be finalized: {cause}; see raft status")
+        try:
+            await self._await_switch(timeout_seconds)
+        except Timeout as error:
+            if cause := storage_obstacle():
+                raise Timeout(True, f"the switch is not done yet: {cause}") from error
+            raise
+        return True
 
-        skips = context.replica.skips
-        failed_count, migrates = (
-            len(skips.done),
-            self.has_migration or self.migration.is_undecided(),
-        )
+    async def _await_switch(self, timeout_seconds: float) -> None:
+        """Allow one attempt to switch, and wait for its outcome."""
+        context, server, skips = self.context, self.context.server, self.context.replica.skips
+        failed_count = len(skips.done)
+        migrates = self.has_migration or self.migration.is_undecided()
 
         def outcome() -> object:
             if self.switch_obstacle:
@@ -209,7 +227,6 @@ class Upgrades:
             await self.waiters.wait(outcome, timeout_seconds, _NOT_DONE, True)
         finally:
             self._finalizing.remove(failed_count)
-        return True
 
     def _obstacle(self) -> str:
         found, id = self.handshakes(), self.context.id

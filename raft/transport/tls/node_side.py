@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
+import msgspec
 from attrs import frozen
 from OpenSSL import SSL
 from twisted.logger import Logger
@@ -19,6 +20,7 @@ from raft.security.certificates import CertificateFacts, moment, read_certificat
 from raft.security.credentials import NodeCredentials
 from raft.security.names import Principal, node_rejection_reason
 from raft.security.private_files import change_marks
+from raft.security.trust import AuthorityName, names_of, signers_of
 from raft.transport.connection import BoxConnection
 from raft.transport.tls.causes import NO_CERTIFICATE
 from raft.transport.tls.contexts import LoadedCredentials
@@ -39,7 +41,8 @@ class NodeContexts:
     A reload replaces them together.
 
     `first_to_end` is the certificate in the node's chain that expires first. `hosts` are the DNS
-    names and IP addresses of its own certificate.
+    names and IP addresses of its own certificate. `signed_by` are the CAs above that certificate,
+    and `trusts` those from which it accepts other nodes.
     """
 
     principal: Principal
@@ -48,6 +51,8 @@ class NodeContexts:
     access: AccessRules
     first_to_end: CertificateFacts
     hosts: list[str]
+    signed_by: tuple[AuthorityName, ...]
+    trusts: tuple[AuthorityName, ...]
 
     @classmethod
     def read(cls, files: NodeCredentials, id: str, cluster: str = "") -> NodeContexts:
@@ -62,13 +67,17 @@ class NodeContexts:
                 + _remedy(files, own, cluster, id)
             )
         more = read_certificates(files.client_authorities) if files.client_authorities else []
+        peers, clients = loaded.context(), loaded.context(more, files.minimum)
+        proven = loaded.proven_chain()
         return cls(
             Principal(cluster, "peer", id),
-            loaded.context(),
-            loaded.context(more, files.minimum),
+            peers,
+            clients,
             access,
-            min(loaded.proven_chain(), key=lambda each: each.ends_at),
+            min(proven, key=lambda each: each.ends_at),
             own.hosts,
+            signers_of([*proven, *loaded.chain[1:]]),
+            names_of(loaded.authorities),
         )
 
 
@@ -196,6 +205,10 @@ class NodeTls:
         """Return whether the node's certificate, or that of its CA, has expired."""
         return self._contexts.first_to_end.ends_at <= time.time()
 
+    def authorities(self) -> dict[str, Any]:
+        """Return `signed_by` and `trusts` of the files that are in use."""
+        return {"signed_by": [*self._contexts.signed_by], "trusts": [*self._contexts.trusts]}
+
     def status(self) -> dict[str, object]:
         """Return the value of the key `tls` in the node's status."""
         now, first = time.time(), self._contexts.first_to_end
@@ -204,6 +217,7 @@ class NodeTls:
             "expires_at": int(first.ends_at),
             "expires_seconds": int(first.ends_at - now),
             "expires_soon": first.ends_soon(now),
+            **msgspec.to_builtins(self.authorities()),
             "reloads": self._reloads,
             "reload_error": self._error,
             "allow_plaintext": self.allow_plaintext,
