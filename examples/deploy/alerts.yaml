@@ -105,6 +105,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A node cannot take snapshots, and its log grows. Run raft status."
+      # For daily backups. Any node may have made the last one, and may be down or replaced by now.
+      - alert: RaftBackupOld
+        expr: time() - max by (job) (max_over_time(raft_last_backup_timestamp_seconds[26h])) > 26 * 3600
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has had no backup for over a day. Check the backup job."
       - alert: RaftCertificateEnds
         expr: raft_tls_expires_seconds < 14 * 86400
         labels: {severity: warning}

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, redirect_stdout
 from pathlib import Path
+from typing import Any
 
 import click
 
 from raft.cli import consent
+from raft.cli.backup_files import copying, opened_stream, verify_content
 from raft.cli.certs import unused
-from raft.cli.cluster_options import Cluster, cluster_options_with, run, wait_option
+from raft.cli.cluster_options import Cluster, cluster_options_with, interruptible, run, wait_option
 from raft.cli.json_output import moment, print_result
 from raft.cli.key_options import key_options
 from raft.cli.progress import progress
@@ -25,12 +28,14 @@ from raft.security.keys import Keyring
 WAIT_SECONDS = 60.0
 RESTORE_SECONDS = 600.0
 
+_FILE = click.Path(dir_okay=False, readable=False, allow_dash=True)
+
 
 @click.command()
 @cluster_options_with("--from")
 @wait_option(WAIT_SECONDS, "Seconds to wait for a node to start the backup.")
-@click.option("--verify", "only_verify", is_flag=True, help="Only verify the checksums of FILE.")
-@click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
+@click.option("--verify", "only_verify", is_flag=True, help="Only check that FILE is intact.")
+@click.argument("file", type=_FILE)
 @key_options
 def backup(
     keys: Keyring,
@@ -38,31 +43,63 @@ def backup(
     as_json: bool,
     wait_seconds: float,
     only_verify: bool,
-    file: Path,
+    file: str,
 ) -> int:
     """Save the state of a running cluster to the new file FILE.
 
     The backup contains every write that was acknowledged before the command started. The cluster
     keeps serving meanwhile. Use `raft restore` to restore it. The file is encrypted only if this
     command has keys, either from its options or from the [encryption] table of --config.
+
+    FILE may be a pipe. If it is -, the backup goes to standard output and the result to standard
+    error, or with --verify it is read from standard input.
     """
     if only_verify:
-        found = verify(str(file), keys)
-        print_result(as_json, f"{file} is intact: {describe_backup(found)}.", **facts(found))
-        return 0
-    # A backup makes the node take a snapshot, so an unwritable path is refused first.
-    if not os.access(unused(file).parent, os.W_OK):
-        raise click.ClickException(
-            f"this user has no permission to write to {file.parent}; choose another directory"
-        )
+        return _verify(file, keys, as_json)
+    with interruptible(), opened_stream(file, is_output=True) as stream:
+        # A backup makes the node take a snapshot, so an unwritable path is refused first.
+        if stream is None and not os.access(parent := unused(Path(file)).parent, os.W_OK):
+            raise click.ClickException(
+                f"this user has no permission to write to {parent}; choose another directory"
+            )
+        # Only the command line passes a stream in place of the path.
+        target: Any = stream or file
+        try:
+            with cluster.blocking() as client, progress("Saving") as done:
+                saved = client.backup(target, wait_seconds, progress=done, keys=keys)
+        except BrokenPipeError as error:
+            raise click.ClickException(
+                f"the reader has closed {error.filename}, so the backup is incomplete"
+            ) from error
+    shown = file if stream is None else f"to {stream.name}"
+    with redirect_stdout(sys.stderr if stream and stream.name != file else sys.stdout):
+        print_result(as_json, f"Saved {shown}: {describe_backup(saved)}.", **facts(saved))
+    return 0
 
-    async def work(client: RaftClient) -> int:
-        with progress("Saving") as done:
-            saved = await client.backup(str(file), wait_seconds, progress=done, keys=keys)
-        print_result(as_json, f"Saved {file}: {describe_backup(saved)}.", **facts(saved))
-        return 0
 
-    return run(cluster, work)
+def _verify(file: str, keys: Keyring, as_json: bool) -> int:
+    with interruptible(), opened_stream(file, is_output=False) as stream:
+        found = verify_content(stream or file, keys)
+    shown = file if stream is None else f"The backup from {stream.name}"
+    print_result(as_json, f"{shown} is intact: {describe_backup(found)}.", **facts(found))
+    return 0
+
+
+@contextmanager
+def _verified_file(file: str, keys: Keyring) -> Iterator[tuple[str, Backup]]:
+    """Yield the path and description of a backup whose checksums are right.
+
+    A stream is copied, because a restore begins again if the leader changes.
+    """
+    with ExitStack() as stack:
+        with interruptible():
+            if (stream := stack.enter_context(opened_stream(file, is_output=False))) is None:
+                found = verify(file, keys)
+            else:
+                copied, copy = stack.enter_context(copying(stream))
+                file, found = copy.name, verify(copied, keys)
+                copy.flush()
+        yield file, found
 
 
 @click.command()
@@ -70,8 +107,8 @@ def backup(
 @wait_option(RESTORE_SECONDS, "Seconds to wait for the restore to finish.")
 @consent.consent_options
 @click.option("--replace", is_flag=True, help="Overwrite the cluster's existing state.")
-@click.option("--check", is_flag=True, help="Only verify the checksums of FILE; restore nothing.")
-@click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
+@click.option("--check", is_flag=True, help="Only check that FILE is intact; restore nothing.")
+@click.argument("file", type=_FILE)
 @key_options
 def restore(
     keys: Keyring,
@@ -82,27 +119,39 @@ def restore(
     check: bool,
     yes: bool,
     name: str | None,
-    file: Path,
+    file: str,
 ) -> int:
     """Replace the state of a running cluster with the backup FILE.
 
     If the cluster already has data, --replace is required. The restore is atomic: either all nodes
     replace their state at the same log index, or none does.
-    """
-    found = verify(str(file), keys)
-    if check:
-        print_result(as_json, f"{file} is intact: {describe_backup(found)}.", **facts(found))
-        return 0
-    if replace:
-        consent.ask(cluster, yes, name, f"replace its entire state with {file}?")
-    elif name is not None:
-        consent.check_name(cluster, True, name)
 
+    FILE may be a pipe, or - for standard input. It is then copied to a temporary file first.
+    """
+    if check:
+        return _verify(file, keys, as_json)
+    with _verified_file(file, keys) as (path, found):
+        if replace:
+            consent.ask(cluster, yes, name, f"replace its entire state with {found.path}?")
+        elif name is not None:
+            consent.check_name(cluster, True, name)
+        return _restore(cluster, path, found, keys, wait_seconds, replace, as_json)
+
+
+def _restore(
+    cluster: Cluster,
+    path: str,
+    found: Backup,
+    keys: Keyring,
+    wait_seconds: float,
+    replace: bool,
+    as_json: bool,
+) -> int:
     async def work(client: RaftClient) -> int:
         try:
             with progress("Restoring", found.size_bytes) as done:
                 index = await client.restore(
-                    str(file), wait_seconds, replace=replace, progress=done, keys=keys
+                    path, wait_seconds, replace=replace, progress=done, keys=keys
                 )
         except WouldReplace as error:
             hint = str(error.args[0]).replace("allow it with replace", "allow it with --replace")
@@ -113,7 +162,7 @@ def restore(
             raise click.ClickException(
                 f"{error} Check whether the state was restored, or restore again."
             ) from error
-        message = f"Restored {file} as entry {index}: {describe_backup(found)}."
+        message = f"Restored {found.path} as entry {index}: {describe_backup(found)}."
         print_result(as_json, message, restored_index=index, **facts(found))
         return 0
 

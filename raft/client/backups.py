@@ -52,6 +52,7 @@ class BackupTransfer:
         source, name, meta_bytes = await self._begin_anywhere(remaining)
         in_thread = self.search.links.in_thread
         writer: BackupWriter | None = None
+        may_end = True
         try:
             writer = opened = await in_thread(BackupWriter.open, self.path, meta_bytes, self.keys)
             number = 0
@@ -59,15 +60,19 @@ class BackupTransfer:
                 await in_thread(opened.write, chunk)
                 number += 1
                 self.progress(opened.size_bytes)
+            # The node counts a backup that is ended after its last chunk as saved.
+            may_end = False
             await in_thread(opened.commit)
+            may_end = True
         except BaseException:
             if writer is not None:
                 await in_thread(writer.abort)
             raise
         finally:
             # If this request fails, the node releases the backup by itself after a minute.
-            with suppress(RaftError):
-                await self._request(source, "EndBackup", END_SECONDS, name=name)
+            if may_end:
+                with suppress(RaftError):
+                    await self._request(source, "EndBackup", END_SECONDS, name=name)
         meta = decode_meta(meta_bytes)
         return Backup(opened.path, meta, opened.size_bytes, opened.digest, self.keys.writing_id)
 

@@ -124,6 +124,14 @@ class Backup:
     key_id: str = ""
 
 
+@frozen
+class Stream:
+    """An open pipe in place of a backup's path. It is used once, and its owner closes it."""
+
+    name: str
+    file: BinaryIO
+
+
 @define(eq=False)
 class BackupWriter:
     """One backup file that is being written; `open`, any number of `write`, then `commit`.
@@ -136,6 +144,7 @@ class BackupWriter:
 
     path: str
     _temporary: str
+    """Empty for a `Stream`, whose reader recognises an unfinished backup by the missing footer."""
     _file: BinaryIO
     _checksum: int
     _hash: hashlib._Hash = field(repr=False)
@@ -145,25 +154,30 @@ class BackupWriter:
     _cipher: ChunkCipher = field(factory=ChunkCipher)
 
     @classmethod
-    def open(cls, path: str, meta_bytes: bytes, keys: Keyring = NO_KEYS) -> BackupWriter:
+    def open(cls, path: str | Stream, meta_bytes: bytes, keys: Keyring = NO_KEYS) -> BackupWriter:
         """Create a private temporary file beside `path`, encrypted if `keys` say so.
 
         Raises:
             BadConfiguration: `path` already exists.
             OSError: the file cannot be created.
         """
-        path = os.path.abspath(path)
-        temporary, fd = open_partial(path)
+        if isinstance(path, Stream):
+            temporary, file, path = "", path.file, path.name
+        else:
+            path = os.path.abspath(path)
+            temporary, fd = open_partial(path)
+            file = os.fdopen(fd, "wb")
         cipher, stored = ChunkCipher.writing(keys, MAGIC, meta_bytes)
         versioned = MAGIC + (FORMAT_VERSION | cipher.flag).to_bytes(4, "little")
         rest = len(stored).to_bytes(4, "little") + stored
         checksum = crc32(rest, crc32(versioned))
-        writer = cls(path, temporary, os.fdopen(fd, "wb"), checksum, hashlib.sha256(meta_bytes))
+        writer = cls(path, temporary, file, checksum, hashlib.sha256(meta_bytes))
         writer._cipher = cipher
         # If the program ends before the backup does, nothing else would remove the file.
         atexit.register(writer.abort)
         try:
-            writer._file.write(versioned + checksum.to_bytes(4, "little") + rest)
+            with _naming(path):
+                file.write(versioned + checksum.to_bytes(4, "little") + rest)
         except BaseException:
             writer.abort()
             raise
@@ -196,12 +210,17 @@ class BackupWriter:
         footer = _footer(self._checksum, self._count, self.size_bytes, self.digest, self._cipher)
         with _naming(self.path):
             self._file.write(footer)
-            publish(self._file, self._temporary, self.path)
+            if self._temporary:
+                publish(self._file, self._temporary, self.path)
+            else:
+                self._file.flush()
         atexit.unregister(self.abort)
 
     def abort(self) -> None:
         """Remove what was written, unless it was committed."""
         atexit.unregister(self.abort)
+        if not self._temporary:
+            return
         with contextlib.suppress(OSError):
             self._file.close()
         with contextlib.suppress(OSError):
@@ -228,11 +247,13 @@ class BackupReader:
     size_bytes: int = 0
     digest: bytes = b""
     _file: BinaryIO = field(kw_only=True)
+    _is_own: bool = field(kw_only=True)
+    _offset: int = field(kw_only=True)
     _checksum: int = field(kw_only=True)
     _cipher: ChunkCipher = field(kw_only=True, factory=ChunkCipher)
 
     @classmethod
-    def open(cls, path: str, keys: Keyring = NO_KEYS) -> BackupReader:
+    def open(cls, path: str | Stream, keys: Keyring = NO_KEYS) -> BackupReader:
         """Open the file and read its metadata.
 
         Raises:
@@ -240,7 +261,10 @@ class BackupReader:
             BadConfiguration: it is encrypted with a key that is not among `keys`.
             OSError: it cannot be read.
         """
-        file = _open_regular(path)
+        is_own = not isinstance(path, Stream)
+        path, file = (
+            (path.name, path.file) if isinstance(path, Stream) else (path, _open_regular(path))
+        )
         try:
             head = file.read(HEADER.size)
             if len(head) < HEADER.size or head[:8] != MAGIC:
@@ -254,12 +278,23 @@ class BackupReader:
             meta_bytes = file.read(min(length, MOST_META_BYTES))
             if crc32(meta_bytes, crc32(head[16:], crc32(head[:12]))) != checksum:
                 raise _damaged(path, 0, "its header is damaged")
+            offset = HEADER.size + len(meta_bytes)
             with _authentic(path, 0):
                 cipher, meta_bytes = ChunkCipher.reading(keys, MAGIC, version, meta_bytes, path)
             meta = decode_meta(meta_bytes)
-            return cls(path, meta, meta_bytes, file=file, checksum=checksum, cipher=cipher)
+            return cls(
+                path,
+                meta,
+                meta_bytes,
+                file=file,
+                is_own=is_own,
+                offset=offset,
+                checksum=checksum,
+                cipher=cipher,
+            )
         except BaseException:
-            file.close()
+            if is_own:
+                file.close()
             raise
 
     @property
@@ -271,7 +306,12 @@ class BackupReader:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._file.close()
+        if self._is_own:
+            self._file.close()
+
+    def description(self) -> Backup:
+        """Return the description of the backup, once all its chunks have been read."""
+        return Backup(self.path, self.meta, self.size_bytes, self.digest, self.key_id)
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the content; `size_bytes` and `digest` are known after the last chunk.
@@ -282,7 +322,7 @@ class BackupReader:
         file, checksum, count = self._file, self._checksum, 0
         digest = hashlib.sha256(self.meta_bytes)
         while True:
-            offset = file.tell()
+            offset = self._offset
             head = file.read(CHUNK.size)
             if len(head) < CHUNK.size:
                 raise _damaged(self.path, offset, "it is cut short")
@@ -293,6 +333,7 @@ class BackupReader:
             checksum = crc32(chunk, checksum)
             if checksum != expected or len(chunk) != length:
                 raise _damaged(self.path, offset, "the chunk here is damaged or cut short")
+            self._offset += CHUNK.size + length
             with _authentic(self.path, offset):
                 chunk = self._cipher.decrypt(chunk)
             digest.update(chunk)
@@ -317,7 +358,7 @@ def chunks(reader: BackupReader, size_bytes: int) -> Iterator[bytes]:
             yield chunk[start : start + size_bytes]
 
 
-def verify(path: str, keys: Keyring = NO_KEYS) -> Backup:
+def verify(path: str | Stream, keys: Keyring = NO_KEYS) -> Backup:
     """Read and verify a whole backup file, and return its description.
 
     Raises:
@@ -327,7 +368,7 @@ def verify(path: str, keys: Keyring = NO_KEYS) -> Backup:
     with BackupReader.open(path, keys) as reader:
         for _ in reader.chunks():
             pass
-        return Backup(path, reader.meta, reader.size_bytes, reader.digest, reader.key_id)
+        return reader.description()
 
 
 @contextlib.contextmanager

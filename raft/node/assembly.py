@@ -139,7 +139,7 @@ class Assembly:
         _build_state_checks(node, directory)
         _build_turn(node, self.failed)
         _build_membership(node, noted)
-        _build_frontend(node, self.api)
+        _build_frontend(node, directory, self.api)
         _build_health_checks(node)
         node.network.attach(handshakes=HandshakePolicy(node), events=PeerEvents(node))
         node.started_at = node.clock()
@@ -303,7 +303,7 @@ def _build_membership(node: Components, noted: PeerStartHistories) -> None:
     node.changes = Changes(context, node.pending.core, node.waiters, node.members.found)
 
 
-def _build_frontend(node: Components, api: NodeApi) -> None:
+def _build_frontend(node: Components, directory: DataDirectory, api: NodeApi) -> None:
     """Create the components that accept requests."""
     context, serving, pending, log = node.context, node.serving, node.pending, node.log
     node.writes = LocalWrites(context, pending, node.replica.codec)
@@ -315,7 +315,12 @@ def _build_frontend(node: Components, api: NodeApi) -> None:
     node.write_once = WriteOnce(
         context, serving, node.forwarder, node.session_entries, node.replica.codec, write_batch
     )
-    node.backups = Backups(context, serving, pending, node.snapshots)
+    stored, store = (
+        directory.read_hint(hints.LAST_BACKUP),
+        partial(directory.write_hint, hints.LAST_BACKUP),
+    )
+    last_backup_at = int(stored) if stored.isdigit() and len(stored) < 19 else 0
+    node.backups = Backups(context, serving, pending, node.snapshots, store, last_backup_at)
     node.restorations = Restorations(
         context,
         serving,

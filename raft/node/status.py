@@ -156,6 +156,7 @@ def _of_disk(node: Components) -> dict[str, object]:
         "storage_full": node.context.storage.full,
         "encryption_key": node.context.settings.keys.writing_id,
         "data_directory": node.context.settings.data_directory,
+        "last_backup_at": node.backups.last_backup_at,
         "repair": _repair(node.log_repair),
     }
 

@@ -35,6 +35,7 @@ GAUGES = {
     "timers": "timer_count",
     "failing_timers": "failing_timer_count",
     "sessions": "session_count",
+    "last_backup_timestamp_seconds": "last_backup_at",
     "client_connections": "client_count",
     **{
         key: key

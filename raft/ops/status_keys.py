@@ -135,6 +135,8 @@ KEYS: Final[Mapping[str, str]] = {
     "log_left_out_count": "Log lines that were suppressed by rate limiting.",
     "storage_full": "Whether the disk has no space for new entries.",
     "data_directory": "The data directory.",
+    "last_backup_at": "When the last complete backup from this node was taken, in seconds since "
+    "1970, or 0.",
     "repair": "The last repair of a damaged log, or null: `state` (moving, writing, fetching or "
     "done), `begun_at`, `damages`, `set_aside` (files moved away), `last_term` and `last_index` "
     "(how far the log went).",

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, Final
 
@@ -39,12 +39,18 @@ class Source:
 
     chunks: Iterator[bytes]
     timer: Any
+    taken_at: int
     number: int = 0
     """The number of the next chunk. The previous chunk may be requested again."""
     last: bytes = b""
     held: bytes = b""
     is_busy: bool = False
     is_dropped: bool = False
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all chunks have been requested, including the empty one after the last."""
+        return self.number > 0 and not self.last
 
     def next_chunk(self) -> bytes:
         """Read and return the next chunk, or b"" at the end. This blocks."""
@@ -70,12 +76,19 @@ class Source:
 
 @define(eq=False)
 class Backups:
-    """Provides backups of a node's state, to its clients and to this process."""
+    """Provides backups of a node's state, to its clients and to this process.
+
+    Attributes:
+        store: records `last_backup_at` in the data directory. It blocks.
+        last_backup_at: when the last backup that was saved completely was taken, or 0.
+    """
 
     context: NodeContext
     serving: Serving
     pending: PendingRequests
     snapshots: Snapshots
+    store: Callable[[str], None]
+    last_backup_at: int
     _open: dict[str, Source] = Factory(dict)
     _beginning: int = 0
 
@@ -87,7 +100,7 @@ class Backups:
         """
         deadline = self.context.clock() + self.serving.seconds_of(timeout_seconds)
         most = self.context.settings.bounds.backups
-        if len(self._open) + self._beginning >= most:
+        if sum(not each.is_complete for each in self._open.values()) + self._beginning >= most:
             raise Overloaded(
                 f"{most} backups are being taken already, which is the limit; try again later"
             )
@@ -102,9 +115,10 @@ class Backups:
         finally:
             self._beginning -= 1
         name = secrets.token_hex(8)
-        self._open[name] = source = Source(chunks, None)
+        described = self._meta(meta)
+        self._open[name] = source = Source(chunks, None, described.taken_at)
         self._wait(name, source)
-        return name, encode_meta(self._meta(meta))
+        return name, encode_meta(described)
 
     def _meta(self, meta: SnapshotMeta) -> BackupMeta:
         return BackupMeta(
@@ -198,7 +212,11 @@ class Backups:
             source.close()
 
     def end(self, name: str) -> None:
-        """Release a backup that is complete or no longer wanted."""
+        """Release a backup that is no longer wanted, or is complete and then counts as saved."""
+        source = self._open.get(name)
+        if source is not None and source.is_complete:
+            self.last_backup_at = source.taken_at
+            self.snapshots.threads.call(self.store, str(source.taken_at))
         self._drop(name)
 
     def close(self) -> None:
@@ -219,9 +237,9 @@ class Backups:
                 number += 1
             await call(writer.commit)
         except BaseException:
+            self._drop(name)
             if writer is not None:
                 await call(writer.abort)
             raise
-        finally:
-            self.end(name)
+        self.end(name)
         return decode_meta(meta_bytes)

@@ -7,6 +7,7 @@ A hint is one line of ASCII. One that is missing or cannot be read counts as emp
     new-cluster  while the cluster has no first version or schema, and only this code has run it:
                  the release, the state machine's newest version, and the id of the last start
     upgrades     `manual`, if the node took that setting over when it joined
+    last-backup  when the last complete backup from this node was taken, in seconds since 1970
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from typing import Final
 from raft.storage.files import Files, read_all, replace_file
 
 NEW_CLUSTER: Final = "new-cluster"
+LAST_BACKUP: Final = "last-backup"
 UPGRADES: Final = "upgrades"
 
 _MOST_BYTES: Final = 1024

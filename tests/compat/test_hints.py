@@ -1,0 +1,30 @@
+"""The small files that release 0.3 has added to a data directory keep their meaning."""
+
+import pytest
+
+from raft.errors import StateMachineFailed
+from raft.machines.sqlite import SQLiteDatabase
+from raft.release import VERSION
+from tests.node.deployment import Adder, Deployment, Till
+
+
+def test_the_hints_are_read():
+    with Deployment(Adder, nodes=1, inherits_upgrades=True) as cluster:
+        (cluster.directory("n1") / "last-backup").write_bytes(b"1700000000\n")
+        (cluster.directory("n1") / "upgrades").write_bytes(b"manual\n")
+        cluster.install("n1")
+        status = cluster.nodes["n1"].status()
+        assert (status["last_backup_at"], status["upgrades"]) == (1_700_000_000, "manual")
+
+
+def test_a_new_cluster_is_recorded_with_its_release_version_and_start():
+    with Deployment(Till, nodes=1) as cluster:
+        (start,) = cluster.nodes["n1"].identity.start_history.names
+        assert (cluster.directory("n1") / "new-cluster").read_text() == f"{VERSION} 1 {start}\n"
+
+
+@pytest.mark.parametrize("content", [b"", b"Page 10: btreeInitPage() returns error code 11\n"])
+def test_a_marked_database_is_not_opened(tmp_path, content):
+    (tmp_path / "damaged").write_bytes(content)
+    with pytest.raises(StateMachineFailed):
+        SQLiteDatabase(tmp_path).open()
