@@ -150,7 +150,7 @@ def script_of(example):
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("example", ["raft-backup.service", "kubernetes-backup.yaml"])
+@pytest.mark.parametrize("example", ["raft_backup.service", "kubernetes_backup.yaml"])
 @pytest_twisted.ensureDeferred
 async def test_a_scheduled_job_removes_old_backups_only_after_a_success(node, tmp_path, example):
     old = ["1999.backup", "2000.backup", "2001.backup"]

@@ -245,6 +245,7 @@ def restore(operator: Operator) -> None:
     operator.desk.run("raft kv set color green -t 20")
     before = operator.written()
     operator.follow("backup/save")
+    operator.follow("backup/pipe")
     operator.desk.run("raft kv delete color -t 20")
     operator.follow("backup/restore")
     restored_at = len(operator.written()) + 1

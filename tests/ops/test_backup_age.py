@@ -63,6 +63,6 @@ def test_the_alert_fires_when_no_node_has_made_a_backup_for_a_day(tmp_path):
 
 @pytest.mark.integration
 def test_systemd_takes_the_timer_and_its_service(tmp_path):
-    units = [shutil.copy(each, tmp_path) for each in DEPLOY.glob("raft-backup.*")]
+    units = [shutil.copy(each, tmp_path) for each in DEPLOY.glob("raft_backup.*")]
     assert len(units) == 2
-    assert "raft-backup" not in run("systemd-analyze", "verify", "--man=no", *units)
+    assert "raft_backup" not in run("systemd-analyze", "verify", "--man=no", *units)
