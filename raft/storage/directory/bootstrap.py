@@ -19,12 +19,16 @@ from typing import Final
 from raft.core.founding import FOUNDING_TERM
 from raft.errors import StorageDamaged
 from raft.runtime.defaults import SEGMENT_SIZE_BYTES
+from raft.storage.directory.hints import NEW_CLUSTER, UPGRADES
 from raft.storage.files import Files
 from raft.storage.readonly import ReadOnlyFiles
 from raft.storage.wal.recovery import Recovery
 from raft.storage.wal.segments import number_of
 
-KNOWN_NAMES: Final = {"identity", "lock", "lives", "peer-lives", "held-room", "machine"}
+KNOWN_NAMES: Final = {
+    *("identity", "lock", "lives", "peer-lives", "held-room", "machine"),
+    *(NEW_CLUSTER, UPGRADES),
+}
 """The files that exist beside the log after the first start.
 
 Any other file, such as a snapshot, shows that the node has a longer history.
