@@ -117,7 +117,8 @@ def _print_stale_endpoints(rows: Sequence[Row], context: str) -> None:
 def _print_authorities(rows: Sequence[Row]) -> None:
     """Print the CAs that the nodes use and trust, if there are several, as during a rotation."""
     statuses = [row.status for row in rows if row.status]
-    known = {each["id"]: each for status in statuses for each in status.get("members", ())}
+    members = (each for status in statuses for each in status.get("members") or ())
+    known = {each["id"]: each for each in members if isinstance(each, dict) and each.get("trusts")}
     known |= {each["id"]: each["tls"] for each in statuses if each.get("tls")}
     groups: dict[tuple[str, ...], list[str]] = {}
     for id, each in sorted(known.items()):
