@@ -37,7 +37,7 @@ from attrs import Factory, define, field
 from raft.errors import RaftError
 from tests.simulators.choices import Json, Stream
 from tests.simulators.whole import rot
-from tests.simulators.whole.copies import Copies
+from tests.simulators.whole.copies import SECOND_NET, Copies
 from tests.simulators.whole.drawing import Drawing
 from tests.simulators.whole.host import Fuse, Host
 from tests.simulators.whole.network import LinkName
@@ -295,7 +295,8 @@ class Faults:
         for link in world.network.links.values():
             link.bytes_per_second = link.extra_seconds = 0.0
         for name, link in world.network.links.items():
-            if link.is_cut:
+            # What a second process has sent stays lost; see `Copies.end`.
+            if link.is_cut and not name[0].startswith(SECOND_NET):
                 world.network.open(*name)
         world.releases.settle()
         for host in world.hosts.values():
