@@ -231,6 +231,7 @@ class HttpConnection(ProtocolWrapper):
         """Discard the requests that have not been served."""
         self._forget()
         super().connectionLost(reason)  # type: ignore[no-untyped-call]
+        self.factory.lost()
 
     def _forget(self) -> None:
         self._is_lost, self._process = True, None
@@ -310,7 +311,10 @@ class HttpConnections(WrappingFactory):
     def forget(self, connection: HttpConnection) -> None:
         """Stop counting `connection` towards the limit."""
         self._open.pop(connection, None)
-        if self._emptied is not None and not (self._open or self._emptied.called):
+
+    def lost(self) -> None:
+        """Let `finish` end if the last connection is gone."""
+        if self._emptied is not None and not (self.protocols or self._emptied.called):
             self._emptied.callback(None)
 
     def finish(self, seconds: float) -> Deferred[None]:
@@ -318,7 +322,7 @@ class HttpConnections(WrappingFactory):
         if self._retry is not None:
             self._retry.cancel()
         self.port = self._retry = None
-        if not (seconds and self._open):
+        if not (seconds and self.protocols):
             self._abort()
             return succeed(None)
         emptied = self._emptied = Deferred()
