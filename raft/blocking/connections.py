@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 import random
 import socket
 import time
@@ -84,7 +83,7 @@ class Channels:
 
     def leave(self, link: Channel) -> None:
         """See `Links`. For a host name, the next connect then tries another of its addresses."""
-        if _has_host_name(link.address):
+        if parse_dial(link.address).has_host_name:
             link.retire()
 
     async def in_thread(self, function: Callable[..., Any], *arguments: object) -> Any:
@@ -199,15 +198,6 @@ class Channels:
     def _close_all(self, reason: str) -> None:
         for channel in list(self._channels.values()):
             channel.close(reason)
-
-
-def _has_host_name(address: str) -> bool:
-    parsed = parse_dial(address)
-    try:
-        ipaddress.ip_address(parsed.host)
-    except ValueError:
-        return parsed.kind != "unix"
-    return False
 
 
 def _exchange(connected: socket.socket, request: bytes) -> Steps[dict[str, Any]]:

@@ -64,6 +64,11 @@ class Address:
         return self.kind == "unix" or (self.kind in {"tcp", "tcp6"} and _is_loopback(self.host))
 
     @property
+    def has_host_name(self) -> bool:
+        """Whether a dial must look its host up."""
+        return self.kind != "unix" and not (_is_ip(self.host, 4) or _is_ip(self.host, 6))
+
+    @property
     def is_encrypted(self) -> bool:
         """Whether the endpoint itself encrypts."""
         return self.kind in _ENCRYPTED

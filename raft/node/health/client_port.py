@@ -19,9 +19,12 @@ from raft.errors import NotAppended, NotLeader, PeerRefused, RaftError, cause_of
 from raft.node.context import NodeContext
 from raft.transport.client.dialling import dial
 from raft.transport.connection import Counters
+from raft.transport.endpoints import parse_dial
 from raft.transport.tls.node_side import NodeTls
 
 DIAL_SECONDS: Final = 1.5
+LOOKUP_SECONDS: Final = 11.0
+"""The further time for a host name: a resolver waits 5 s for each of two dead name servers."""
 AGAIN_SECONDS: Final = 5.0
 """After a follower has reached the leader, it waits this long before it dials again."""
 RECENT_SECONDS: Final = 3.0
@@ -146,7 +149,8 @@ class ClientPortCheck:
     async def _dial(self, address: str) -> str:
         """Return why the client port at `address` cannot be reached, or "" if it can."""
         try:
-            (await dial(self.context.reactor, address, DIAL_SECONDS, tls=self.tls)).close()
+            seconds = DIAL_SECONDS + LOOKUP_SECONDS * parse_dial(address).has_host_name
+            (await dial(self.context.reactor, address, seconds, tls=self.tls)).close()
         except RaftError as error:
             return cause_of(error) if isinstance(error, NotAppended | PeerRefused) else ""
         return ""
