@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from zope.interface import Attribute, Interface
 
@@ -116,6 +116,86 @@ class ITimerMachine(IClassMachine):
         """Pause the timer whose command is being skipped, if any; return False for a tick.
 
         If the result is false, the leader appends no further tick with that command's verb.
+        """
+
+
+TYPES: Final = "$types"
+"""The table whose only row holds the types that a `Durable` class has stored."""
+
+Write = tuple[str, bytes, bytes | None]
+"""A table, a key, and the new row or None."""
+
+Ran = tuple[tuple[str, bytes], list[Write], bytes]
+"""A command's encoded outcome, its writes, and its *guard*: its conditions and jobs, or b""."""
+
+
+class RunContext(Context, Protocol):
+    """The context of a command on the leader. `entry` is `index`, for txraft's own use."""
+
+    entry: int
+
+
+class CommandRunner(Protocol):
+    """Runs the code of a `Durable` class on the leader. All but `is_for_all` need `begin`."""
+
+    log_exception: Callable[[BaseException], None]
+
+    def begin(self, fork: Any, context: RunContext) -> None:
+        """Let the object show `fork` in place of the applied state."""
+
+    def end(self) -> None:
+        """Let the object show the applied state again."""
+
+    def record_types(self) -> list[Write]:
+        """Record this code's types in the fork, unless that is done; return the writes."""
+
+    def is_for_all(self, words: Any) -> bool:
+        """Return whether a command is one of coordination, which every node runs."""
+
+    def name_of(self, words: Any) -> str:
+        """Return the name of the code that a command runs, or "" if it is known to be at risk."""
+
+    def run(self, words: Any) -> Ran:
+        """Run a command on the fork. One that fails has no writes."""
+
+    def migrate(self) -> list[Write]:
+        """Run the due migrations, and return their writes. After a failure, drop the fork.
+
+        Raises:
+            MigrationFailed: a migration has raised an exception.
+        """
+
+
+class IOutcomeMachine(ITimerMachine):
+    """The state machine of a `Durable` class; see `raft.replica.chain`."""
+
+    logs_outcomes: bool = Attribute(
+        "Whether only the leader runs commands. It is false before a cluster's first schema, and "
+        "until the switch from a former base class."
+    )
+    migration_error: str = Attribute(
+        "Why the last migration that this node ran as the leader has failed, or empty. It keeps "
+        "the node from trying again."
+    )
+    commands: CommandRunner = Attribute("Runs the commands on the leader.")
+
+    def fork() -> object:
+        """Return an independent copy of the applied state, for `commands`."""
+
+    def put(parts: Iterable[list[Write]], guard: bytes, context: Context) -> None:
+        """Check the guard's conditions, put its jobs, and store the writes.
+
+        No code of the class runs. Raises `CommandError`, and changes nothing, if the guard fails.
+        """
+
+    def restoring_backup(chunks: Iterator[bytes]) -> Iterator[None]:
+        """Restore like `restoring`, and convert the backup of a former base class."""
+
+    def check_types(recorded: bytes | None, schema: bytes) -> None:
+        """Raise `BadConfiguration` unless this code can read or migrate the stored types.
+
+        `recorded` is their last record in the unapplied entries, if those have one, and `schema` is
+        the last schema.
         """
 
 

@@ -383,6 +383,8 @@ FORMATS = {
     "Snapshots of the coordination machine": "raft.machines.coordination.snapshots",
     "Snapshots of a replicated class": "raft.objects.frozen.state",
     "Timers of a Coordinated class": "raft.objects.timers",
+    "The state of a Durable class": "raft.objects.durable.store",
+    "Outcomes of a Durable class": "raft.replica.chain",
     "Backup files": "raft.formats.backup_file",
     "A backup in the log": "raft.replica.restoration",
     "The digest": "raft.replica.digest",
@@ -418,7 +420,7 @@ def rules() -> str:
     for path in Path(raft.__file__).parent.rglob("*.py"):
         text = ast.get_docstring(ast.parse(path.read_text(encoding="utf-8"))) or ""
         found |= dict(RULE.findall(text))
-    in_order = sorted(found, key=lambda name: ("ELRSMNDOVU".index(name[0]), int(name[1:])))
+    in_order = sorted(found, key=lambda name: ("ELRSMNDOVUC".index(name[0]), int(name[1:])))
     return table(("rule", "it says"), ((name, found[name]) for name in in_order))
 
 

@@ -50,17 +50,18 @@ transport           codec core errors formats interfaces internal_interfaces num
 transport           security
 batching            core errors interfaces numbering transport
 machines            codec errors interfaces replica scanning
-objects             canonical codec errors interfaces internal_interfaces machines replica scanning
+objects             canonical codec errors interfaces internal_interfaces machines replica runtime
+objects             scanning
 ops                 codec core errors numbering objects release scanning security transport
 storage             codec core errors formats interfaces runtime security
 node.bounds
 node.settings       codec core errors formats node.bounds runtime security transport
 node.watchdog       interfaces replica
 node.context        core errors interfaces node.settings node.watchdog replica runtime transport
-node.requests       codec core errors formats interfaces node.bounds node.context replica transport
+node.requests       codec core errors formats interfaces internal_interfaces node.bounds
+node.requests       node.context replica runtime transport
 node.log            codec core errors formats interfaces node.context replica
-node.integrity      core errors formats interfaces node.context node.log node.watchdog replica
-node.integrity      storage transport
+node.integrity      core errors formats interfaces node.context node.log replica storage transport
 node.snapshots      codec core errors formats interfaces node.bounds node.context node.integrity
 node.snapshots      node.log node.requests replica transport
 node.upgrades       codec core errors formats node.context node.integrity node.log node.requests
@@ -74,8 +75,8 @@ node.frontend       batching codec core errors formats interfaces internal_inter
 node.frontend       node.recovery node.requests node.snapshots node.watchdog numbering security
 node.frontend       transport
 node.health         codec core errors formats interfaces node.context node.integrity node.log
-node.health         node.requests node.turn node.upgrades node.watchdog ops replica runtime storage
-node.health         security transport
+node.health         node.requests node.turn node.upgrades node.watchdog ops replica runtime security
+node.health         storage transport
 node.components     core errors interfaces node.context node.frontend node.health node.integrity
 node.components     node.log node.members node.recovery node.requests node.settings node.snapshots
 node.components     node.turn node.upgrades node.watchdog replica runtime storage transport

@@ -10,6 +10,8 @@ E10  A server that is in one call of its state machine sends keepalives, for a b
     and extends no leader lease.
 E11  A server that was in contact with its leader, or its quorum, when a slow call began gets half a
     timeout after the call to read the messages that have arrived meanwhile.
+E12  Before a call during which it may be unable to send anything, a leader can ask its followers to
+    wait longer. That lasts until its next message, and only postpones their elections.
 """
 
 from __future__ import annotations
@@ -27,11 +29,12 @@ if TYPE_CHECKING:
     from raft.core.server import Server
 
 
-def due(server: Server, busy_seconds: float) -> list[Send]:
+def due(server: Server, busy_seconds: float, wait_seconds: float = 0.0) -> list[Send]:
     """Return the keepalives to send during a call that has not progressed for `busy_seconds`.
 
     This changes no state. No keepalives are sent after `busy_timeout_seconds`, so that a stuck
-    leader is replaced, nor while they would reveal a term that is not saved yet [RULES E1].
+    leader is replaced, nor while they would reveal a term that is not saved yet [RULES E1]. A
+    leader's keepalives ask for `wait_seconds` of further patience [RULES E12].
     """
     if busy_seconds >= server.options.busy_timeout_seconds:
         return []
@@ -39,7 +42,7 @@ def due(server: Server, busy_seconds: float) -> list[Send]:
         return []
     state = server.state
     if isinstance(state, Leader):
-        keepalive = KeepAlive(server.current_term, leads=True)
+        keepalive = KeepAlive(server.current_term, True, wait_seconds)
         return [
             Send(peer, keepalive)
             for peer, progress in state.progress.items()
@@ -62,6 +65,7 @@ def receive(server: Server, sender: str, keepalive: KeepAlive) -> None:
     if keepalive.leads:
         if is_current:
             replication.hear_leader(server, sender, sequence=0)
+            server.election_deadline += keepalive.wait_seconds
         server.send(sender, KeepAlive(server.current_term, leads=False))
     elif is_current and isinstance(state, Leader) and sender in state.progress:
         state.progress[sender].keepalive_at = server.now

@@ -33,6 +33,7 @@ Kinds, with their payloads; a name in brackets is a MessagePack array:
     11 schema          [fingerprint of the schema that it replaces, the new schema];
                        a third item is ignored
     12 quota           [bytes past which the state machine refuses to grow]
+    13 outcome         the rows that commands of a `Durable` class have changed, and their results
 
 Kinds from 128 on are local to one node's log, and are never replicated.
 """
@@ -84,6 +85,7 @@ class Kind(IntEnum):
     SKIP = 10
     SCHEMA = 11
     QUOTA = 12
+    OUTCOME = 13
     HARD_STATE = 128
     TRUNCATE = 129
     SNAPSHOT = 130

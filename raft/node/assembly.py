@@ -220,7 +220,8 @@ def _build_log(node: Components, recovered: Recovered, date: Callable[[], float]
     """Create the log, the requests that wait for it, and the snapshots that replace it."""
     context = node.context
     node.log = NodeLog.recovered(context, recovered, date)
-    node.pending = PendingRequests(context, node.upgrades.first_schema)
+    now_us = node.log.encoding.now_us
+    node.pending = PendingRequests(context, node.upgrades.first_schema, now_us, date)
     policy = SnapshotPolicy(node.settings.bounds, recovered.snapshot_bytes)
     node.snapshots = Snapshots(context, node.log, node.pending, policy, node.divergence)
 

@@ -256,7 +256,9 @@ class Components:
         server = self.context.server
         if not self.forwarder.follows and server.configuration.voters != {self.settings.id}:
             return True
-        return not self.pending.writes.appended and self.forwarder.is_idle
+        evaluation = self.pending.evaluation
+        is_running = evaluation is not None and not evaluation.is_idle
+        return not (self.pending.writes.appended or is_running) and self.forwarder.is_idle
 
     def abandon(self) -> None:
         """Stop and close whatever a failed start has already opened."""

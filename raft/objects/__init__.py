@@ -19,6 +19,7 @@ follow from the fields, and the stored data refuses code that could not replay i
 """
 
 from raft.objects.changes import Change
+from raft.objects.durable.base import Durable
 from raft.objects.frozen.coordinated import Coordinated
 from raft.objects.frozen.replicated import Replicated
 from raft.objects.methods import Refusal, command, query
@@ -32,6 +33,7 @@ __all__ = [
     "Change",
     "Coordinated",
     "DeferredProxy",
+    "Durable",
     "Refusal",
     "Replicated",
     "Table",

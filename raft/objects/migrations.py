@@ -20,8 +20,6 @@ Function = TypeVar("Function", bound=Callable[[Any], None])
 _VERSION: Final = "_raft_migration"
 _DECLARED: Final = "_raft_declared_migrations"
 """A class attribute with the name and version of each migration that the class body has marked."""
-_NEVER: Final = 1 << 30
-"""A threshold that the garbage collector does not reach."""
 
 
 def migration(version: int) -> Callable[[Function], Function]:
@@ -183,19 +181,3 @@ def module_source(kind: type) -> str:
     names = vars(sys.modules[kind.__module__])
     linecache.checkcache(names["__file__"])
     return "".join(linecache.getlines(names["__file__"], names))
-
-
-def without_full_collections(work: Callable[[], bytes]) -> bytes:
-    """Call `work` while the garbage collector examines only young objects.
-
-    That frees most cyclic garbage. A full collection of millions of rows would hold the GIL for too
-    long. This is no `contextmanager`, which cannot pass on an exception that is a frozen dataclass.
-    """
-    before = gc.get_threshold()
-    gc.set_threshold(before[0], before[1], _NEVER)
-    try:
-        return work()
-    finally:
-        # Otherwise another node of this process is migrating, and restores the thresholds.
-        if before[2] != _NEVER:
-            gc.set_threshold(*before)

@@ -70,7 +70,7 @@ class SortedRows:
         number = bisect_right(self._bounds, key)
         leaf = self._leaves[number]
         if type(leaf.keys) is tuple:
-            self._thaw(leaf)
+            leaf = self._thaw(number)
         keys, rows = leaf.keys, leaf.rows
         at = bisect_left(keys, key)
         if at < len(keys) and keys[at] == key:
@@ -93,12 +93,23 @@ class SortedRows:
                 self._split(number)
         return key, MISSING
 
-    def _thaw(self, leaf: Leaf) -> None:
-        leaf.keys, leaf.rows = list(leaf.keys), list(leaf.rows)
+    def fork(self) -> SortedRows:
+        """Return an independent copy, which shares each leaf until either side changes it."""
+        while self._open:
+            self._open.pop().freeze()
+        other = SortedRows()
+        other.count, other._leaves, other._bounds = self.count, self._leaves[:], self._bounds[:]
+        return other
+
+    def _thaw(self, number: int) -> Leaf:
+        # A frozen leaf may be shared with a fork, so it is replaced.
+        frozen = self._leaves[number]
+        leaf = self._leaves[number] = Leaf(list(frozen.keys), list(frozen.rows))
         self._open.append(leaf)
         most = OPEN_LEAVES if len(self._leaves) <= OPEN_LEAVES else RECENT_LEAVES
         while len(self._open) > most:
             self._open.popleft().freeze()
+        return leaf
 
     def _split(self, number: int) -> None:
         leaf, half = self._leaves[number], len(self._leaves[number].keys) // 2
@@ -174,10 +185,9 @@ class SortedRows:
         """Free the rows, one leaf per step. Freeing a million at once would stall the node."""
         self._is_dropped, self.count = True, 0
         self.changes += 1
+        self._open.clear()
         while self._leaves:
-            leaf = self._leaves.pop()
-            leaf.keys = leaf.rows = ()
-            del self._bounds[-1:]
+            del self._leaves[-1], self._bounds[-1:]
             yield
 
 

@@ -174,9 +174,17 @@ class Timers:
             self._failing.pop(name, None)
         return True
 
-    def failed(self, name: str, error: str, time: float) -> None:
+    def planned(self, key: tuple[float, str]) -> None:
+        """Note a key that an entry has put into the agenda."""
+        self._retries_end = min(self._retries_end, key)
+
+    def failures(self, name: str) -> tuple[int, str]:
+        """Return how often a timer's command has failed, and its last error."""
+        return self._failing.get(name, (0, ""))
+
+    def failed(self, name: str, error: str, time: float, delay: float = RETRY_SECONDS) -> None:
         """Count a failure of a timer's command, and schedule a retry."""
-        count, due = self._failing.get(name, (0, ""))[0] + 1, time + RETRY_SECONDS
+        count, due = self.failures(name)[0] + 1, time + delay
         self._store(name, due, self._timers[name][1])
         self._failing[name] = count, error
 

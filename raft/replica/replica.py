@@ -11,7 +11,7 @@ from __future__ import annotations
 import math
 import struct
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from hashlib import sha256
 from typing import Any, Final
 
@@ -51,6 +51,7 @@ from raft.formats.records import (
     decode_configuration,
     decode_quota,
     decode_recovery,
+    decode_schema,
     decode_version,
     encode_recovery,
 )
@@ -70,8 +71,14 @@ from raft.interfaces import (
     SnapshotMeta,
     Value,
 )
-from raft.internal_interfaces import IClassMachine, ITimerMachine, MigrationFailed, NewerState
-from raft.replica import schemas
+from raft.internal_interfaces import (
+    IClassMachine,
+    IOutcomeMachine,
+    ITimerMachine,
+    MigrationFailed,
+    NewerState,
+)
+from raft.replica import chain, schemas
 from raft.replica.checksums import MARKER
 from raft.replica.damage import DamageAlarm, IRepairableStateMachine
 from raft.replica.digest import BLOCK_ENTRIES, EFFECTS_FORMAT, FORMAT, Digest
@@ -113,7 +120,7 @@ SLICE_SECONDS: Final = 0.005
 _SESSIONS_SECTION: Final = ("sessions", 1)
 _RECOVERY_SECTION: Final = ("recovery", 1)
 _KNOWN_SECTIONS: Final = frozenset(
-    {_SESSIONS_SECTION, _VERSION_SECTION, _RECOVERY_SECTION, _SKIPS_SECTION}
+    {_SESSIONS_SECTION, _VERSION_SECTION, _RECOVERY_SECTION, _SKIPS_SECTION, chain.SECTION}
 )
 
 _log = Logger()
@@ -190,6 +197,7 @@ class Replica:
         last_time_us: the cluster time as of that entry, in microseconds.
         schemas: the state machine if it has a schema, or else None.
         class_machine: the state machine if it runs a replicated class, or else None.
+        chain: applies the entries of a `Durable` class, and is None for other state machines.
         marked_index: the index of the last entry that requested a checksum of the state, or 0.
         quota: the state machine if it has a quota, or else None.
         batching: the state machine if it has a fast path for runs of commands, or else None.
@@ -257,8 +265,7 @@ class Replica:
         self._context = CommandContext(seed)
         self.stops_on_error = bool(getattr(machine, "stop_on_error", False))
         self._outcomes = Outcomes(codec, self.stops_on_error)
-        if self.class_machine is not None:
-            self.class_machine.record_effects = self._outcomes.digest.changed
+        self.chain = self._connect_class()
         self._ended: list[bytes] = []
         """The sessions that ended at the entry that is being applied, and why."""
         self.sessions = Sessions(self._session_ended)
@@ -273,6 +280,21 @@ class Replica:
         self.restorations = RestorationState(self._outcomes)
         self._failure: NodeFailed | None = None
         self._is_open = False
+
+    def _connect_class(self) -> chain.Chain | None:
+        if self.class_machine is not None:
+            self.class_machine.record_effects = self._outcomes.digest.changed
+        machine: IOutcomeMachine | None = IOutcomeMachine(self.machine, None)
+        if machine is None:
+            return None
+        outcomes = self._outcomes
+        machine.commands.log_exception = lambda it: outcomes.log_unforeseen(it, self.last_applied)
+        return chain.Chain(machine)
+
+    @property
+    def seed(self) -> bytes:
+        """The payload of the last no-op, from which random numbers are drawn."""
+        return self._context.seed
 
     @property
     def is_durable(self) -> bool:
@@ -451,6 +473,9 @@ class Replica:
         if self.skips.done:
             header.sections.append(_SKIPS_SECTION)
             sections.append(self.skips.section())
+        if self.chain is not None and self.chain.basis != chain.NO_BASIS:
+            header.sections.append(chain.SECTION)
+            sections.append(self.chain.section())
         return meta, wrap(header, chunks, sections)
 
     def restore(self, meta: SnapshotMeta, chunks: Iterable[bytes]) -> None:
@@ -523,7 +548,10 @@ class Replica:
             self._restore_sections(content, what, machine_only)
             if self._notes is not None:
                 self._notes.forget()
-            yield from self._filling_machine(content.rest())
+            if machine_only and self.chain is not None:
+                yield from self.chain.machine.restoring_backup(content.rest())
+            else:
+                yield from self._filling_machine(content.rest())
         except Exception as error:
             if isinstance(error, RaftError) and not (machine_only and isinstance(error, Refused)):
                 raise
@@ -544,6 +572,7 @@ class Replica:
             _SESSIONS_SECTION: _pass_over if machine_only else self.sessions.restore,
             _VERSION_SECTION: lambda slices: self.versions.restore(slices, what),
             _RECOVERY_SECTION: _pass_over if machine_only else self._restore_recovery,
+            chain.SECTION: _pass_over if machine_only or not self.chain else self.chain.restore,
             _SKIPS_SECTION: (
                 _pass_over if machine_only else lambda slices: self.skips.restore(slices, what)
             ),
@@ -618,6 +647,8 @@ class Replica:
         # A migration that failed did so on the data that is now replaced.
         self.skips.migration_error = ""
         self.sessions.load(())
+        if self.chain is not None:
+            self.chain.cut(self.last_applied + 1)
         self._backup_time_us = meta.time_us
         self.last_time_us = max(self.last_time_us, meta.time_us)
         self.revived_index = self.last_applied + 1
@@ -703,7 +734,10 @@ class Replica:
         does not show from which schema the next switch begins.
         """
         if self.schemas is not None:
-            last = schemas.check_log(self.schemas, records, skipped)
+            types: list[bytes] = []
+            last = schemas.check_log(self.schemas, chain.recorded_types(records, types), skipped)
+            if self.chain is not None and last and not is_joining:
+                self.chain.machine.check_types(types[-1] if types else None, last)
             if self.class_machine is not None:
                 self.class_machine.check_start(b"" if is_joining else last)
 
@@ -818,6 +852,8 @@ class Replica:
                         offset = self._apply_commands(source, offset, stop, results)
                     else:
                         offset = self._apply_session_commands(source, offset, stop, results)
+                elif kind == Kind.OUTCOME and self.chain is not None:
+                    offset = self._apply_outcome(self.chain, records, offset, results)
                 elif kind == Kind.RESTORE:
                     return self._apply_restore(records, offset, results)
                 elif kind == Kind.SCHEMA and self._must_delay(records, offset):
@@ -1011,6 +1047,42 @@ class Replica:
                 break
             index += 1
 
+    def _apply_outcome(
+        self, links: chain.Chain, records: bytes, offset: int, results: list[Result] | None
+    ) -> int:
+        """Apply an entry that holds the outcomes of commands; see `raft.replica.chain`."""
+        length, index, term, time_us, _ = _unpack_header(records, offset)
+        now_us = max(time_us, self.last_time_us)
+        try:
+            entry = chain.decode(self._payload(records, offset))
+        except DECODE_ERRORS as error:
+            text = f"entry {index} of the log is malformed; {skip_remedy(index)}"
+            raise InvariantViolated(text) from error
+        self._enter(index, term, now_us, time_us)
+        touch = partial(self._touch, now_us=now_us, index=index)
+        if is_in_effect := links.apply(entry, self._context, touch, self.sessions.limits):
+            self._outcomes.errors += entry.failures
+        else:
+            self._outcomes.digest.answered(index, b"stale")
+        if results is not None:
+            results.append(chain.IN_EFFECT if is_in_effect else chain.STALE)
+        self._advance(index + 1, term, now_us)
+        # The clock is not read after every entry, and this one may have been much work.
+        self._slice_ends |= (
+            len(entry.writes) > _CHECK_EVERY and self._clock() >= self._work.deadline
+        )
+        return offset + HEADER_BYTES + int(length)
+
+    def _switch(self, payload: bytes) -> bool:
+        """Apply a SCHEMA entry, and return whether it took effect."""
+        links = self.chain
+        if links is not None and not links.may_switch(decode_schema(payload)[1]):
+            return False
+        has_switched = schemas.switch(self.schemas, payload, self._context)
+        if links is not None and has_switched:
+            links.switched(self._context)
+        return has_switched
+
     @cached_property
     def _previewing(self) -> IPreviewingStateMachine | None:
         machine = IPreviewingStateMachine(self.machine, None)
@@ -1093,7 +1165,7 @@ class Replica:
             self.skips.migration_error = (
                 f"the migration at entry {index} has failed or was skipped; see the nodes' logs"
             )
-        else:
+        elif kind != Kind.OUTCOME:
             self.skips.withheld.add(SWITCH)
         outcome = self.skips.refused(self._outcomes, index)
         if results is not None:
@@ -1185,7 +1257,7 @@ class Replica:
                 self.versions.switch(decode_version(payload), index)
             elif kind == Kind.SCHEMA:
                 migrates = schemas.migrates(self.class_machine, payload)
-                if schemas.switch(self.schemas, payload, self._context):
+                if self._switch(payload):
                     self.skips.migration_error = ""
                     if migrates:
                         self.migrated_index, self._slice_ends = index, True

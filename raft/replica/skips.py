@@ -48,9 +48,10 @@ NEVER: Final = 1 << 63
 SKIPPED: Final = "Skipped"
 """The exception that a skipped command's `CommandFailed` names."""
 SKIPPABLE: Final = frozenset(
-    {Kind.COMMAND, Kind.SESSION_COMMAND, Kind.VERSION, Kind.SCHEMA, Kind.RESTORE, Kind.RECOVERY}
+    {Kind.COMMAND, Kind.SESSION_COMMAND, Kind.OUTCOME}
+    | {Kind.VERSION, Kind.SCHEMA, Kind.RESTORE, Kind.RECOVERY}
 )
-"""The kinds of entries that run the application's code."""
+"""The kinds of entries that call the state machine."""
 SWITCH: Final = "switch"
 """The item in `Skips.withheld` that represents a switch to another version or schema."""
 

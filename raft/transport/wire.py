@@ -182,6 +182,8 @@ def encode_keepalive(message: KeepAlive, sequence: int = 0, offset_bytes: int = 
     if message.leads:
         carrier = AppendEntries(message.term, 0, 0, Entries(1), 0, sequence)
         box = encode_fragment(carrier, offset_bytes, b"")
+        if message.wait_seconds:
+            box = box[:-2] + pair(b"wait_ms", b"%d" % (message.wait_seconds * 1000)) + box[-2:]
     else:
         box = encode_append_result(AppendEntriesResult(message.term, False, 0, 0, 0))
     return box[:-2] + _KEEPALIVE + box[-2:]
@@ -450,8 +452,13 @@ def _simple(build: Callable[[Box], Message]) -> Callable[[Box, bytes], Parsed]:
     return lambda box, _before: (build(box), b"", None)
 
 
+def _leader_keepalive(box: Box) -> KeepAlive:
+    wait_ms = _number(box, b"wait_ms") if b"wait_ms" in box else 0
+    return KeepAlive(_number(box, b"term"), True, wait_ms / 1000)
+
+
 _KEEPALIVES: Final[dict[bytes, Callable[[Box, bytes], Parsed]]] = {
-    b"AppendFragment": _simple(lambda box: KeepAlive(_number(box, b"term"), leads=True)),
+    b"AppendFragment": _simple(_leader_keepalive),
     b"AppendEntriesResult": _simple(lambda box: KeepAlive(_number(box, b"term"), leads=False)),
 }
 

@@ -303,7 +303,8 @@ def _fire_each_index(
         return
     for index, (deferred, outcome) in enumerate(zip(waiting, result, strict=True), start):
         if not deferred.called:
-            fire(context, deferred, outcome, index)
+            # Commands of a `Durable` class may share an entry.
+            fire(context, deferred, outcome, min(index, context.replica.last_applied))
 
 
 @define(eq=False)

@@ -22,6 +22,8 @@ _log = Logger()
 
 KEEPALIVES: Final = 10
 """The number of keepalives in an election timeout."""
+_ON_ANY_NODE: Final = ("apply", "evaluate")
+"""The calls that would be as slow on another leader."""
 RECENT_SECONDS: Final = 60.0
 """How long a node's reports mention a slow call after it has ended."""
 
@@ -73,6 +75,14 @@ class SlowCalls:
         self.context.calls.watchdog.remove(self)
         self.network.stalled.end()
 
+    def call_announced(self, seconds: float) -> None:
+        """Ask the followers to wait `seconds` for this leader [RULES E12]."""
+        stalled = self.network.stalled
+        for send in keepalives.due(self.context.server, 0.0, seconds):
+            stalled.send(send.receiver, send.message)
+        stalled.flush()
+        stalled.end()
+
     # In the watchdog's thread.
 
     def call_lasts(self, call: Call) -> bool:
@@ -81,7 +91,7 @@ class SlowCalls:
         # The timer is not exact, and a check that comes a little early must not skip a keepalive.
         if now - max(context.server.now, self._sent_at) >= 0.8 * self.interval_seconds:
             self._sent_at = now
-            for send in keepalives.due(context.server, call.stuck_seconds):
+            for send in keepalives.due(context.server, call.stuck_seconds, call.wait_seconds):
                 self.network.stalled.send(send.receiver, send.message)
             if call.replica is context.replica:
                 self._report_running(call)
@@ -127,7 +137,7 @@ class SlowCalls:
         if call.seconds <= SLOW * context.settings.options.election_timeout_seconds:
             return
         context.turns.post(Resumed(context.clock() - call.seconds, call.progress_seconds))
-        self.slowness.call_stalled(call.seconds, is_replicated=call.method == "apply")
+        self.slowness.call_stalled(call.seconds, is_replicated=call.method in _ON_ANY_NODE)
         if call.replica is context.replica:
             self._record(call)
 

@@ -53,7 +53,7 @@ SCAN_ENTRIES: Final = 10_000
 """A log with more entries than this is assumed to contain commands, without being scanned."""
 SCAN_BYTES: Final = 1 << 20
 
-_CHANGING: Final = frozenset({Kind.COMMAND, Kind.SESSION_COMMAND, Kind.RESTORE})
+_CHANGING: Final = frozenset({Kind.COMMAND, Kind.SESSION_COMMAND, Kind.OUTCOME, Kind.RESTORE})
 
 _log = Logger()
 

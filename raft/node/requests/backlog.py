@@ -25,6 +25,7 @@ from attrs import Factory, define
 from raft.core.outputs import Role
 from raft.errors import Overloaded
 from raft.node.context import NodeContext
+from raft.node.requests.evaluation.queue import Evaluation
 from raft.node.requests.writes import Writes
 from raft.transport.overload import LONG_SECONDS, Admission
 
@@ -42,6 +43,7 @@ class Backlog:
     """Measures a leader's backlog of unapplied entries. It is inactive on other nodes.
 
     Attributes:
+        evaluation: the queue in front of the log of a `Durable` class, which has its own rate.
         admission: decides which writes to refuse, from the rate that is measured here.
         waiting_bytes: the size of the entries that were unapplied at the end of the last turn.
         is_watching: whether `turned` must be called after every turn. Otherwise a fast-path turn
@@ -50,6 +52,7 @@ class Backlog:
 
     context: NodeContext
     writes: Writes
+    evaluation: Evaluation | None = None
     admission: Admission = Factory(Admission)
     waiting_bytes: int = 0
     is_watching: bool = False
@@ -64,10 +67,13 @@ class Backlog:
 
         A refusal adds `count`, the number of commands, to `writes.refused_count`.
         """
-        if not self.admission.is_known:
+        queue: Backlog | Evaluation = self
+        if self.evaluation is not None and self.evaluation.admission.is_known:
+            queue = self.evaluation
+        elif not self.admission.is_known:
             return None
-        ahead_bytes = self.waiting_bytes + self.writes.queued_bytes
-        overloaded = self.admission.refusal(ahead_bytes, timeout_seconds)
+        ahead_bytes = queue.waiting_bytes + self.writes.queued_bytes
+        overloaded = queue.admission.refusal(ahead_bytes, timeout_seconds)
         if overloaded is not None:
             self.writes.refused_count += count
         return overloaded

@@ -92,6 +92,10 @@ class Batch:
     """Whether compaction needs this batch, so that a full disk does not refuse it [RULES D4]."""
     lingers: bool = False
     """Whether this batch of a session may wait briefly to share a turn with a later batch."""
+    is_tick: bool = False
+    """Whether it only reports the time, and so need not wait behind the commands of a class."""
+    shares_entries: bool = False
+    """Whether its commands may share entries. `start` is then an upper bound of their indexes."""
     taken: bool = False
     """Whether the step that appends the batch has begun, so that its commands are fixed."""
     start: int = 0

@@ -30,6 +30,7 @@ from raft.node.requests.answers import Answers, nobody
 from raft.node.requests.backlog import Backlog
 from raft.node.requests.batches import Batch, groups_of
 from raft.node.requests.core_requests import CoreRequests
+from raft.node.requests.evaluation.queue import Evaluation
 from raft.node.requests.long_queries import LongQueries
 from raft.node.requests.reads import ReadBatch, Reads
 from raft.node.requests.refusals import refusal
@@ -50,6 +51,9 @@ class PendingRequests:
     context: NodeContext
     first_schema: Callable[[], bytes]
     """Returns a new cluster's schema, or b"" for the state machine's own. May raise NotAppended."""
+    now_us: Callable[[], int]
+    """Returns the cluster time."""
+    date: Callable[[], float]
     core: CoreRequests = field(init=False)
     answers: Answers = Factory(Answers)
     writes: Writes = field(init=False)
@@ -57,6 +61,8 @@ class PendingRequests:
     long_queries: LongQueries = field(init=False)
     order: SessionOrder = field(init=False)
     backlog: Backlog = field(init=False)
+    evaluation: Evaluation | None = field(default=None, init=False)
+    """The queue in front of the log, if the state machine is a `Durable` class."""
     _schema_term: int = field(default=0, init=False)
     """The term in which a first schema is in flight, or 0."""
     _is_schema_refused: bool = field(default=False, init=False)
@@ -70,7 +76,11 @@ class PendingRequests:
         self.long_queries = LongQueries(self.context, self.reads)
         bounds = self.context.settings.bounds
         self.order = SessionOrder(self.writes, self._applied_end, self.context.clock, bounds)
-        self.backlog = Backlog(self.context, self.writes)
+        context, chain = self.context, self.context.replica.chain
+        if chain is not None and not context.settings.hold:
+            parts = context, chain, self.writes, self.order
+            self.evaluation = Evaluation(*parts, self.now_us, self.date)
+        self.backlog = Backlog(context, self.writes, self.evaluation)
 
     def _applied_end(self, session: bytes) -> int:
         replica = self.context.replica
@@ -131,12 +141,16 @@ class PendingRequests:
         """
         writes = self.writes
         is_tight = writes.queued_bytes + size_bytes > self.context.settings.bounds.queued_bytes
-        if is_tight and (overloaded := self._overload(size_bytes, 1)) is not None:
+        if (is_tight or self.evaluation) and (
+            overloaded := self._overload(size_bytes, 1)
+        ) is not None:
             raise overloaded
         writes.queued_bytes += size_bytes
 
     def _overload(self, size_bytes: int, count: int) -> Overloaded | None:
         queued, most = self.writes.queued_bytes, self.context.settings.bounds.queued_bytes
+        if self.evaluation is not None:
+            queued += self.evaluation.waiting_bytes
         if not is_too_much(queued, size_bytes, most):
             return None
         self.writes.refused_count += count
@@ -166,6 +180,16 @@ class PendingRequests:
 
     # Events for the core.
 
+    def evaluate(self, now: float) -> None:
+        """Pass the queued writes to `evaluation`, and let it run commands for a slice of time."""
+        if (evaluation := self.evaluation) is None:
+            return
+        if self.writes.deadlines.soonest <= now:
+            self.writes.expire(now)
+        if self.writes.queued:
+            evaluation.take(self._accepted())
+        evaluation.work()
+
     def events(self, now: float) -> list[ev.Event]:
         """Expire overdue requests, and return this turn's events for the core.
 
@@ -178,8 +202,10 @@ class PendingRequests:
             writes.expire(now)
         if (reads.asked or reads.deadlines.soonest <= now) and (gone := reads.expire(now)):
             events.append(ev.CancelReads(gone))
-        if writes.queued:
-            events += self._proposals()
+        if self.evaluation is not None:
+            events += self._proposals(self.evaluation.proposals())
+        elif writes.queued:
+            events += self._proposals(self._accepted())
         for lease, queued in ((False, self.reads.queued), (True, self.reads.leased)):
             if queued:
                 number = self.core.next_number()
@@ -187,8 +213,8 @@ class PendingRequests:
                     events.append(ev.Read(number, lease))
         return events
 
-    def _proposals(self) -> list[ev.Event]:
-        """Return proposals for the queued batches, and refuse those that cannot be appended now."""
+    def _accepted(self) -> list[Batch]:
+        """Take the queued batches, and refuse those that cannot be appended now."""
         queued = self.writes.take_queued()
         if not queued:
             return []
@@ -214,8 +240,11 @@ class PendingRequests:
         machine = context.replica.schemas
         if leads and machine is not None and (not machine.active_schema or self._is_unsure(queued)):
             queued = self._after_first_schema(machine, queued)
+        return queued
+
+    def _proposals(self, batches: list[Batch]) -> list[ev.Event]:
         events: list[ev.Event] = []
-        for group in groups_of(queued):
+        for group in groups_of(batches):
             number = self.core.next_number()
             self.writes.proposed[number] = group
             events.append(ev.Propose(number, group.count, group.size_bytes))
@@ -306,6 +335,7 @@ class PendingRequests:
             error = refusal(server, rejected.reason)
             if group is not None:
                 self._refuse(group.batches, error)
+                self._end_evaluation(error)
             else:
                 self.reads.fail(rejected.request, error)
         for request in outputs.lost:
@@ -323,13 +353,20 @@ class PendingRequests:
         server = self.context.server
         grace = 4 * server.options.election_timeout_seconds
         self.writes.give_up_by(self.context.clock() + grace)
+        self._end_evaluation(refusal(server, out.Refusal.NOT_LEADER))
         self.order.forget(refusal(server, out.Refusal.NOT_LEADER))
+
+    def _end_evaluation(self, error: RaftError) -> None:
+        if self.evaluation is not None:
+            self.evaluation.give_up(error)
 
     def stop(self) -> None:
         """Fail all pending requests, because the node is stopping."""
         if self._lingering is not None:
             self._lingering.cancel()
             self._lingering = None
+        if self.evaluation is not None:
+            self.evaluation.stop()
         self.order.forget(NodeStopped())
         self.writes.fail_all(NodeStopped(), OutcomeUnknown("the node stopped"))
         self.long_queries.stop()

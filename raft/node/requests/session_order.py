@@ -284,8 +284,8 @@ def _sharing_answer(
             taker(result)
         else:
             # These are the commands' indexes, or upper bounds if they are not consecutive.
-            copy.end = max(copy.end, first.start + end)
-            copy.start = copy.end - count
+            copy.end = max(copy.end, min(first.start + end, first.end))
+            copy.start = copy.end - (1 if first.shares_entries else count)
             taker(result[begin:end])
         answer(result)
 

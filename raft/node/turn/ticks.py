@@ -133,7 +133,7 @@ class Ticks:
         self._is_in_flight = True
         # An entry gets its timestamp when it is appended. The deadline discards a tick that a stall
         # has delayed before that.
-        self.turn.pending.write(Batch([payload], now + timeout, self._answered))
+        self.turn.pending.write(Batch([payload], now + timeout, self._answered, is_tick=True))
 
     def _new_tick(self) -> bytes | None:
         context, machine, date = self.context, self.machine, self.date()

@@ -14,7 +14,7 @@ exception in a turn stops the node, since it is not safe to continue from a part
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, assert_never
@@ -30,6 +30,7 @@ from raft.errors import RaftError, StorageDamaged
 from raft.formats.records import BadRecord
 from raft.node.context import NodeContext
 from raft.node.log.node_log import NodeLog
+from raft.node.requests.evaluation.queue import SLICE_SECONDS
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.staleness import Staleness
 from raft.node.snapshots.snapshots import Snapshots
@@ -217,6 +218,10 @@ class Turn:
         if offered is None:
             if pending.writes.queued and self.log.encoding.needs_no_op(now):
                 pending.correct_date()
+            if pending.evaluation is not None:
+                if (later := self._evaluate(now)) is None:
+                    return
+                now = later
             events, turns.events = turns.events + pending.events(now), []
         else:
             events = [offered]
@@ -243,6 +248,10 @@ class Turn:
             changes += outputs.changes
             self._carry_out(outputs, waits=False)
         self.log.encoding.arrivals.clear()
+        self._end_turn(outputs, changes, ticket)
+
+    def _end_turn(self, outputs: out.Outputs, changes: Sequence[out.Change], ticket: int) -> None:
+        context, pending, turns = self.context, self.pending, self.context.turns
         if turns.is_open:
             # This turn's acknowledgements have been sent by now [RULES L1].
             if not (ticket and self.took_fast_path and self.applying.may_postpone()):
@@ -260,7 +269,18 @@ class Turn:
             pending.answers.give(pending.writes.is_worth_a_turn)
         for change in changes:
             self.changed(change)
+        if pending.evaluation is not None and pending.evaluation.is_due:
+            turns.schedule()
         self.turned()
+
+    def _evaluate(self, began: float) -> float | None:
+        """Run commands of a `Durable` class. Return the time, or None if the turn must end."""
+        self.pending.evaluate(began)
+        if (now := self.context.clock()) - began <= LATE_SECONDS + SLICE_SECONDS:
+            return now
+        # A command was slow. The core must first learn what has arrived meanwhile.
+        self.context.turns.schedule(has_read=True)
+        return None
 
     def _may_go(self) -> bool:
         waiting = self.pending.writes.queued or self.pending.reads.queued

@@ -54,7 +54,8 @@ class Call:
         index: the entry that is being applied, or else the last applied one.
         seconds: the call's duration so far.
         progress_seconds: the time from the call's start to the last progress that the state machine
-            reported.
+            reported. The whole time counts while it is within what was announced.
+        wait_seconds: how much of the announced time is left.
     """
 
     replica: Replica
@@ -62,6 +63,7 @@ class Call:
     index: int
     seconds: float
     progress_seconds: float = 0.0
+    wait_seconds: float = 0.0
 
     @property
     def stuck_seconds(self) -> float:
@@ -77,6 +79,9 @@ class Watcher(Protocol):
     """
 
     interval_seconds: float
+
+    def call_announced(self, seconds: float) -> None:
+        """Handle a call that may now block every thread for `seconds`, in the reactor thread."""
 
     def call_lasts(self, call: Call) -> bool:
         """Handle a running call, in the watchdog thread. Return whether output is pending."""
@@ -95,6 +100,7 @@ class Watchdog:
         is_armed: whether the thread's timer is running, or there is no thread to wake.
         has_seen: whether the thread has seen the marked call.
         progress_seconds: `Call.progress_seconds` of the marked call.
+        announced_seconds: how long the marked call is expected to take at most, or 0.
         interval_seconds: the shortest interval of the watchers.
     """
 
@@ -104,7 +110,7 @@ class Watchdog:
         self.lock = threading.RLock()
         self.is_armed = True
         self.has_seen = False
-        self.progress_seconds = 0.0
+        self.progress_seconds = self.announced_seconds = 0.0
         self.interval_seconds = math.inf
         self._progress = 0
         self._has_thread = has_thread
@@ -144,6 +150,25 @@ class Watchdog:
             self.is_armed = False
             self._timer.cancel()
 
+    def announce(self, seconds: float) -> None:
+        """Tell the watchers that the marked call may take `seconds` more, unless they know that."""
+        if self.mark is None:
+            return
+        caller, _, began_at = self.mark
+        total_seconds = caller.clock() - began_at + seconds
+        if total_seconds > self.announced_seconds + self.interval_seconds:
+            with self.lock:
+                self.announced_seconds = total_seconds
+                for watcher in self._watchers:
+                    watcher.call_announced(seconds)
+
+    def described(self, replica: Replica, method: str, index: int, seconds: float) -> Call:
+        """Return the description of the marked call, which has taken `seconds`."""
+        left = max(0.0, self.announced_seconds - seconds)
+        return Call(
+            replica, method, index, seconds, seconds if left else self.progress_seconds, left
+        )
+
     def ended(self, call: Call) -> None:
         """Report the end of a call to the watchers."""
         self.has_seen, self.progress_seconds = False, 0.0
@@ -176,7 +201,7 @@ class Watchdog:
         # More slow commands may follow in the same slice, and the node needs a turn between them.
         replica.end_slice()
         index = replica.applying_index if method == "apply" else replica.last_applied
-        call, is_waiting = Call(replica, method, index, seconds, self.progress_seconds), False
+        call, is_waiting = self.described(replica, method, index, seconds), False
         for watcher in self._watchers:
             try:
                 is_waiting |= watcher.call_lasts(call)
@@ -222,9 +247,8 @@ class MachineCalls:
             seconds = self.clock() - began_at
             if watchdog.has_seen or seconds >= watchdog.interval_seconds:
                 index = self.replica.last_applied
-                watchdog.ended(
-                    Call(self.replica, method, index, seconds, watchdog.progress_seconds)
-                )
+                watchdog.ended(watchdog.described(self.replica, method, index, seconds))
+            watchdog.announced_seconds = 0.0
 
     def poll(self, method: str, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
         """Call `function` under the watchdog, and leave the watchdog's timer off if it was off.

@@ -23,7 +23,7 @@ from raft.errors import BadConfiguration, CommandError, NodeFailed
 from raft.interfaces import Context, Value
 from raft.internal_interfaces import NO_CALL, IClassMachine, MigrationFailed, NewerState
 from raft.machines.slices import unpacked
-from raft.objects import changes, migrations
+from raft.objects import changes
 from raft.objects.base import BAD_ARGUMENT
 from raft.objects.changes import ChangeLog
 from raft.objects.frozen import class_checks, format_1, migration_checks
@@ -37,6 +37,7 @@ from raft.objects.frozen.state import END, FORMAT, NO_ROW, Content, State
 from raft.objects.frozen.validators import describe_validators
 from raft.objects.frozen.values import DECIMALS, BadValue, Converter, Use
 from raft.objects.methods import Refusal, role_hook
+from raft.runtime.collector import without_full_collections
 
 _log = Logger()
 
@@ -349,7 +350,7 @@ class ObjectMachine:
             with decimal.localcontext(DECIMALS):
                 work = partial(self._attributes.guarding, function, self._instance)
                 migrate = partial(self._state.migrate, during, work)
-                return migrations.without_full_collections(migrate)
+                return without_full_collections(migrate)
         except BaseException as error:
             self._activate_schema(before)
             is_local = isinstance(error, MemoryError | RecursionError | OSError | NodeFailed)

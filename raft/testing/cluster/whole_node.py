@@ -134,7 +134,7 @@ class WholeNode:
         """Return the main loop, with nothing in place of the components that this node lacks."""
         context, staleness = self.context, Staleness()
         log = NodeLog.recovered(context, found, lambda: EPOCH + self.clock())
-        pending = PendingRequests(context, first_schema=lambda: b"")
+        pending = PendingRequests(context, bytes, log.encoding.now_us, log.encoding.date)
         policy = SnapshotPolicy(context.settings.bounds, found.snapshot_bytes)
         snapshots = Snapshots(context, log, pending, policy, agreement)
         migration = MigrationOutcome(self.replica, agreement)

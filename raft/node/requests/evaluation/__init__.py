@@ -1,0 +1,1 @@
+"""Runs the commands of a `Durable` class on the leader, and proposes their outcomes."""

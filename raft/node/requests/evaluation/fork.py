@@ -1,0 +1,244 @@
+"""The leader's copy of the state, on which it runs commands and builds the entries for them."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
+from random import Random
+from typing import Any, Final
+from uuid import UUID
+
+from attrs import Factory, define
+
+from raft.codec import DECODE_ERRORS, WIDE_BYTES
+from raft.errors import ResultDropped
+from raft.formats.records import SESSION_HEADER_BYTES
+from raft.internal_interfaces import CommandRunner, Write
+from raft.node.requests.answers import NO_FACTS, Outcome
+from raft.node.requests.evaluation.notices import Notices
+from raft.node.requests.evaluation.requests import Proposal, Request, Span
+from raft.replica import Replica, chain
+
+ENTRY_BYTES: Final = 1 << 20
+"""An entry ends at this size, and the writes of a command with twice as much go into parts."""
+RESULT_BYTES: Final = 8 << 20
+"""The largest result that is logged for a retry, whatever the limit of the sessions is."""
+FORK_ROWS: Final = 100_000
+FORK_BYTES: Final = 64 << 20
+"""The fork has its own copy of each changed row, so it is made anew after so many rows or bytes."""
+WRITE_BYTES: Final = 24
+"""An estimate of the size of a write, without its key and row."""
+
+_unpack_session: Final = struct.Struct("<16xQQ").unpack_from
+
+
+@define(eq=False)
+class LeaderContext:
+    """The `Context` of a command on the leader; see `RunContext`.
+
+    Attributes:
+        entry: a lower bound of the index of the command's entry, above that of all earlier entries.
+        has_given_index: whether a command has read `index`. The entry then ends with that command.
+    """
+
+    term: int
+    random: Random
+    wall_clock: Callable[[], float]
+    time: float = 0.0
+    entry: int = 0
+    has_given_index: bool = False
+
+    @property
+    def index(self) -> int:
+        """A number that no other command gets, and that is higher for each later one."""
+        self.has_given_index = True
+        return self.entry
+
+    @property
+    def date(self) -> datetime:
+        """The leader's wall clock."""
+        return datetime.fromtimestamp(self.wall_clock(), UTC)
+
+    def uuid(self) -> UUID:
+        """Return the next UUID from `random`."""
+        return UUID(int=self.random.getrandbits(128), version=4)
+
+
+def words_of(replica: Replica, payload: bytes, has_session: bool) -> Any:
+    """Return the command in a payload, or None if it cannot be decoded."""
+    command, codec = payload[SESSION_HEADER_BYTES:] if has_session else payload, replica.codec
+    try:
+        return (codec.decode_trusted if len(command) <= WIDE_BYTES else codec.decode_long)(command)
+    except (*DECODE_ERRORS, RecursionError):
+        return None
+
+
+@define(eq=False)
+class Fork:
+    """A copy of the applied state, with the effects of the entries that were built on it.
+
+    Attributes:
+        number: that of the last entry that this process has built.
+        built: the entries that are complete, for the caller to take.
+        last_entries: for each session, the number of the last entry with one of its commands.
+    """
+
+    replica: Replica
+    runner: CommandRunner
+    notices: Notices
+    clock: Callable[[], float]
+    state: object
+    context: LeaderContext
+    basis: chain.Link
+    number: int
+    built: list[Proposal] = Factory(list)
+    last_entries: dict[bytes, int] = Factory(dict)
+    _ends: dict[bytes, int] = Factory(dict)
+    """For each session, one more than the highest sequence number that has run on this fork."""
+    _rows: int = 0
+    _bytes: int = 0
+    # The entry that is being built. A row that several of its commands write is logged once.
+    _spans: list[Span] = Factory(list)
+    _writes: dict[tuple[str, bytes], bytes | None] = Factory(dict)
+    _size_bytes: int = 0
+
+    @property
+    def is_large(self) -> bool:
+        """Whether a new fork would free much memory."""
+        return self._rows > FORK_ROWS or self._bytes > FORK_BYTES
+
+    def is_new(self, request: Request, position: int) -> bool:
+        """Return whether a command has not run, and no later one of its session has."""
+        if not request.session:
+            return True
+        sequence, low_mark = _unpack_session(request.payloads[position])
+        session = self.replica.sessions.get(request.session)
+        if session is None or sequence < self._ends.get(request.session, 0):
+            return False
+        return chain.is_new(session, sequence, low_mark)
+
+    def run(self, request: Request, deadline: float) -> bool:
+        """Run the next commands of a request, and return whether there was one for the leader.
+
+        It stops at a command for all nodes, at the end of an entry, and at `deadline`.
+        """
+        first, session = request.sent, request.session
+        if not self.is_new(request, first):
+            return False
+        outcomes, guard = self._run_commands(request, deadline)
+        if not outcomes:
+            return False
+        request.sent, self.last_entries[session] = first + len(outcomes), self.number + 1
+        request.flights += 1
+        if session:
+            self._ends[session] = _unpack_session(request.payloads[first])[0] + len(outcomes)
+        self._spans.append((request, first, outcomes))
+        if guard or self.context.has_given_index or self._size_bytes >= ENTRY_BYTES:
+            self.close(guard)
+        return True
+
+    def _run_commands(self, request: Request, deadline: float) -> tuple[list[Outcome], bytes]:
+        runner, notices, clock, context = self.runner, self.notices, self.clock, self.context
+        payloads, has_session, entry_writes = request.payloads, bool(request.session), self._writes
+        outcomes: list[Outcome] = []
+        following, guard, now = -1, b"", clock()
+        for position in range(request.sent, len(payloads)):
+            if has_session:
+                sequence = _unpack_session(payloads[position])[0]
+                if outcomes and sequence != following:
+                    break
+                following = sequence + 1
+            words = words_of(self.replica, payloads[position], has_session)
+            if runner.is_for_all(words):
+                break
+            name, began = runner.name_of(words), now
+            has_notice = name not in notices.quick
+            if (has_session and not outcomes and notices.may_retry(request.session)) or has_notice:
+                notices.give(name)
+            outcome, writes, guard = runner.run(words)
+            outcomes.append(outcome)
+            size_bytes = self._size_bytes + len(outcome[1])
+            for table, key, row in writes:
+                entry_writes[table, key] = row
+                size_bytes += len(key) + len(row or b"") + WRITE_BYTES
+            self._size_bytes, now = size_bytes, clock()
+            if has_notice or now - began > notices.slow_seconds:
+                notices.record(name, began, now)
+            if guard or context.has_given_index or size_bytes >= ENTRY_BYTES or now >= deadline:
+                break
+        return outcomes, guard
+
+    def close(self, guard: bytes = b"") -> None:
+        """Complete the entry that is being built, if any, behind parts if its writes are large."""
+        if not self._spans:
+            return
+        writes, count = [(table, key, row) for (table, key), row in self._writes.items()], 0
+        if self._size_bytes > 2 * ENTRY_BYTES:
+            *parts, writes = _in_parts(writes)
+            count = self._stage(parts)
+        entry = chain.Entry(0, self.basis, writes, guard=guard, parts=count)
+        places = {id(row): at for at, (_, _, row) in enumerate(writes)}
+        most_bytes = min(self.replica.sessions.limits.results_bytes, RESULT_BYTES)
+        for request, first, outcomes in self._spans:
+            if request.session:
+                sequence, low_mark = _unpack_session(request.payloads[first])
+                results = [_logged(each, places, most_bytes) for each in outcomes]
+                entry.calls.append(chain.Calls(request.session, sequence, low_mark, results))
+            entry.failures += sum(1 for code, _ in outcomes if code)
+            self.last_entries[request.session] = self.number + 1
+        self._add(entry).spans = self._spans
+        self._spans, self._writes, self._size_bytes = [], {}, 0
+        self.context.has_given_index = False
+
+    def record_types(self) -> None:
+        """Build an entry that records this code's types, unless they are recorded."""
+        if writes := self.runner.record_types():
+            *parts, writes = _in_parts(writes)
+            self._add(chain.Entry(0, self.basis, writes, parts=self._stage(parts)))
+
+    def migrate(self, schema: bytes) -> None:
+        """Run the migrations to `schema`, and build the parts that hold their writes.
+
+        Raises:
+            MigrationFailed: nothing was built, and this fork must be dropped.
+        """
+        name, began = "$migration", self.clock()
+        self.notices.give(name)
+        *parts, last = _in_parts(self.runner.migrate())
+        self.notices.record(name, began, self.clock())
+        count = self._stage(parts)
+        self._add(chain.Entry(0, self.basis, last, parts=count, is_part=True, schema=schema))
+
+    def _stage(self, parts: list[list[Write]]) -> int:
+        for count, writes in enumerate(parts):
+            self._add(chain.Entry(0, self.basis, writes, parts=count, is_part=True))
+        return len(parts)
+
+    def _add(self, entry: chain.Entry) -> Proposal:
+        self.number += 1
+        entry.number, entry.basis = self.number, self.basis
+        self.basis = self.context.term, self.number
+        self.built.append(proposal := Proposal(self.number, chain.encode(entry)))
+        self.context.entry += 1
+        self._rows += len(entry.writes) + len(entry.calls)
+        self._bytes += len(proposal.payload)
+        return proposal
+
+
+def _logged(outcome: Outcome, places: dict[int, int], most_bytes: int) -> bytes | int | Outcome:
+    """Return an outcome as an entry holds it. `places` has the position of each row by its id."""
+    code, content = outcome
+    if len(content) > most_bytes:
+        return code or ResultDropped.code, NO_FACTS
+    return outcome if code else places.get(id(content), content)
+
+
+def _in_parts(writes: list[Write]) -> Iterator[list[Write]]:
+    begin = size_bytes = 0
+    for at, (_, key, row) in enumerate(writes):
+        if size_bytes >= ENTRY_BYTES:
+            yield writes[begin:at]
+            begin, size_bytes = at, 0
+        size_bytes += len(key) + len(row or b"") + WRITE_BYTES
+    yield writes[begin:]

@@ -1,0 +1,412 @@
+"""The queue in front of the log of a `Durable` class, from which the leader runs commands.
+
+The state's safety does not depend on this module; see `raft.replica.chain`. The answers and their
+order do.
+
+This module enforces these rules:
+
+C7  A caller gets the outcome of a run only when the entry with that outcome has taken effect. No
+    query, observer or snapshot sees the leader's fork.
+C8  A command that every node runs, such as one of coordination or a duplicate, is appended only
+    when the earlier commands of its session have taken effect. So none overtakes a stale one.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, deque
+from collections.abc import Callable
+from functools import partial
+from random import Random
+from typing import Final
+
+from attrs import Factory, define, field
+from twisted.logger import Logger
+
+from raft.core import outputs as out
+from raft.core.roles import Leader
+from raft.errors import NodeStopped, NotAppended, RaftError, StateMachineFailed, StorageFull
+from raft.formats.records import Kind, decode_schema
+from raft.internal_interfaces import MigrationFailed
+from raft.node.context import NodeContext
+from raft.node.requests.answers import Outcome
+from raft.node.requests.batches import Batch
+from raft.node.requests.evaluation.fork import Fork, LeaderContext, words_of
+from raft.node.requests.evaluation.notices import Notices
+from raft.node.requests.evaluation.requests import NO_SESSION, Request, Span
+from raft.node.requests.refusals import refusal
+from raft.node.requests.session_order import SessionOrder
+from raft.node.requests.writes import Writes
+from raft.replica.chain import IN_EFFECT, STALE, Chain
+from raft.replica.error_facts import class_name
+from raft.replica.schemas import fingerprint
+from raft.runtime.collector import without_full_collections
+from raft.transport.overload import Admission
+
+_log = Logger()
+
+SLICE_SECONDS: Final = 0.02
+"""How long the leader runs commands in one turn. A command that has begun is completed."""
+UNCOMMITTED_BYTES: Final = 8 << 20
+"""No further entries are proposed while this much is uncommitted."""
+TURN_BYTES: Final = 2 << 20
+
+_COMMANDS: Final = (Kind.COMMAND, Kind.SESSION_COMMAND)
+_QUEUED: Final = frozenset({*_COMMANDS, Kind.SCHEMA, Kind.RESTORE})
+"""The other kinds of entries neither read nor change the class's state, and pass the queue."""
+
+
+@define(eq=False)
+class Evaluation:
+    """Turns batches of commands into entries of outcomes, for a slice of time in each turn.
+
+    Attributes:
+        now_us: returns the cluster time.
+        date: returns the wall clock.
+        waiting_bytes: the size of the batches in the queue.
+        admission: knows the rate at which the queue drains, while batches wait long.
+        stale_count: the number of entries that had no effect, so that their commands ran again.
+    """
+
+    context: NodeContext
+    chain: Chain
+    writes: Writes
+    order: SessionOrder
+    now_us: Callable[[], int]
+    date: Callable[[], float]
+    waiting_bytes: int = 0
+    admission: Admission = Factory(Admission)
+    stale_count: int = 0
+    _waiting: deque[Request] = Factory(deque)
+    _started: dict[Request, None] = Factory(dict)
+    """The unanswered requests of which a command has been sent, in the order of the queue."""
+    _requests_of: Counter[bytes] = Factory(Counter)
+    _passing: list[Batch] = Factory(list)
+    _ready: deque[Batch] = Factory(deque)
+    """What is to be proposed, in order. Nothing more is run until it is empty."""
+    _flights: int = 0
+    _number: int = 0
+    _answered_number: int = 0
+    _awaited_number: int = 0
+    """The entry that must be answered before the head of the queue can go on."""
+    _barrier: Batch | None = None
+    """The last switch or restore, until it is applied."""
+    _fork: Fork | None = None
+    _must_drain: bool = False
+    """Whether all entries in flight must be answered before anything is run, on a new fork."""
+    _must_record: bool = False
+    _term: int = 0
+    _notices: Notices = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        """Derive the duration of a slow command from the election timeout."""
+        seconds = self.context.settings.options.election_timeout_seconds / 2
+        self._notices = Notices(self.context, seconds)
+
+    # The queue.
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no caller waits for a command that has not been proposed yet."""
+        return not (self._waiting or self._ready or self._passing)
+
+    @property
+    def is_due(self) -> bool:
+        """Whether a turn would run or propose something now."""
+        if self._passing or self._ready:
+            return bool(self._passing) or self._room_bytes() > 0
+        has_work = self._waiting or self._must_record or self._term != self._led_term()
+        return bool(has_work) and self._may_run()
+
+    def _led_term(self) -> int:
+        server = self.context.server
+        return server.current_term if type(server.state) is Leader else self._term
+
+    def _obstacle(self) -> RaftError | None:
+        """Return why this node cannot append commands, or None."""
+        context, leader = self.context, self.context.server.state
+        if type(leader) is not Leader:
+            return refusal(context.server, out.Refusal.NOT_LEADER)
+        if leader.transfer or leader.is_leaving:
+            return refusal(context.server, out.Refusal.TRANSFER_IN_PROGRESS)
+        if context.storage.full:
+            return StorageFull(f"the disk of the leader, {context.id}, is full")
+        return None
+
+    def _room_bytes(self) -> int:
+        server = self.context.server
+        most = min(UNCOMMITTED_BYTES, server.options.max_uncommitted_bytes)
+        if server.commit_index >= server.log.last_index:
+            return most
+        room = most - server.log.size_bytes(server.commit_index + 1, server.log.last_index + 1)
+        return room if not self._ready or room >= self._ready[0].size_bytes else 0
+
+    def _may_run(self) -> bool:
+        """Return whether the applied state and the fork are what the next entry will meet."""
+        replica, barrier = self.context.replica, self._barrier
+        if replica.last_applied_term != self.context.server.current_term or replica.is_restoring:
+            return False
+        if barrier is not None and (not barrier.answered or replica.last_applied < barrier.end - 1):
+            return False
+        if self._flights and (self._must_drain or self._answered_number < self._awaited_number):
+            return False
+        return self._obstacle() is None and self._room_bytes() > 0
+
+    def take(self, batches: list[Batch]) -> None:
+        """Queue batches that the leader has accepted, or pass on those that need not wait."""
+        if (error := self._obstacle()) is not None:
+            self.give_up(error)
+            self._passing += batches
+            return
+        has_backlog, now = bool(self._waiting), self.context.clock()
+        for batch in batches:
+            session = batch.sequence_range.session if batch.sequence_range else NO_SESSION
+            is_free = batch.kind not in _QUEUED or batch.frees_log or batch.is_tick
+            if is_free or (has_backlog and self._may_overtake(batch, session)):
+                self._passing.append(batch)
+                continue
+            size_bytes = batch.size_bytes
+            self.waiting_bytes += size_bytes
+            self._requests_of[session] += 1
+            request = Request(batch, batch.payloads, session, size_bytes, self.waiting_bytes, now)
+            self._waiting.append(request)
+
+    def _may_overtake(self, batch: Batch, session: bytes) -> bool:
+        """Return whether a batch is one command of coordination, with none of its session ahead."""
+        if not session or session in self._requests_of or len(batch.payloads) > 1:
+            return False
+        words = words_of(self.context.replica, batch.payloads[0], True)
+        return self.chain.machine.logs_outcomes and self.chain.machine.commands.is_for_all(words)
+
+    def proposals(self) -> list[Batch]:
+        """Return the batches to propose in this turn."""
+        if self._ready and (error := self._obstacle()) is not None:
+            self.give_up(error)
+        found, self._passing, ready = self._passing, [], self._ready
+        if ready and (room_bytes := min(self._room_bytes(), TURN_BYTES)) > 0:
+            while True:
+                room_bytes -= ready[0].size_bytes
+                found.append(ready.popleft())
+                if not ready or ready[0].size_bytes > room_bytes:
+                    break
+        return self.order.in_order([batch for batch in found if not batch.answered])
+
+    def give_up(self, error: RaftError) -> None:
+        """Drop the fork, and refuse all commands that have not been proposed."""
+        self._fork, self._barrier, self._must_drain = None, None, True
+        self.admission.forget()
+        if self._waiting or self._started or self._ready:
+            self.order.forget(error)
+        while self._ready:
+            self.writes.answers.put(self._ready.popleft(), error)
+        waiting, self._waiting, self.waiting_bytes = self._waiting, deque(), 0
+        for request in dict.fromkeys([*self._started, *waiting]):
+            request.refusal = request.refusal or error
+            if request.is_finished:
+                self._finish(request)
+
+    def stop(self) -> None:
+        """Refuse everything that has not been proposed, because the node is stopping."""
+        self.give_up(NodeStopped())
+        for batch in self.proposals():
+            self.writes.answers.put(batch, NodeStopped())
+
+    def _pop(self) -> Request:
+        self.waiting_bytes -= (request := self._waiting.popleft()).size_bytes
+        return request
+
+    def _forget(self, request: Request) -> None:
+        self._started.pop(request, None)
+        if self._requests_of[request.session] > 1:
+            self._requests_of[request.session] -= 1
+        else:
+            del self._requests_of[request.session]
+
+    def _finish(self, request: Request) -> None:
+        self._forget(request)
+        self.writes.answers.put(request.batch, request.answer())
+
+    # Running.
+
+    def work(self) -> None:
+        """Run the commands at the head of the queue, if that is possible now."""
+        if self._ready or not self.is_due or not self._may_run():
+            return
+        if self._term != self.context.server.current_term:
+            self._term, self._must_record = self.context.server.current_term, True
+            self._notices.began_term()
+        if self._must_drain or self._barrier is not None:
+            self._fork, self._barrier, self._must_drain = None, None, False
+        if not self.chain.machine.logs_outcomes:
+            self._pass_on()
+            return
+        try:
+            self.context.calls.run("evaluate", without_full_collections, self._run_slice)
+        except Exception:
+            raise
+        except BaseException as error:
+            # A reactor would only log it, and the fork holds a command of which no entry knows.
+            raise StateMachineFailed(
+                f"{class_name(error)} in a command; restart the node"
+            ) from error
+
+    def _pass_on(self) -> None:
+        """Propose batches as they are, before the first schema or under a former base class."""
+        self._must_record = False
+        while self._waiting and self._barrier is None:
+            self._forget(request := self._pop())
+            if request.batch.kind not in _COMMANDS:
+                self._propose_barrier(request.batch)
+            elif self.chain.machine.active_schema:
+                self._ready.append(request.batch)
+            else:
+                self.writes.answers.put(request.batch, NotAppended("the cluster has no schema yet"))
+
+    def _propose_barrier(self, batch: Batch) -> None:
+        self._ready.append(batch)
+        self._barrier, self._must_drain, self._must_record = batch, True, True
+
+    def _new_fork(self) -> Fork:
+        context, machine = self.context, self.chain.machine
+        seed = b"%s %d" % (context.replica.seed, context.server.log.last_index)
+        run = LeaderContext(self._term, Random(seed), self.date)
+        parts = context.replica, machine.commands, self._notices, context.clock
+        return Fork(*parts, machine.fork(), run, self.chain.basis, self._number)
+
+    def _run_slice(self) -> None:
+        context, is_new = self.context, self._fork is None
+        fork = self._fork = self._fork or self._new_fork()
+        fork.context.entry = context.server.log.last_index + 1
+        fork.context.time = max(self.now_us(), context.replica.last_time_us) / 1_000_000
+        fork.runner.begin(fork.state, fork.context)
+        try:
+            if is_new:
+                fork.record_types()
+            self._must_record, deadline = False, context.clock() + SLICE_SECONDS
+            while self._waiting and self._advance(fork, self._waiting[0], deadline):
+                if context.clock() >= deadline:
+                    break
+            self._collect(fork)
+        finally:
+            fork.runner.end()
+        self._must_drain |= fork.is_large
+
+    def _advance(self, fork: Fork, request: Request, deadline: float) -> bool:
+        """Handle the next commands of the first request; return whether more may follow now."""
+        batch = request.batch
+        if not request.outcomes:
+            if batch.answered or not self.order.in_order([batch]):
+                self._forget(self._pop())
+                return True
+            if batch.kind not in _COMMANDS:
+                self._switch_or_restore(fork, batch)
+                return False
+            self._start(request)
+        if not (fork.run(request, deadline) or self._send_to_all(fork, request)):
+            return False
+        if request.sent == len(request.payloads):
+            self._pop()
+        return True
+
+    def _start(self, request: Request) -> None:
+        self.admission.learn(request.ahead_bytes, request.arrived_at, self.context.clock())
+        request.outcomes, self._started[request] = [None] * len(request.payloads), None
+        # From now on, a timeout says that its commands may be in the log.
+        batch, index = request.batch, self.context.server.log.last_index
+        batch.payloads, batch.start, batch.end, batch.shares_entries = [], index, index + 1, True
+
+    def _send_to_all(self, fork: Fork, request: Request) -> bool:
+        """Propose the next commands that every node runs, unless they must wait [RULES C8]."""
+        self._awaited_number = self._number_to_await(fork, request.session)
+        if self._awaited_number > self._answered_number:
+            return False
+        replica, payloads, first = self.context.replica, request.payloads, request.sent
+        end, has_session = first + 1, bool(request.session)
+        while end < len(payloads) and (
+            not fork.is_new(request, end)
+            or fork.runner.is_for_all(words_of(replica, payloads[end], has_session))
+        ):
+            end += 1
+        request.sent, request.flights = end, request.flights + 1
+        self._propose(
+            payloads[first:end], request.batch.kind, 0, [(request, first, [STALE] * (end - first))]
+        )
+        return True
+
+    def _number_to_await(self, fork: Fork, session: bytes) -> int:
+        return fork.last_entries.get(session, 0)
+
+    def _switch_or_restore(self, fork: Fork, batch: Batch) -> None:
+        """Propose a switch or a restore. A migration runs first, on the applied state."""
+        machine = self.chain.machine
+        self._collect(fork)
+        replaced, schema = (
+            decode_schema(batch.payloads[0]) if batch.kind == Kind.SCHEMA else ("", b"")
+        )
+        if replaced != fingerprint(machine.active_schema):
+            self._forget(self._pop())
+            self._propose_barrier(batch)
+            return
+        self._must_drain = True
+        if self._flights:
+            return
+        self._forget(self._pop())
+        try:
+            fork.migrate(schema)
+        except MigrationFailed as error:
+            machine.migration_error = f"the migration failed, and changed nothing: {error}"
+            _log.error("The switch did not happen: {error}", error=machine.migration_error)
+            self.writes.answers.put(batch, NotAppended(machine.migration_error))
+            return
+        self._collect(fork)
+        # The migration may have outlasted the deadline of the request for it.
+        answer = partial(self.writes.answers.put, batch)
+        self._propose_barrier(Batch(batch.payloads, math.inf, answer, Kind.SCHEMA, taken=True))
+
+    # Entries in flight.
+
+    def _collect(self, fork: Fork) -> None:
+        fork.close()
+        for each in fork.built:
+            self._propose([each.payload], Kind.OUTCOME, each.number, each.spans)
+        fork.built, self._number = [], fork.number
+
+    def _propose(self, payloads: list[bytes], kind: int, number: int, spans: list[Span]) -> None:
+        def answer(result: list[Outcome] | RaftError) -> None:
+            self._answered(batch.end, number, spans, result)
+
+        self._ready.append(batch := Batch(payloads, math.inf, answer, kind, taken=True))
+        self._flights += 1
+
+    def _answered(
+        self, end: int, number: int, spans: list[Span], result: list[Outcome] | RaftError
+    ) -> None:
+        """Record the fate of a proposal, and answer the requests that it completes [RULES C7]."""
+        self._flights -= 1
+        self._answered_number = max(self._answered_number, number)
+        is_stale = bool(number) and not isinstance(result, RaftError) and result[0] is not IN_EFFECT
+        if is_stale:
+            self.stale_count, self._must_drain = self.stale_count + 1, True
+        for request, first, outcomes in spans:
+            request.flights -= 1
+            if is_stale:
+                request.sent = min(request.sent, first)
+            elif isinstance(result, RaftError):
+                request.outcomes[first : first + len(outcomes)] = [result] * len(outcomes)
+                request.has_errors = True
+            else:
+                request.outcomes[first : first + len(outcomes)] = outcomes if number else result
+                request.batch.start, request.batch.end = end - 1, end
+            if request.is_finished:
+                self._finish(request)
+        if self._must_drain and not self._flights:
+            self._requeue()
+        if not self._waiting:
+            self.admission.forget()
+
+    def _requeue(self) -> None:
+        """Put the commands of stale entries in front of all others, in their order [RULES C1]."""
+        for request in reversed(self._started):
+            if not self._waiting or self._waiting[0] is not request:
+                self._waiting.appendleft(request)
+                self.waiting_bytes += request.size_bytes

@@ -1,0 +1,70 @@
+"""A caller's batch on its way through the evaluation, and the entries that hold its outcomes."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from attrs import Factory, define
+
+from raft.errors import NotApplied, RaftError
+from raft.node.requests.answers import Outcome
+from raft.node.requests.batches import Batch
+from raft.node.requests.outcome_collector import outcome_of
+
+NO_SESSION: Final = b""
+
+
+@define(eq=False)
+class Request:
+    """A batch that waits for the evaluation, or for the entries of its commands.
+
+    Attributes:
+        session: the id of its session, or `NO_SESSION`.
+        ahead_bytes: the size of the queue, with this batch, when it arrived.
+        sent: how many of its commands have been run, or put into an entry for all nodes.
+        flights: how many batches of entries with its commands are unanswered.
+        outcomes: what is known of each command, from the first run on.
+        refusal: the error for commands that get no outcome, once they will not be run again.
+    """
+
+    batch: Batch
+    payloads: list[bytes]
+    session: bytes
+    size_bytes: int
+    ahead_bytes: int
+    arrived_at: float
+    sent: int = 0
+    flights: int = 0
+    outcomes: list[Outcome | RaftError | None] = Factory(list)
+    has_errors: bool = False
+    refusal: RaftError | None = None
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether nothing more will become known."""
+        return not self.flights and (self.sent == len(self.payloads) or self.refusal is not None)
+
+    def answer(self) -> list[Outcome] | RaftError:
+        """Return the outcomes of a finished batch, or the error that all its commands share."""
+        if self.sent == len(self.payloads) and not self.has_errors:
+            return self.outcomes  # type: ignore[return-value]
+        found = [each or self.refusal for each in self.outcomes] or [self.refusal]
+        first = found[0]
+        if isinstance(first, RaftError) and (
+            all(each is first for each in found) or all(isinstance(it, NotApplied) for it in found)
+        ):
+            return first
+        return [outcome_of(it) if isinstance(it, RaftError) else it for it in found]  # type: ignore[misc]
+
+
+Span = tuple[Request, int, list[Outcome]]
+"""Consecutive commands of a request: the position of the first, and their outcomes."""
+
+
+@define(eq=False)
+class Proposal:
+    """The payload of an entry of outcomes, and the commands that it answers."""
+
+    number: int
+    payload: bytes
+    spans: list[Span] = Factory(list)

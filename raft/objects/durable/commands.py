@@ -1,0 +1,299 @@
+"""What the leader runs: the commands, timers and migrations of a class, on a copy of the state."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from raft.codec import DEPTH_LIMIT, nests_deeper
+from raft.errors import CommandError, CommandFailed
+from raft.interfaces import Context
+from raft.internal_interfaces import NO_CALL, MigrationFailed, Ran, RunContext, Write
+from raft.objects.coordination import checked_name, checked_seconds, is_for_coordination
+from raft.objects.durable import migrating
+from raft.objects.durable.jobs import Jobs
+from raft.objects.durable.plan import Operation
+from raft.objects.durable.served import Served
+from raft.objects.durable.shapes import Misfit
+from raft.objects.durable.store import Store
+from raft.objects.durable.timer_claims import CLAIM, TimerClaims
+from raft.objects.durable.unit import bad_value
+from raft.objects.durable.values import READING, Node, checked, pack, unpack
+from raft.objects.methods import Refusal
+from raft.objects.timer_batches import TimerBatches
+from raft.objects.timers import CANCEL, RESUME, TIMER, Timers
+from raft.replica.error_facts import class_name, encoded_error, reason_of
+from raft.replica.outcomes import NOTHING, OWN_FILES, Result, where
+
+GUARD_BYTES: Final = 8 << 20
+"""The limit for the jobs of one command, which are in one entry."""
+
+_ANY: Final = Node()
+
+
+class Version(NamedTuple):
+    """A schema: the format of the engine, and the `version` of the class."""
+
+    format: int
+    version: int
+
+
+class Commands:
+    """Runs the code of a class; see `CommandRunner`. The base class `Durable` calls it too.
+
+    Attributes:
+        active: the schema in force.
+        context: the context of the running command, or None.
+        log_exception: gets each exception that is neither a `Refusal` nor a `CommandError`.
+    """
+
+    is_coordinated = True
+
+    def __init__(self, served: Served, coordination: Jobs, active: Version) -> None:
+        self.active = active
+        self.context: Context | None = None
+        self.log_exception: Callable[[BaseException], None] = lambda _: None
+        self.timers = Timers(served.hidden)
+        self.claims = TimerClaims(self.timers, served.hidden)
+        self.batches = TimerBatches(self.timers)
+        self.clock: Callable[[], float] = float
+        self._served, self._unit, self._coordination = served, served.unit, coordination
+        used = [it for it in served.plan.operations.values() if it.name not in served.kind._retired]
+        self._calls = {name: it for it in used for name in (it.stored_name, it.name)}
+        self._conditions: list[Any] | None = None
+        self._operations: list[Any] = []
+        self._former: dict[str, Iterator[tuple[Any, Any]]] = {}
+        self._applied = served.unit.store
+        self._run: RunContext
+
+    # What the node calls.
+
+    def begin(self, fork: Store, context: RunContext) -> None:
+        """See `CommandRunner`."""
+        self._applied, self.context, self._run = self._unit.store, context, context
+        self._served.show(fork)
+
+    def end(self) -> None:
+        """See `CommandRunner`."""
+        self.context = self._unit.rows = None
+        self._served.show(self._applied)
+
+    def record_types(self) -> list[Write]:
+        """See `CommandRunner`."""
+        return self._served.evolution.record(self._unit.store)
+
+    def is_for_all(self, words: Any) -> bool:
+        """See `CommandRunner`."""
+        return is_for_coordination(words, self._calls)
+
+    def name_of(self, words: Any) -> str:
+        """See `CommandRunner`."""
+        if type(words) is not list or not words or type(verb := words[0]) is not str:
+            return TIMER
+        if verb in self._calls:
+            return verb
+        if verb != TIMER or not self.timers.due_command(name := words[-1], self._run.time):
+            return TIMER
+        return "" if self.claims.was_interrupted(name) else self.timers.command_name(name)
+
+    def run(self, words: Any) -> Ran:
+        """See `CommandRunner`."""
+        self._conditions, self._operations = None, []
+        try:
+            if type(words) is list and len(words) == 2 and type(words[1]) is dict:
+                return self._atomically(self.operation(words[0], True), words[1])
+            return self._run_other(words)
+        except BaseException as error:
+            return encoded_error(self._error_for(error)), [], b""
+
+    def _run_other(self, words: Any) -> Ran:
+        match words:
+            case [name]:
+                return self._atomically(self.operation(name, True), {})
+            case [name, dict(given), {"if": list(conditions), "then": list(operations)}]:
+                self._coordination.check(conditions)
+                self._conditions, self._operations = conditions, list(operations)
+                return self._atomically(self.operation(name, True), given)
+            case [verb, str(name)] if verb == TIMER:
+                return self._fire(name)
+            case [verb, str(name)] if verb == CANCEL:
+                return self._own(self.timers.cancel, name)
+            case [verb, str(name)] if verb == RESUME:
+                return self._own(self.timers.resume, name, self._run.time)
+            case [verb, list(names)] if verb == CLAIM:
+                return self._own(self.claims.claim, [*map(checked_name, names)], self._run)
+        raise CommandError("bad-command", NO_CALL)
+
+    def migrate(self) -> list[Write]:
+        """See `CommandRunner`."""
+        served, before = self._served, self.active
+        due = [each for at, each in served.plan.migrations.items() if at > before.version]
+        self.active = before._replace(version=served.kind._version)
+        self._conditions, self._operations = None, []
+        try:
+            writes, self._former = migrating.begin(served)
+            for function in due:
+                _, more, guard = self._own(function, served.instance)
+                if guard:
+                    text = "a migration cannot enqueue a job; let it start a timer that does"
+                    raise CommandError("bad-command", text)
+                writes += more
+            return writes + migrating.end(self._former)
+        except BaseException as error:
+            found = self._error_for(error)
+            reason = found if isinstance(found, CommandError) else class_name(error)
+            raise MigrationFailed(f"{reason}, in {where(error, OWN_FILES)}") from error
+        finally:
+            self.active, self._former = before, {}
+
+    # Units of work.
+
+    def operation(self, name: Any, is_command: bool) -> Operation:
+        """Return the command or query that a request names, or raise `CommandError`."""
+        found = self._calls.get(name) if type(name) is str else None
+        if found is None or found.is_command != is_command:
+            what = "command" if is_command else "query"
+            raise CommandError(f"unknown-{what}", f"this release has no {what} {str(name)[:100]}")
+        return found
+
+    def _own(self, function: Callable[..., object], *arguments: object) -> Ran:
+        """Run a function that is no command of the class in a unit of work."""
+        return self._atomically(None, partial(function, *arguments))
+
+    def _atomically(self, method: Operation | None, given: Any, timer: str = "") -> Ran:
+        """Run `method` with its plain arguments, or else the function `given`."""
+        unit = self._unit
+        unit.begin()
+        try:
+            if timer:
+                # This comes first, so that the command may start its own timer again.
+                self.timers.cancel(timer)
+            if method is None:
+                result = given()
+            else:
+                result = method.function(self._served.instance, **method.typed(given))
+            changed = unit.changes()
+            outcome = _encoded(method, result, changed)
+            guard = self._guard() if self._operations or self._conditions is not None else b""
+        except BaseException:
+            unit.roll_back()
+            raise
+        return outcome, unit.commit(changed), guard
+
+    def _guard(self) -> bytes:
+        """Return the conditions and jobs of a command, or raise if they would be refused now."""
+        if len(guard := pack([self._conditions, self._operations])) > GUARD_BYTES:
+            text = (
+                f"the jobs of one command have at most {GUARD_BYTES >> 20} MiB; put fewer at once"
+            )
+            raise CommandError("too-large", text)
+        if self._operations:
+            self._coordination.try_out(self._operations, self._run.entry, self._run.time)
+        return guard
+
+    def typed_error(self, error: BaseException) -> CommandError | None:
+        """Return the error that carries a refusal to the caller, or None for any other."""
+        if isinstance(error, Refusal):
+            try:
+                return self._served.plan.error_for(error)
+            except Exception as cause:
+                return bad_value(class_name(error), cause)
+        return error if isinstance(error, CommandError) else None
+
+    def _error_for(self, error: BaseException) -> CommandError | CommandFailed:
+        if isinstance(error, KeyboardInterrupt) and _signal_raises():
+            raise error
+        if (found := self.typed_error(error)) is not None:
+            return found
+        self.log_exception(error)
+        return CommandFailed(class_name(error))
+
+    def _fire(self, name: str) -> Ran:
+        timers, time, began = self.timers, self._run.time, self.clock()
+        if (command := timers.due_command(name, time)) is None or not self._coordination.is_ready:
+            return NOTHING, [], b""
+        is_retry = timers.is_failing(name)
+        try:
+            _, writes, guard = self._atomically(self.operation(command[0], True), command[1], name)
+        except BaseException as error:
+            self._operations, guard = [], b""
+            if isinstance(error, Refusal):
+                writes = self._own(timers.cancel, name)[1]
+            else:
+                if isinstance(found := self._error_for(error), CommandError):
+                    # No caller sees this error.
+                    self.log_exception(found)
+                reason = reason_of(found) if isinstance(found, CommandError) else class_name(error)
+                writes = self._own(timers.failed, name, reason, time)[1]
+        self.batches.record(command[0], is_retry, began, self.clock())
+        return NOTHING, writes, guard
+
+    # What a command calls.
+
+    def begin_nested(self) -> Callable[[], None]:
+        """Begin a command within another one; return a function that undoes it if it raises."""
+        count, undo_rows = len(self._operations), self._unit.savepoint()
+
+        def undo() -> None:
+            undo_rows()
+            del self._operations[count:]
+
+        return undo
+
+    def start_timer(
+        self, name: str, seconds: Any, call: Any, args: Any, named: Mapping[str, Any]
+    ) -> None:
+        """See `Durable.start_timer`."""
+        method = getattr(getattr(call, "func", None), "__self__", None)
+        operation = self._calls.get(getattr(method, "name", ""))
+        is_plain = getattr(call, "args", ()) == (self._served.instance,) and not call.keywords
+        if operation is None or not operation.is_command or not is_plain:
+            raise TypeError(
+                "start_timer() needs a command, such as self.expire, followed by its arguments; a "
+                "partial, a lambda or a method without @command cannot be stored"
+            )
+        is_past = type(seconds) in (int, float) and seconds < 0
+        due = self._run.time + (0 if is_past else checked_seconds("seconds", seconds))
+        command = [operation.stored_name, operation.plain(args, named)]
+        self.timers.start(checked_name(name), due, command)
+
+    def cancel_timer(self, name: str) -> bool:
+        """See `Durable.cancel_timer`."""
+        return self.timers.cancel(checked_name(name))
+
+    def enqueue(self, queue: str, value: object, delay: float, attempts: int) -> None:
+        """See `Durable.enqueue`."""
+        try:
+            checked(_ANY, value, job := unpack(content := pack(value)))
+            if nests_deeper(content, DEPTH_LIMIT - 1):
+                raise Misfit("it is nested too deeply")
+        except Exception as error:
+            raise bad_value("a job must be a plain value", error) from None
+        options = {"delay": checked_seconds("delay", delay), "attempts": attempts}
+        self._operations.append(["put", checked_name(queue), job, options])
+
+    def former(self, name: str) -> Iterator[tuple[Any, Any]]:
+        """See `Durable.former`."""
+        return migrating.former(self._former, name)
+
+
+def _encoded(method: Operation | None, result: Any, changed: list[Any]) -> Result:
+    """Return the outcome for `result`. One that is a changed row shares that row's bytes."""
+    node = method.result if method else _ANY
+    if type(result) is node.exact:
+        return NOTHING if result is None else ("", pack(result))
+    for field, _, value, content in changed:
+        if value is result and method and field.types[-1] == method.result_type:
+            return "", content
+    try:
+        checked(node, result, unpack(content := pack(node.dump(result, READING, None))))
+    except Exception as error:
+        raise bad_value("the result", error) from error
+    return "", content
+
+
+def _signal_raises() -> bool:
+    """Return whether Ctrl-C raises KeyboardInterrupt. It does not in a node's own process."""
+    return signal.getsignal(signal.SIGINT) is signal.default_int_handler

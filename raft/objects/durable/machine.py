@@ -1,0 +1,292 @@
+"""The state machine of a `Durable` class, as every node runs it.
+
+Applying, snapshots and restores handle bytes; only a query runs the application's code. The schema
+that the members must agree on is nothing but the class's version.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator
+from itertools import chain
+from typing import Any, Final
+
+import msgspec
+
+from raft.errors import BadConfiguration, CommandError
+from raft.interfaces import Context, Value
+from raft.internal_interfaces import NO_CALL, NewerState, Write
+from raft.machines.coordination import checks
+from raft.objects import changes
+from raft.objects.changes import Change, ChangeLog
+from raft.objects.coordination import BothViews
+from raft.objects.durable import keys
+from raft.objects.durable.commands import Commands, Version
+from raft.objects.durable.jobs import Jobs
+from raft.objects.durable.served import Served
+from raft.objects.durable.shapes import Misfit
+from raft.objects.durable.store import FIELDS, TYPES, Head, Opened, Store
+from raft.objects.durable.timer_claims import CLAIM, HiddenFields
+from raft.objects.durable.unit import Field, bad_value
+from raft.objects.durable.values import READING, pack, unpack
+from raft.objects.methods import role_hook
+from raft.objects.table import MISSING
+from raft.objects.timers import LIST
+
+FORMAT: Final = 3
+"""The format in a schema. Those of `Replicated` and `Coordinated` are 1 and 2."""
+
+
+def version_in(schema: bytes) -> Version:
+    """Return the format and the version in the schema of any replicated class."""
+    found = msgspec.json.decode(schema)
+    return Version(int(found.get("format", 1)), int(found.get("version", 1)))
+
+
+def schema_of(version: int) -> bytes:
+    """Return the schema of a `Durable` class of that version."""
+    return msgspec.json.encode(Version(FORMAT, version)._asdict())
+
+
+class _Changes(ChangeLog):
+    """Keeps the changed keys as bytes, and decodes them only for those who ask."""
+
+    def __init__(self, fields: list[Field]) -> None:
+        super().__init__()
+        self._fields = {(it.table, None if it.is_table else it.key): it for it in fields}
+
+    def since(self, revision: int, history: int) -> Change:
+        change, found = super().since(revision, history), []
+        if change.keys is None:
+            return change
+        try:
+            for table, key in change.keys:
+                if field := self._fields.get((table, key if table == FIELDS else None)):
+                    found.append((field.name, field.key_of(key) if field.is_table else None))
+        except Misfit:
+            return Change(change.revision, None, self.history)
+        return Change(change.revision, tuple(found), self.history)
+
+
+class DurableMachine:
+    """Keeps the state of one `Durable` object. `Takeover` declares its interfaces."""
+
+    machine_name, machine_version = "objects", FORMAT
+
+    def __init__(self, instance: Any) -> None:
+        """Take over `instance`; raise `BadConfiguration` if its class cannot be replicated."""
+        self.store, self.coordination = Store(), Jobs()
+        self.served = served = Served(instance, HiddenFields, self.store)
+        self.schema, self.active_schema = schema_of(served.kind._version), b""
+        self.commands = Commands(served, self.coordination, version_in(self.schema))
+        self.timers, self.changes = self.commands.timers, _Changes(served.fields)
+        self._role_of_call = role_hook(instance) or (lambda _: "writer")
+        self._last_time = 0.0
+        served.serve(self.commands)
+
+    @property
+    def progress(self) -> int:
+        """See `IProgressingStateMachine`."""
+        return self.served.unit.progress
+
+    # Entries.
+
+    def fork(self) -> Store:
+        """See `IOutcomeMachine`."""
+        return self.store.fork()
+
+    def put(self, parts: Iterable[list[Write]], guard: bytes, context: Context) -> None:
+        """See `IOutcomeMachine`."""
+        if guard:
+            conditions, operations = unpack(guard)
+            self.coordination.carry_out(conditions, operations, context)
+        self._last_time = context.time
+        for writes in parts:
+            self.store.put(writes)
+            self.served.unit.progress += 1
+            visible = []
+            for name, key, row in writes:
+                if not (key.startswith(b"_raft_") if name == FIELDS else name.startswith(_OWN)):
+                    visible.append((name, key))
+                elif name == "_raft_agenda" and row is not None:
+                    self.timers.planned(keys.decode(key))
+                elif name == TYPES:
+                    self.served.show(self.store)
+            if visible:
+                self.changes.add(context.index, visible)
+
+    def apply(self, command: Value, context: Context) -> Value:
+        """Run a command of coordination, the only kind that every node runs."""
+        self._last_time = context.time
+        # Whether a request is a call must not depend on this node's release.
+        match command:
+            case [verb, dict(), *_] if verb != "limits":
+                raise CommandError("out-of-order", "a later number of the session was applied")
+        return self.coordination.apply(command, context)
+
+    def role_of(self, command: Any) -> str:
+        """Return the role that a client with a certificate needs for `command`."""
+        if type(command) is list and command[:1] == [CLAIM]:
+            return "admin"
+        return self.coordination.role_in_class(command, self._role_of_call)
+
+    def only_queues(self, command: Any) -> bool:
+        """See `IQueueingStateMachine`."""
+        return self.commands.is_for_all(command) and self.coordination.only_queues(command)
+
+    def revived(self, context: Context) -> None:
+        """See `IRevivedStateMachine`."""
+        self.changes.reset(context.index, context.random.getrandbits(48))
+        self.coordination.revived(context)
+
+    # Time.
+
+    def wants_tick(self, time: float, date: float) -> bool:
+        """See `ITimedStateMachine`."""
+        return self.coordination.wants_tick(time, date)
+
+    def tick(self, date: float) -> Value:
+        """See `ITimedStateMachine`."""
+        return self.coordination.tick(date)
+
+    def use_clock(self, clock: Callable[[], float]) -> None:
+        """See `ITimerMachine`."""
+        self.commands.clock = clock
+
+    def timer_commands(self, time: float, most: int) -> tuple[list[Value], float | None]:
+        """See `ITimerMachine`."""
+        runner, is_ready = self.commands, self.coordination.is_ready
+        if (unfinished := runner.claims.unfinished(time)) is not None:
+            return unfinished
+        idle_seconds = time - self._last_time
+        found, due = runner.batches.commands(time, runner.clock, most, is_ready, idle_seconds)
+        return runner.claims.claiming(found), due
+
+    def timer_counts(self) -> tuple[int, int]:
+        """See `ITimerMachine`."""
+        return self.timers.counts
+
+    def backup_restored(self, seconds: float, context: Context) -> None:
+        """See `ITimerMachine`."""
+        offset = pack(self.served.hidden._raft_offset + seconds)
+        self.store[FIELDS].exchange(b"_raft_offset", offset)
+        self.coordination.continue_revisions()
+
+    def skipped(self, command: Value, context: Context) -> bool:
+        """See `ITimerMachine`. No timer is in an entry that every node runs."""
+        return False
+
+    # Versions.
+
+    def check_schema(self, schema: bytes) -> None:
+        """See `ISchemaStateMachine`."""
+        found, name, own = version_in(schema), self.served.plan.name, self.served.kind._version
+        if found.format > FORMAT:
+            raise NewerState(f"the stored data has format {found.format}: upgrade txraft")
+        if found.version > own:
+            raise NewerState(
+                f"{name} has version {own}, and the data was migrated to version {found.version}: "
+                "run that release, or restore a backup from before the migration"
+            )
+
+    def check_types(self, recorded: bytes | None, schema: bytes) -> None:
+        """See `IOutcomeMachine`."""
+        served = self.served
+        if (recorded := recorded or self.store[TYPES].get(b"")) is MISSING:
+            return
+        problems = served.evolution.compare(recorded)
+        served.show(self.store)
+        stored = version_in(schema or self.schema).version
+        if problems and all(each <= stored for each in served.plan.migrations):
+            raise BadConfiguration(
+                f"{served.plan.name} does not fit the stored data, which is unchanged. "
+                + ". ".join(problems)
+            )
+
+    def switch_to(self, schema: bytes, context: Context | None) -> None:
+        """See `IClassMachine`. The writes of a migration come with `put`."""
+        self.commands.active, self.active_schema = version_in(schema or self.schema), schema
+
+    # Queries.
+
+    def query(self, words: Any) -> Value:
+        """Answer a query of the class, about its changes or timers, or of coordination."""
+        if self.commands.is_for_all(words):
+            return self.coordination.query(words)
+        match words:
+            case [name, dict(given)]:
+                return self._answer(name, given)
+            case [name]:
+                return self._answer(name, {})
+            case [changes.QUERY, int(revision), int(history)]:
+                found = self.changes.since(revision, history).keys
+                listed = found and self.served.plan.plain_keys(found)
+                return [self.changes.revision, self.changes.history, listed]
+            case [verb, bool(only_failing), limit, *after] if verb == LIST and len(after) < 2:
+                last = checks.name(after[0]) if after else None
+                return checks.page(limit, self.timers.listed(last, only_failing))
+        raise CommandError("bad-command", NO_CALL)
+
+    def _answer(self, name: object, given: Any) -> Value:
+        method, unit = self.commands.operation(name, False), self.served.unit
+        unit.copies = {}
+        try:
+            result = method.function(self.served.instance, **method.typed(given))
+            try:
+                plain: Value = method.result.dump(result, READING, None)
+            except Misfit as error:
+                raise bad_value("the result", error) from None
+        except Exception as error:
+            if (found := self.commands.typed_error(error)) is None:
+                raise
+            raise found from None
+        finally:
+            unit.copies = None
+        return plain
+
+    def prepare(self, query: Value, may_work: bool) -> bool:
+        """See `IPreparingStateMachine`."""
+        return not self.commands.is_for_all(query) or self.coordination.prepare(query, may_work)
+
+    def awaits(self, query: Value) -> Collection[str]:
+        """See `IWaitingStateMachine`."""
+        match query:
+            case [changes.QUERY, int(revision), int(history)]:
+                is_known = history == self.changes.history and revision >= self.changes.revision
+                return ("",) if is_known else ()
+        return self.coordination.awaits(query) if self.commands.is_for_all(query) else ()
+
+    def changed(self) -> Collection[str] | None:
+        """See `IWaitingStateMachine`."""
+        has_news, self.changes.has_news = self.changes.has_news, False
+        other = self.coordination.changed()
+        return [*other, ""] if has_news and other is not None else other
+
+    # Snapshots.
+
+    def snapshot(self) -> Iterator[bytes]:
+        """See `IStateMachine`."""
+        head = Head(self.active_schema, self.changes.revision, self.changes.history)
+        return BothViews(self.store.snapshot(head), self.coordination.snapshot())
+
+    def loading(self, opened: Opened) -> Generator[None, None, tuple[Head, Store]]:
+        """Read the rows of a snapshot in steps, and change nothing."""
+        self.check_schema(opened.head.schema or self.schema)
+        yield from (store := Store()).loading(opened.slices)
+        return opened.head, store
+
+    def installing(self, head: Head, store: Store, rest: Iterator[bytes]) -> Iterator[None]:
+        """Replace the state. `rest` has the chunks of coordination, if there are any."""
+        former, self.store = self.store, store
+        self.served.serve(self.commands)
+        self.served.show(store)
+        self.switch_to(head.schema, None)
+        self.timers.restored()
+        self.changes.reset(head.revision, head.history)
+        first = next(rest, b"")
+        yield from self.coordination.restoring(chain([first], rest) if first else Jobs().snapshot())
+        for rows in former.values():
+            yield from rows.dropping()
+
+
+_OWN: Final = ("_raft_", "$")
+"""The beginnings of the names of txraft's own tables."""

@@ -1,0 +1,126 @@
+"""The replicated state of a `Durable` class: named tables from key bytes to row bytes.
+
+Format, as the manual shows it:
+
+The state is a set of tables, each of which maps encoded keys to encoded rows:
+
+    a table field   under its first name
+    $fields         one row for each field that is no table, under its first name
+    $types          one row, with an empty key: the types that the cluster has recorded
+    _raft_...       the timers
+
+A snapshot is a series of MessagePack arrays, followed by a snapshot of the coordination machine:
+
+    ["durable 1", [schema, revision, history]]
+    [table, [[key, ...], [row, ...]]]            for each run of rows, in order
+    ["$end"]
+
+The second element of each array is itself encoded, as bytes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from raft.internal_interfaces import TYPES as TYPES
+from raft.internal_interfaces import Write as Write
+from raft.machines.slices import SLICE_BYTES, one_by_one, packed, unpacked
+from raft.objects.table import LEAF_ROWS, MISSING, SortedRows
+
+MARK: Final = "durable 1"
+FIELDS: Final = "$fields"
+END: Final = "$end"
+SLICE_ROWS: Final = 512
+CHUNK_BYTES: Final = 1 << 20
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_rows: Final = msgspec.msgpack.Decoder(tuple[tuple[bytes, ...], tuple[bytes, ...]]).decode
+
+
+class Head(NamedTuple):
+    """The beginning of a snapshot; see `ChangeLog` for `revision` and `history`."""
+
+    schema: bytes
+    revision: int
+    history: int
+
+
+class Opened(NamedTuple):
+    """A snapshot of any replicated class, of which only the first array has been read.
+
+    Attributes:
+        first: that array.
+        slices: the further arrays.
+        rest: the bytes behind the arrays that were taken from `slices`.
+    """
+
+    first: list[Any]
+    head: Head
+    slices: Iterator[list[Any]]
+    rest: Iterator[bytes]
+
+    @classmethod
+    def of(cls, chunks: Iterator[bytes]) -> Opened:
+        """Read the first array; raise ValueError if the snapshot is of another state machine."""
+        slices = unpacked(rest := one_by_one(chunks))
+        match first := next(slices, None):
+            case [str(), bytes(head)]:
+                return cls(first, Head(*msgspec.msgpack.decode(head)[:3]), slices, rest)
+        raise ValueError("it is not a snapshot of a replicated class")
+
+    @property
+    def is_durable(self) -> bool:
+        """Whether it is of a `Durable` class."""
+        return bool(self.first[0] == MARK)
+
+
+class Store(dict[str, SortedRows]):
+    """The tables by their stored names. One that was never written is empty."""
+
+    def __missing__(self, name: str) -> SortedRows:
+        return self.setdefault(name, SortedRows())
+
+    def fork(self) -> Store:
+        """Return an independent copy, which shares all rows."""
+        return Store({name: rows.fork() for name, rows in self.items()})
+
+    def put(self, writes: Iterable[Write]) -> None:
+        """Store and delete rows."""
+        for name, key, row in writes:
+            self[name].exchange(key, MISSING if row is None else row)
+
+    def snapshot(self, head: Head) -> Iterator[bytes]:
+        """Return the chunks of the present state, which do not depend on where leaves end."""
+        tables = {name: rows.frozen() for name, rows in sorted(self.items())}
+        slices = chain(packed([MARK, _encode(head)]), _slices(tables))
+        return (it[at : at + CHUNK_BYTES] for it in slices for at in range(0, len(it), CHUNK_BYTES))
+
+    def loading(self, slices: Iterator[list[Any]]) -> Iterator[None]:
+        """Fill this empty store, a slice in each step; raise ValueError if they are cut off."""
+        for name, *content in slices:
+            if name == END:
+                return
+            keys, rows = _decode_rows(content[0])
+            for at in range(0, len(keys), LEAF_ROWS):
+                self[name].extend(keys[at : at + LEAF_ROWS], rows[at : at + LEAF_ROWS])
+            yield
+        raise ValueError("the snapshot is cut off")
+
+
+def _slices(tables: dict[str, tuple[list[Any], list[Any]]]) -> Iterator[bytes]:
+    for name, leaves in tables.items():
+        keys, rows, size_bytes = [], [], 0
+        for key, row in zip(*(chain.from_iterable(each[::-1]) for each in leaves), strict=True):
+            keys.append(key)
+            rows.append(row)
+            size_bytes += len(key) + len(row)
+            if len(keys) == SLICE_ROWS or size_bytes >= SLICE_BYTES:
+                yield from packed([name, _encode([keys, rows])])
+                keys, rows, size_bytes = [], [], 0
+        if keys:
+            yield from packed([name, _encode([keys, rows])])
+    yield from packed([END])

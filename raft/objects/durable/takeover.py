@@ -1,0 +1,231 @@
+"""What a node sees of a `Durable` object, which may take over the data of a former base class.
+
+If the snapshot or the log is of a `Replicated` or `Coordinated` class, the frozen engine runs the
+object until the switch. Each node then converts its own state. A backup is converted at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator
+from itertools import chain
+from typing import Any
+
+from zope.interface import implementer
+
+from raft import interfaces
+from raft.errors import BadConfiguration
+from raft.interfaces import Context
+from raft.internal_interfaces import IOutcomeMachine, NewerState
+from raft.machines.coordination import checks
+from raft.machines.slices import packed
+from raft.objects.durable.conversion import converting
+from raft.objects.durable.machine import FORMAT, DurableMachine, schema_of, version_in
+from raft.objects.durable.store import END, TYPES, Head, Opened, Store
+from raft.objects.frozen.coordinated import Coordinated
+from raft.objects.table import MISSING
+
+
+def _is_old(schema: bytes) -> bool:
+    return bool(schema) and version_in(schema).format < FORMAT
+
+
+@implementer(
+    IOutcomeMachine,
+    interfaces.IGradualStateMachine,
+    interfaces.IPreparingStateMachine,
+    interfaces.IProgressingStateMachine,
+    interfaces.IQueueingStateMachine,
+    interfaces.IRevivedStateMachine,
+    interfaces.ITimedStateMachine,
+    interfaces.IWaitingStateMachine,
+)
+class Takeover:
+    """Passes each call on to the engine in force, which is `new` unless there is an `old` one."""
+
+    machine_name, machine_version = DurableMachine.machine_name, FORMAT
+    compatible_schema = abilities = validators = b""
+
+    def __init__(self, instance: Any) -> None:
+        """Take over `instance`; raise `BadConfiguration` if its class cannot be replicated."""
+        self.new = DurableMachine(instance)
+        self.old: Any = None
+        self.engine: Any = self.new
+        self.schema, self.commands = self.new.schema, self.new.commands
+        self.fork, self.put = self.new.fork, self.new.put
+        self.format_switch_index, self.migration_error = 0, ""
+        self.record_effects: Callable[[int, bytes, bool], None] = lambda *_: None
+        self.record_exception: Callable[[int, BaseException], None] = lambda *_: None
+        self._has_old_log = False
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.engine, name)
+
+    @property
+    def logs_outcomes(self) -> bool:
+        """See `IOutcomeMachine`."""
+        return self.old is None and bool(self.new.active_schema)
+
+    @property
+    def progress(self) -> int:
+        """See `IProgressingStateMachine`."""
+        return self.new.progress + (0 if self.old is None else int(self.old.progress))
+
+    @property
+    def active_format(self) -> int:
+        """See `IClassMachine`."""
+        return FORMAT if self.old is None else int(self.old.active_format)
+
+    def use_clock(self, clock: Callable[[], float]) -> None:
+        """See `ITimerMachine`."""
+        self.new.use_clock(clock)
+        self.engine.use_clock(clock)
+
+    # Changing the engine.
+
+    def _begin_old(self) -> Any:
+        if self.old is None:
+            self.new.served.release()
+            try:
+                self.engine = self.old = Coordinated._adapted(self.new.served.instance)
+            except BadConfiguration as error:
+                raise NewerState(
+                    "this node has no snapshot from after the switch to Durable; until it has one, "
+                    f"run the release that changed only the base class ({error})"
+                ) from error
+            self.old.record_effects = lambda *facts: self.record_effects(*facts)
+            self.old.record_exception = lambda *facts: self.record_exception(*facts)
+            self.old.use_clock(self.commands.clock)
+            self.new.changes.pass_observers(self.old.changes)
+        return self.old
+
+    def _installing(self, head: Head, store: Store, rest: Iterator[bytes]) -> Iterator[None]:
+        if self.old is not None:
+            self.old.changes.pass_observers(self.new.changes)
+        self.engine, self.old, self.migration_error = self.new, None, ""
+        yield from self.new.installing(head, store, rest)
+
+    def _loading(self, opened: Opened) -> Generator[None, None, tuple[Head, Store]]:
+        """Read the rows of any class's snapshot. One without a schema has none that count."""
+        if opened.is_durable:
+            return (yield from self.new.loading(opened))
+        head, store = opened.head, Store()
+        if not head.schema:
+            next((each for each in opened.slices if each[0] == END), None)
+            return head, store
+        self.new.check_schema(head.schema)
+        for _ in converting(head.schema, opened.slices, store):
+            self.new.served.unit.progress += 1
+            yield
+        return head._replace(schema=schema_of(version_in(head.schema).version)), store
+
+    def _convert(self, context: Context | None) -> None:
+        """Replace the state of the old engine with the same state in the new one."""
+        had_coordination, chunks = self.old.is_coordinated, self.old.snapshot()
+        try:
+            for _ in self.restoring_backup(chunks):
+                pass
+        finally:
+            chunks.close()
+        if context is not None:
+            self.format_switch_index = context.index
+        if context is not None and not had_coordination:
+            # Fencing tokens then start from the date, above those of any earlier cluster.
+            self.new.coordination.revived(context)
+            date = min(context.date.timestamp(), checks.LAST_DATE)
+            self.new.coordination.apply(["tick", date], context)
+
+    # Snapshots and backups.
+
+    def restore(self, chunks: Iterator[bytes]) -> None:
+        """See `IStateMachine`."""
+        for _ in self.restoring(chunks):
+            pass
+
+    def restoring(self, chunks: Iterator[bytes]) -> Iterator[None]:
+        """See `IGradualStateMachine`."""
+        if (opened := Opened.of(chunks)).is_durable:
+            head, store = yield from self.new.loading(opened)
+            yield from self._installing(head, store, opened.rest)
+        else:
+            yield from self._begin_old().restoring(chain(packed(opened.first), opened.rest))
+
+    def restoring_backup(self, chunks: Iterator[bytes]) -> Iterator[None]:
+        """See `IOutcomeMachine`."""
+        head, store = yield from self._loading(opened := Opened.of(chunks))
+        head = head._replace(schema=head.schema or self.new.active_schema)
+        yield from self._installing(head, store, opened.rest)
+
+    def checking(self, chunks: Iterator[bytes]) -> Iterator[None]:
+        """See `IClassMachine`."""
+        if self.old is not None:
+            raise BadConfiguration("finish the upgrade to Durable before a restore")
+        head, store = yield from self._loading(Opened.of(chunks))
+        if (recorded := store[TYPES].get(b"")) is not MISSING:
+            self.new.check_types(recorded, head.schema)
+
+    def schema_in(self, chunks: Iterator[bytes]) -> bytes:
+        """See `IClassMachine`."""
+        return Opened.of(chunks).head.schema
+
+    def is_covered(self, schema: bytes) -> bool:
+        """See `IClassMachine`."""
+        return self.logs_outcomes and version_in(schema).version <= self.commands.active.version
+
+    # Schemas.
+
+    def check_schema(self, schema: bytes) -> None:
+        """See `ISchemaStateMachine`."""
+        self._has_old_log |= _is_old(schema)
+        (self.old if self.old is not None and _is_old(schema) else self.new).check_schema(schema)
+
+    def check_start(self, schema: bytes) -> None:
+        """See `IClassMachine`."""
+        if self._has_old_log:
+            self._has_old_log = False
+            self._begin_old()
+        if _is_old(schema):
+            self._begin_old().check_schema(schema)
+            found, served = version_in(schema), self.new.served
+            if found.format < 2 or found.version != served.kind._version:
+                raise BadConfiguration(
+                    f"{served.plan.name}: finish the earlier upgrade with the former base class, "
+                    "and then change only the base class"
+                )
+
+    def check_types(self, recorded: bytes | None, schema: bytes) -> None:
+        """See `IOutcomeMachine`."""
+        self.new.check_types(recorded, schema)
+
+    def switch_schema(self, schema: bytes) -> None:
+        """See `ISchemaStateMachine`."""
+        self.switch_to(schema, None)
+
+    def switch_to(self, schema: bytes, context: Context | None) -> None:
+        """See `IClassMachine`."""
+        if _is_old(schema):
+            self._begin_old().check_schema(schema)
+            self.old.switch_to(schema, context)
+            self.format_switch_index = self.old.format_switch_index or self.format_switch_index
+            self.old.format_switch_index = 0
+        elif self.old is None:
+            self.new.switch_to(schema, context)
+            self.migration_error = ""
+        else:
+            self._convert(context)
+
+    def switch_obstacle(self) -> str:
+        """See `IClassMachine`."""
+        return self.migration_error
+
+    def migrates_to(self, schema: bytes, before: bytes | None = None) -> bool:
+        """See `IClassMachine`. Only the leader runs the migration of a `Durable` class."""
+        return bool(self.old and _is_old(schema) and self.old.migrates_to(schema, before))
+
+    def ignores_schema(self, schema: bytes) -> bool:
+        """See `IClassMachine`."""
+        return bool(self.old and _is_old(schema) and self.old.ignores_schema(schema))
+
+    def assume_format_1(self) -> None:
+        """See `IClassMachine`."""
+        if self.old is not None:
+            self.old.assume_format_1()

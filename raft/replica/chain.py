@@ -1,0 +1,223 @@
+"""Entries that hold the outcomes of commands which only the leader has run, for a `Durable` class.
+
+The leader runs commands on a copy of the applied state, its *fork*, and does not wait for one entry
+to commit before it computes the next. So each entry names its *basis*: the entry whose state it was
+computed from. A leader that guesses wrongly then costs time, but never safety.
+
+This module enforces these rules:
+
+C1  An entry of outcomes takes effect only if its basis is the last such entry that took effect.
+    Otherwise it is stale: it changes nothing and uses no sequence number, and so all entries that
+    were computed from it are stale too. The leader runs their commands again, in order.
+C2  It takes effect only if each session that it names exists, and has applied neither these
+    sequence numbers nor higher ones.
+C3  It takes effect only if the locks and jobs that its last command depends on are still held, and
+    the jobs that this command puts are accepted. Every node checks that again.
+C4  Writes that are too large for one entry are staged in parts, which no query sees. They take
+    effect together with the last entry of their command, or never. Snapshots hold the basis and
+    the staged parts.
+C5  A restore and a switch of the schema change the basis, so all that was computed before is stale.
+C6  A switch to a new version takes effect only directly after the parts that hold its migration,
+    and together with them.
+
+Format, as the manual shows it:
+
+The payload of an outcome is a MessagePack array, from whose end default values are left out:
+
+    number    with the record's term, it identifies the entry; a leader never repeats one
+    basis     [term, number] of the entry that it follows, or [0, index] of a restore or a switch
+    writes    [[table, key, row or nil], ...]
+    calls     [[session, first sequence number, low mark, [result, ...]], ...]; a result is the
+              encoded value, [code, facts] of an error, or the position of a write with that row
+    failures  how many of its commands have failed
+    guard     [conditions or nil, operations] of the coordination machine, encoded, or empty
+    parts     how many staged parts belong to it
+    is_part   whether its writes are only staged
+    schema    in the last part of a migration: the schema that it leads to
+
+In a snapshot, the first slice of the section is [basis, schema of the staged parts], and each
+further one holds the writes of a staged part.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
+from typing import Final, NamedTuple
+
+import msgspec
+from attrs import Factory, define
+
+from raft.errors import CommandError
+from raft.formats.records import Kind, Record, SessionLimits
+from raft.interfaces import Context
+from raft.internal_interfaces import TYPES, IOutcomeMachine, Write
+from raft.replica.outcomes import Result
+from raft.replica.sessions import Session
+
+SECTION: Final = ("chain", 1)
+STALE: Final[Result] = ("STALE", b"")
+"""The result of a stale entry. It never leaves the leader."""
+IN_EFFECT: Final[Result] = ("IN_EFFECT", b"")
+"""The result of an entry that took effect. The leader has the outcomes of its commands."""
+
+Link = tuple[int, int]
+NO_BASIS: Final[Link] = (0, 0)
+
+
+class Calls(NamedTuple):
+    """The results of consecutive commands of one session."""
+
+    session: bytes
+    first: int
+    low_mark: int
+    results: list[bytes | int | Result]
+
+
+class Entry(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
+    """The payload of an OUTCOME record."""
+
+    number: int
+    basis: Link
+    writes: list[Write] = []
+    calls: list[Calls] = []
+    failures: int = 0
+    guard: bytes = b""
+    parts: int = 0
+    is_part: bool = False
+    schema: bytes = b""
+
+
+encode: Final = msgspec.msgpack.Encoder().encode
+decode: Final = msgspec.msgpack.Decoder(Entry).decode
+_decode_writes: Final = msgspec.msgpack.Decoder(list[Write]).decode
+_decode_head: Final = msgspec.msgpack.Decoder(tuple[Link, bytes]).decode
+
+
+def recorded_types(records: Iterable[Record], found: list[bytes]) -> Iterator[Record]:
+    """Pass `records` on, and add each record of a class's types in them to `found`.
+
+    One that is staged counts once a switch or the end of its command follows.
+    """
+    staged: list[bytes] = []
+    for record in records:
+        if record.kind == Kind.OUTCOME and (staged or TYPES.encode() in record.payload):
+            entry = decode(record.payload)
+            staged = staged if entry.parts else []
+            staged += [row for table, _, row in entry.writes if table == TYPES and row]
+            if not entry.is_part:
+                found += staged
+                staged = []
+        elif record.kind == Kind.SCHEMA:
+            found += staged
+            staged = []
+        yield record
+
+
+def is_new(session: Session, sequence: int, low_mark: int) -> bool:
+    """Return whether a session has applied neither `sequence` nor a higher number [RULES C2]."""
+    return sequence >= session.kept_from and sequence >= low_mark and session.is_above_all(sequence)
+
+
+@define(eq=False)
+class Chain:
+    """Applies entries of outcomes. Its attributes are replicated state.
+
+    Attributes:
+        basis: what the next entry must name to take effect; `NO_BASIS` before the first schema.
+        staged: the encoded writes of each staged part.
+        staged_for: the schema to which the staged parts migrate, if they are a whole migration.
+    """
+
+    machine: IOutcomeMachine
+    basis: Link = NO_BASIS
+    staged: list[bytes] = Factory(list)
+    staged_for: bytes = b""
+
+    def apply(
+        self,
+        entry: Entry,
+        context: Context,
+        touch: Callable[[bytes], Session | None],
+        limits: SessionLimits,
+    ) -> bool:
+        """Apply an entry, and return whether it took effect. `touch` finds a session."""
+        if not self._follows(entry) or (sessions := self._sessions(entry, touch)) is None:
+            return False
+        staged = self.staged[: entry.parts]
+        if entry.is_part:
+            staged.append(encode(entry.writes))
+        elif self._put(chain(map(_decode_writes, staged), [entry.writes]), entry.guard, context):
+            staged = []
+        else:
+            return False
+        self.basis, self.staged, self.staged_for = (
+            (context.term, entry.number),
+            staged,
+            entry.schema,
+        )
+        for session, (_, first, low_mark, results) in zip(sessions, entry.calls, strict=True):
+            if low_mark > session.low_mark:
+                session.raise_low_mark(low_mark)
+            session.keep(first, _outcomes(results, entry.writes), limits)
+        return True
+
+    def _follows(self, entry: Entry) -> bool:
+        """[RULES C1]."""
+        return entry.basis == self.basis
+
+    def _sessions(
+        self, entry: Entry, touch: Callable[[bytes], Session | None]
+    ) -> list[Session] | None:
+        """Return the session of each of the entry's `calls`, if all are new [RULES C2]."""
+        found, ends = [], dict[bytes, int]()
+        for id, first, low_mark, results in entry.calls:
+            session = touch(id)
+            if session is None or first < ends.get(id, 0) or not is_new(session, first, low_mark):
+                return None
+            ends[id] = first + len(results)
+            found.append(session)
+        return found
+
+    def _put(self, parts: Iterable[list[Write]], guard: bytes, context: Context) -> bool:
+        """Store the writes, unless a lock or job is lost, or a queue is full [RULES C3]."""
+        try:
+            self.machine.put(parts, guard, context)
+        except CommandError:
+            return False
+        return True
+
+    def may_switch(self, schema: bytes) -> bool:
+        """Return whether a switch to `schema` has all that it needs [RULES C6]."""
+        return self.basis == NO_BASIS or self.staged_for == schema
+
+    def switched(self, context: Context) -> None:
+        """Store the writes of the migration that has led to the new schema [RULES C6]."""
+        if self.staged:
+            self.machine.put(map(_decode_writes, self.staged), b"", context)
+        self.cut(context.index)
+
+    def cut(self, index: int) -> None:
+        """Make all entries stale that were computed before entry `index` [RULES C5]."""
+        if self.machine.logs_outcomes:
+            self.basis, self.staged, self.staged_for = (0, index), [], b""
+
+    def section(self) -> Iterator[bytes]:
+        """Return the slices for a snapshot [RULES C4]."""
+        return iter([encode((self.basis, self.staged_for)), *self.staged])
+
+    def restore(self, slices: Iterable[bytes]) -> None:
+        """Load what `section` has returned. No slices means no basis."""
+        head, *self.staged = [bytes(each) for each in slices] or [encode((NO_BASIS, b""))]
+        self.basis, self.staged_for = _decode_head(head)
+
+
+def _outcomes(results: list[bytes | int | Result], writes: list[Write]) -> list[Result]:
+    return [
+        ("", writes[it][2] or b"")
+        if isinstance(it, int)
+        else it
+        if isinstance(it, tuple)
+        else ("", it)
+        for it in results
+    ]

@@ -1,0 +1,71 @@
+"""One replica of a `Durable` class with its leader's part, without a node or a network."""
+
+from random import Random
+
+import msgspec
+
+from raft.errors import CommandError
+from raft.node.requests.answers import error_of
+from raft.node.requests.evaluation.fork import LeaderContext
+from raft.objects import BlockingProxy
+from raft.replica.machine import CommandContext, adapted
+
+
+class Bench:
+    """Starts a release of a class, on the state of an `earlier` bench if one is given.
+
+    It raises `BadConfiguration` where a node would refuse to start. `proxy` calls it.
+    """
+
+    def __init__(self, kind, earlier=None):
+        self.instance = kind()
+        self.machine = machine = adapted(self.instance)
+        self.context = CommandContext(b"", index=earlier.context.index if earlier else 1)
+        self.exceptions = []
+        machine.commands.log_exception = self.exceptions.append
+        if earlier is None:
+            machine.switch_to(machine.schema, self.context)
+        else:
+            machine.restore(earlier.machine.snapshot())
+            machine.check_types(None, machine.active_schema)
+        self.proxy = type("Remote", (BlockingProxy, kind), {})(self)
+        self._put(self._on_fork(machine.commands.record_types))
+
+    def _on_fork(self, function, *arguments):
+        self.context.index += 1
+        context = LeaderContext(1, Random(self.context.index), float, entry=self.context.index)
+        self.machine.commands.begin(self.machine.fork(), context)
+        try:
+            return function(*arguments)
+        finally:
+            self.machine.commands.end()
+
+    def _put(self, writes, guard=b""):
+        self.last_writes = writes
+        self.machine.put([writes], guard, self.context)
+
+    def write(self, command, timeout=None):
+        outcome, writes, guard = self._on_fork(self.machine.commands.run, _sent(command))
+        self._put(writes, guard)
+        if outcome[0]:
+            raise error_of(outcome)
+        return msgspec.msgpack.decode(outcome[1])
+
+    def read(self, query, timeout=None):
+        try:
+            return _sent(self.machine.query(_sent(query)))
+        except CommandError as error:
+            raise CommandError(error.reason, error.detail) from None
+
+    def migrate(self):
+        """Switch to this release's version, or raise `MigrationFailed` and change nothing."""
+        writes = self._on_fork(self.machine.commands.migrate)
+        self.machine.switch_to(self.machine.schema, self.context)
+        self._put(writes)
+
+    def state(self):
+        return b"".join(self.machine.snapshot())
+
+
+def _sent(value):
+    return msgspec.msgpack.decode(msgspec.msgpack.encode(value))
