@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 import tests.simulation.planted_answers
+import tests.simulation.planted_durable
 import tests.simulation.planted_keepalives
 import tests.simulation.planted_leases
 import tests.simulation.planted_pauses
@@ -42,6 +43,8 @@ def seeds_for(name: str, count: int) -> list[int]:
     """Return the worlds in which to look for a bug, the one in which it was seen first."""
     seeds = list(dict.fromkeys([seen().get(name, 0), *range(count)]))
     if name.startswith(WHOLE) and (can_show := WORLDS.get(name.removeprefix(WHOLE))):
+        # The worlds of a `Durable` class have negative seeds.
+        seeds = [*seeds, *range(-1, -count, -1)] if name.startswith(WHOLE + "durable_") else seeds
         return [seed for seed in seeds if can_show(Swarm.draw(seed))]
     return seeds
 

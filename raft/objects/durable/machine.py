@@ -274,16 +274,18 @@ class DurableMachine:
         yield from (store := Store()).loading(opened.slices)
         return opened.head, store
 
-    def installing(self, head: Head, store: Store, rest: Iterator[bytes]) -> Iterator[None]:
-        """Replace the state. `rest` has the chunks of coordination, if there are any."""
+    def installing(self, head: Head, store: Store, rest: Iterator[bytes] | None) -> Iterator[None]:
+        """Replace the state. `rest` has the chunks of coordination, or is None to keep that."""
         former, self.store = self.store, store
         self.served.serve(self.commands)
         self.served.show(store)
         self.switch_to(head.schema, None)
         self.timers.restored()
         self.changes.reset(head.revision, head.history)
-        first = next(rest, b"")
-        yield from self.coordination.restoring(chain([first], rest) if first else Jobs().snapshot())
+        if rest is not None:
+            # The backup of a `Replicated` class has none.
+            chunks = chain([first], rest) if (first := next(rest, b"")) else Jobs().snapshot()
+            yield from self.coordination.restoring(chunks)
         for rows in former.values():
             yield from rows.dropping()
 

@@ -22,7 +22,9 @@ from raft.objects.durable.conversion import converting
 from raft.objects.durable.machine import FORMAT, DurableMachine, schema_of, version_in
 from raft.objects.durable.store import END, TYPES, Head, Opened, Store
 from raft.objects.frozen.coordinated import Coordinated
+from raft.objects.frozen.machine import ObjectMachine
 from raft.objects.table import MISSING
+from raft.scanning import finish
 
 
 def _is_old(schema: bytes) -> bool:
@@ -92,13 +94,15 @@ class Takeover:
                     "this node has no snapshot from after the switch to Durable; until it has one, "
                     f"run the release that changed only the base class ({error})"
                 ) from error
+            # Both engines have the same coordination machine, so the switch need not copy it.
+            self.old.coordination = self.new.coordination
             self.old.record_effects = lambda *facts: self.record_effects(*facts)
             self.old.record_exception = lambda *facts: self.record_exception(*facts)
             self.old.use_clock(self.commands.clock)
             self.new.changes.pass_observers(self.old.changes)
         return self.old
 
-    def _installing(self, head: Head, store: Store, rest: Iterator[bytes]) -> Iterator[None]:
+    def _installing(self, head: Head, store: Store, rest: Iterator[bytes] | None) -> Iterator[None]:
         if self.old is not None:
             self.old.changes.pass_observers(self.new.changes)
         self.engine, self.old, self.migration_error = self.new, None, ""
@@ -120,12 +124,10 @@ class Takeover:
 
     def _convert(self, context: Context | None) -> None:
         """Replace the state of the old engine with the same state in the new one."""
-        had_coordination, chunks = self.old.is_coordinated, self.old.snapshot()
-        try:
-            for _ in self.restoring_backup(chunks):
-                pass
-        finally:
-            chunks.close()
+        had_coordination = self.old.is_coordinated
+        steps = self._loading(Opened.of(ObjectMachine.snapshot(self.old)))
+        for _ in self._installing(*finish(steps), None):
+            pass
         if context is not None:
             self.format_switch_index = context.index
         if context is not None and not had_coordination:

@@ -5,6 +5,8 @@ python -m tests.simulators.whole --seed 17 --save story.txt
 python -m tests.simulators.whole --choices story.txt --transcript 40
 python -m tests.simulators.whole --seed 17 --shrink
 python -m tests.simulators.whole --minutes 60
+
+Negative seeds run a `Durable` class: --seed -1000000 --minutes 60
 """
 
 from __future__ import annotations

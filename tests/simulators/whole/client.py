@@ -215,24 +215,30 @@ class Client:
         value = None if op == "delete" else number
         expected = command[2] if op == "cas" else None
         opened = self.world.recorder.begin(f"{self.name}/{number}", op, key, value, expected)
-        written = Written(number, op, key, command, seconds, opened)
+        written = Written(number, op, key, self._request(number, command), seconds, opened)
         self._journal.append(written)
         self._send(written)
 
+    def _request(self, number: int, command: list[Any]) -> list[Any]:
+        return [number, command]
+
+    def _query(self, key: str) -> Json:
+        return ["get", key]
+
     def _send(self, each: Written) -> None:
-        outcome = self.client.write([each.number, each.command], each.seconds)
+        outcome = self.client.write(each.command, each.seconds)
         then = partial(self._written, each.key, each.op, each.number)
         self._wait(each.number, outcome, each.opened, each.seconds, then)
 
     def _read(self, name: str, key: str, seconds: float) -> None:
         number = self.world.next_number()
         if name == "local":
-            outcome = self.client.read_indexed(["get", key], seconds, consistency="local")
+            outcome = self.client.read_indexed(self._query(key), seconds, consistency="local")
             self._wait(0, outcome, None, seconds, lambda _: None)
             return
         opened = self.world.recorder.begin(f"{self.name}/{number}", "get", key)
         outcome = self.client.read(
-            ["get", key], seconds, consistency="lease" if name == "lease" else ""
+            self._query(key), seconds, consistency="lease" if name == "lease" else ""
         )
         self._wait(0, outcome, opened, seconds, partial(self._known.__setitem__, key))
 

@@ -223,6 +223,7 @@ class Host:
             if process.is_alive and service.components.turns.is_open:
                 view.turned(service.components.snapshots.installing.is_active)
                 self.world.bounds.look(service)
+                self.world.releases.turned(self)
             turned()
 
         pending = service.components.pending

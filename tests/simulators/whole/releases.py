@@ -12,6 +12,7 @@ from __future__ import annotations
 import random
 from bisect import bisect_left
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Any, Final
 
 from attrs import Factory, define
@@ -21,7 +22,8 @@ from raft.formats.records import HEADER, HEADER_BYTES, Kind, decode_version
 from tests.simulators.choices import Json
 from tests.simulators.cores.disk import Entry, SessionRecord
 from tests.simulators.cores.swarm import TIMEOUT_SECONDS
-from tests.simulators.whole.machine import WitnessedStore, made_of
+from tests.simulators.whole.client import Client
+from tests.simulators.whole.machine import EVERYTHING, WitnessedStore, made_of
 from tests.simulators.whole.versioned import FIRST, FirstRelease, LaterRelease, made_of_releases
 
 if TYPE_CHECKING:
@@ -56,6 +58,8 @@ class Releases:
     _newest_run: dict[str, int] = Factory(dict)
     """Server -> the newest version that any of its processes could."""
     _scanned: int = 1
+    has_restored: bool = False
+    """Whether a backup may have replaced the state, so that the history is not linearizable."""
 
     def __attrs_post_init__(self) -> None:
         """Draw with which release each server begins: in many worlds all with the first."""
@@ -86,6 +90,21 @@ class Releases:
         if release == FIRST:
             return FirstRelease(world.witness)
         return LaterRelease(world.witness, release)
+
+    def client(self, *arguments: Any) -> Client:
+        """Return a client for this kind of machine."""
+        return Client(self.world, *arguments)
+
+    def limits(self) -> AbstractContextManager[None]:
+        """Return a context in which the limits of this kind of machine are in force."""
+        return nullcontext()
+
+    def turned(self, host: Host) -> None:
+        """Look at a node's machine after a turn."""
+
+    def state_of(self, host: Any) -> Value:
+        """Return what `right_state` is compared with."""
+        return host.service.replica.machine.query(EVERYTHING)
 
     # Acting.
 

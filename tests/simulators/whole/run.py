@@ -20,7 +20,6 @@ from tests.simulators.cores.ghost import Violation
 from tests.simulators.cores.swarm import TIMEOUT_SECONDS
 from tests.simulators.whole.client import TIMEOUTS_SECONDS, Client
 from tests.simulators.whole.host import Host
-from tests.simulators.whole.machine import EVERYTHING
 from tests.simulators.whole.minority import WAIT_SECONDS, Minority
 from tests.simulators.whole.settling import Settling
 from tests.simulators.whole.swarm import Swarm
@@ -228,7 +227,7 @@ class Run:
         begun = world.timeline.now
         # Sessions may all be in use: by clients that died without a word, too.
         has_session = world.swarm.session_limits.sessions >= 100
-        fresh = Client(world, "fresh", "127.0.2.1", has_session, False)
+        fresh = world.releases.client("fresh", "127.0.2.1", has_session, False)
         process = fresh.start()
         limit = SERVICE_SECONDS + TRANSPORT_SECONDS + WAIT_SECONDS * len(self.minority.sick)
         while fresh.done < 2:
@@ -328,7 +327,7 @@ class Run:
                 self._violated("L3", f"{host.id} is at {applied}, and still repairs {repair}")
             if repair is not None:
                 self.world.fired["repair done"] += 1
-            found = host.service.replica.machine.query(EVERYTHING)
+            found = self.world.releases.state_of(host)
             if found != right:
                 self._violated("I20", f"{host.id} holds {found!r} at {applied}, not {right!r}")
 
@@ -338,6 +337,8 @@ class Run:
         open_calls = {client.name: len(client.open) for client in world.clients if client.open}
         if open_calls:
             self._violated("I22", f"calls without an outcome: {open_calls}")
+        if world.releases.has_restored:
+            return
         judgement = check(world.recorder.close(), budget_steps=CHECK_STEPS)
         self.is_undecided = judgement.verdict is Verdict.UNKNOWN
         if judgement.verdict is Verdict.ILLEGAL:

@@ -90,6 +90,10 @@ class Swarm:
     machine without versions."""
     release_seconds: float = 0.0
     """The mean time from one change of a server's release to the next."""
+    is_durable: bool = False
+    """Whether the machine is a `Durable` class; see `durable`. Negative seeds draw such worlds."""
+    restores: bool = False
+    """Whether backups of that class are taken and restored."""
 
     clients: int = 3
     keys: int = 3
@@ -139,7 +143,8 @@ class Swarm:
         # What was added later draws from its own rng, so that older worlds stay as they are.
         for and_so_on in (_with_changes, _with_leases, _with_minority, _with_repair, _with_copies):
             world = and_so_on(world)
-        return _with_slow_calls(_with_releases(world))
+        world = _with_slow_calls(_with_releases(world))
+        return _with_durable(world) if seed < 0 else world
 
     @property
     def is_throttled(self) -> bool:
@@ -233,6 +238,22 @@ def _with_releases(world: Swarm) -> Swarm:
     if rng.random() >= 1 / 4:
         return world
     return evolve(world, releases=rng.choice(RELEASES), release_seconds=rng.choice((0.2, 0.6, 2.0)))
+
+
+def _with_durable(world: Swarm) -> Swarm:
+    """Run a `Durable` class. Most worlds have a release with a migration, and a third restore."""
+    rng = random.Random(f"{world.seed}/whole durable")
+    most_bytes = rng.choice((2000, world.options.max_uncommitted_bytes))
+    return evolve(
+        world,
+        is_durable=True,
+        releases=((1, 1), (1, 1), (1, 2))[: rng.choice((2, 3, 3))],
+        release_seconds=rng.choice((0.3, 1.0, 2.0)),
+        fault_seconds=world.fault_seconds * rng.choice((1, 3)),
+        session_limits=rng.choice((world.session_limits, SessionLimits())),
+        restores=rng.random() < 1 / 3,
+        options=evolve(world.options, max_uncommitted_bytes=most_bytes),
+    )
 
 
 def _with_slow_calls(world: Swarm) -> Swarm:

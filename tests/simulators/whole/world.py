@@ -25,6 +25,7 @@ from tests.simulators.cores.ghost import Violation
 from tests.simulators.cores.timeline import Timeline
 from tests.simulators.whole.bounds import QueueBounds
 from tests.simulators.whole.client import Client
+from tests.simulators.whole.durable import DurableReleases
 from tests.simulators.whole.entropy import Entropy
 from tests.simulators.whole.host import CLIENT_PORT, PEER_PORT, Host, settings_of
 from tests.simulators.whole.network import Network
@@ -96,12 +97,12 @@ class World:
         self.bounds = QueueBounds(self.verdict)
         self.recorder = Recorder(clock_ns=lambda: round(self.timeline.now * 1e9))
         self._make_hosts()
+        self.releases = (DurableReleases if swarm.is_durable else Releases)(self)
         for number in range(1, swarm.clients + 1):
             has_sessions = swarm.sessions[number % len(swarm.sessions)]
             name, address = f"c{number}", f"127.0.1.{number}"
-            self.clients.append(Client(self, name, address, has_sessions, number % 3 == 0))
+            self.clients.append(self.releases.client(name, address, has_sessions, number % 3 == 0))
         self.operator = Operator(self)
-        self.releases = Releases(self)
         if swarm.releases:
             self.witness.in_force = self.releases.in_force
             self.monitors.created_at = self.releases.appended
@@ -247,7 +248,7 @@ class World:
         globalLogPublisher.addObserver(hear)
         around = self.parts.around() if self.parts.around is not None else None
         try:
-            with self.entropy.installed():
+            with self.entropy.installed(), self.releases.limits():
                 if around is not None:
                     around.__enter__()
                 yield
