@@ -379,7 +379,7 @@ FORMATS = {
     "Snapshot files": "raft.storage.snapshots",
     "Snapshot content": "raft.replica.snapshot_format",
     "Sessions in a snapshot": "raft.replica.sessions",
-    "Notes of state machines on disk": "raft.replica.durable",
+    "Notes of state machines on disk": "raft.replica.on_disk",
     "Snapshots of the coordination machine": "raft.machines.coordination.snapshots",
     "Snapshots of a replicated class": "raft.objects.frozen.state",
     "Timers of a Coordinated class": "raft.objects.timers",

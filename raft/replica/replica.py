@@ -82,7 +82,6 @@ from raft.replica import chain, schemas
 from raft.replica.checksums import MARKER
 from raft.replica.damage import DamageAlarm, IRepairableStateMachine
 from raft.replica.digest import BLOCK_ENTRIES, EFFECTS_FORMAT, FORMAT, Digest
-from raft.replica.durable import IPreviewingStateMachine, MachineNotes, NeedsNewBatch, progress_of
 from raft.replica.error_facts import class_name, encoded_error
 from raft.replica.machine import (
     CommandContext,
@@ -92,6 +91,7 @@ from raft.replica.machine import (
     take,
     verified_machine,
 )
+from raft.replica.on_disk import IPreviewingStateMachine, MachineNotes, NeedsNewBatch, progress_of
 from raft.replica.outcomes import (
     LOCAL_ERRORS,
     NOTHING,
@@ -297,9 +297,11 @@ class Replica:
         return self._context.seed
 
     @property
-    def is_durable(self) -> bool:
+    def is_on_disk(self) -> bool:
         """Whether the state machine keeps its own state on disk."""
         return self._notes is not None
+
+    is_durable = is_on_disk
 
     @property
     def machine_version(self) -> int:
@@ -345,7 +347,7 @@ class Replica:
         and after a failure or a divergence.
         """
         is_unsettled = self._failure is not None or self.is_restoring or self.is_diverged
-        if is_unsettled or self.is_durable or not self.last_applied:
+        if is_unsettled or self.is_on_disk or not self.last_applied:
             return None
         digest, salt = self._outcomes.digest, self._context.seed
         value, effects = (
@@ -396,7 +398,7 @@ class Replica:
         """
         if self._notes is not None:
             self._notes.machine.close()
-        if self._is_open and (self.is_durable or not self.last_applied):
+        if self._is_open and (self.is_on_disk or not self.last_applied):
             give_back(self.machine)
         self._is_open = False
 

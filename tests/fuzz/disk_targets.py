@@ -22,7 +22,7 @@ from raft.interfaces import SnapshotMeta
 from raft.machines.kv import KeyValueStore
 from raft.node.snapshots.receiving import Origin, read_origin
 from raft.replica import Replica
-from raft.replica.durable import PROGRESS_KEY, MachineNotes, ReplicaProgress
+from raft.replica.on_disk import PROGRESS_KEY, MachineNotes, ReplicaProgress
 from raft.replica.restoration import End, GiveUp, Piece, encode_step
 from raft.replica.restoration import _step as decode_step
 from raft.replica.sessions import Sessions

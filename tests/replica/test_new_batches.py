@@ -21,7 +21,7 @@ from raft.formats.records import (
 from raft.interfaces import Context, Value
 from raft.machines.sqlite import SQLiteDatabase
 from raft.replica import Replica
-from raft.replica.durable import NeedsNewBatch
+from raft.replica.on_disk import NeedsNewBatch
 from tests.machines.sqlite_node import outcome
 
 DAY_US = 86_400_000_000

@@ -94,7 +94,7 @@ from raft.machines.sqlite.statements import ResultBudget, checked_parameters, ru
 from raft.replica.backups import IBackupCheckingStateMachine
 from raft.replica.checksums import IChecksummedStateMachine, IChecksumView
 from raft.replica.damage import IDamageCheck, IRepairableStateMachine
-from raft.replica.durable import IPreviewingStateMachine, NeedsNewBatch
+from raft.replica.on_disk import IPreviewingStateMachine, NeedsNewBatch
 
 QUERY_STEPS: Final = 1_000_000
 QUERY_SECONDS: Final = 1.0

@@ -92,7 +92,7 @@ def replay_to_checkpoint(
 def _is_usable(stored: Checkpoint, replica: Replica, recovered: Recovered) -> bool:
     """Return whether the log still has the committed entries that led to a checkpoint."""
     index = stored.last_index
-    if replica.is_durable or index <= replica.last_applied:
+    if replica.is_on_disk or index <= replica.last_applied:
         return False
     # A skip entry beyond the checkpoint may be uncommitted, and another leader may replace it.
     if any(replica.last_applied < named <= index < at for at, named in recovered.skips.items()):

@@ -60,7 +60,7 @@ class Installing:
         self.time_us = meta.time_us
         self._steps, self._chunks = self.replica.restoring(meta, chunks), chunks
         self.has_steps = True
-        if self.replica.is_durable:
+        if self.replica.is_on_disk:
             self.replica.check_snapshot(meta)
             self._held = meta.index
         else:

@@ -138,7 +138,7 @@ class Snapshots:
         if replica.class_machine is not None:
             index = replica.class_machine.format_switch_index
             return bool(index) and self.agreement.is_settled(index)
-        return replica.restorations.has_ended and not replica.is_durable
+        return replica.restorations.has_ended and not replica.is_on_disk
 
     def consider(self, last_applied: int) -> None:
         """Take a snapshot if one is due, and can be taken [RULES N3]."""
