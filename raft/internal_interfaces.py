@@ -15,6 +15,10 @@ if TYPE_CHECKING:
 
 NO_CALL: Final = 'expected ["name", {"argument": value}]'
 """The detail with which a class refuses a request of another form, as those of coordination."""
+IS_DURABLE: Final = (
+    "the cluster has switched to the base class Durable, and cannot go back; run that release, or "
+    "restore a backup from before the switch into a new cluster"
+)
 
 
 class IClassMachine(ISchemaStateMachine):
@@ -31,6 +35,9 @@ class IClassMachine(ISchemaStateMachine):
     validators: bytes = Attribute(
         "Equal for two classes whose stored values pass through the same validators and hooks. It "
         "is empty if there are none."
+    )
+    class_versions: tuple[int, int] = Attribute(
+        "The `version` of the class that is in force, and that of this node's code."
     )
     active_format: int = Attribute(
         "The format of the schema in force. Snapshots and backups have it as their version, so "

@@ -265,6 +265,7 @@ def settings_of(config: NodeConfig, hold: bool = False) -> NodeSettings:
         repair=config.node.repair,
         upgrades=config.node.upgrades,
         inherits_upgrades=config.inherits_upgrades,
+        log_tracebacks=config.node.log_tracebacks,
         options=ServerOptions(**config.arguments_for(ServerOptions)),
         bounds=Bounds(queued_bytes=limits.uncommitted_bytes, **config.arguments_for(Bounds)),
         session_limits=session_limits_of(limits),

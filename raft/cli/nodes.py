@@ -90,7 +90,7 @@ def snapshot(cluster: Cluster, as_json: bool, ids: Sequence[str], wait_seconds: 
 @cluster_options
 def version(cluster: Cluster, as_json: bool) -> None:
     """Show the release of this command and of each node, and the state machine's versions."""
-    keys = ("version", "machine_version", "machine_versions")
+    keys = ("version", "machine_version", "machine_versions", "class_version", "code_version")
     nodes = [
         {"id": row.id or None, "address": row.address, "error": row.error}
         | {key: (row.status or {}).get(key) for key in keys}
@@ -103,8 +103,8 @@ def version(cluster: Cluster, as_json: bool) -> None:
             (
                 each["id"] or readable(str(each["address"])),
                 "unreachable" if each["error"] else each["version"] or "unknown",
-                each["machine_version"] or "",
-                " to ".join(map(str, each["machine_versions"] or ())),
+                each["class_version"] or each["machine_version"] or "",
+                each["code_version"] or " to ".join(map(str, each["machine_versions"] or ())),
             )
             for each in nodes
         ]

@@ -35,6 +35,7 @@ _SWITCH: Final = (
 CONSEQUENCES: Final = {
     "command": _COMMAND,
     "session_command": _COMMAND,
+    "outcome": "The commands in this entry and in those that were computed from it have no effect.",
     "version": _SWITCH,
     "schema": _SWITCH,
     "restore": "The backup is not restored, and the state stays as it was.",

@@ -264,6 +264,11 @@ def _switch_text(status: dict[str, Any]) -> str:
 
     Fields that an older node omits, or reports in another form, are ignored.
     """
+    if status.get("takeover") == "unsaved":
+        return (
+            f"The class is Durable now. Before you edit it further, {status.get('id')} needs a "
+            "snapshot: wait a moment, or run `raft snapshot`."
+        )
     if (status.get("upgrade"), status.get("upgrades")) == ("ready", "manual"):
         if status.get("migration_error"):
             return (

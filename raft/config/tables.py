@@ -156,6 +156,13 @@ class NodeTable:
         "from the members.",
         default="automatic",
     )
+    log_tracebacks: bool | None = config_key(
+        as_flag,
+        "Log the traceback of an exception in a command or query, with its text, which may hold "
+        "your users' data. With `false`, only its class and line are logged. Without this key, it "
+        "is true for a `Durable` class and false for other state machines.",
+        default=None,
+    )
 
 
 @frozen

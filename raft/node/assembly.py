@@ -162,6 +162,7 @@ class Assembly:
         if (found := self.directory.divergence()) is not None:
             node.turn.fail(Diverged(found.index, found.is_exact))
             return
+        node.snapshots.drop_former_entries()
         node.members.update()
         log_start(node.context, recovered, node.started_at - built_from)
         node.founding.begin()

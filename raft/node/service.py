@@ -146,7 +146,9 @@ class RaftService(Service):
         self.clock = clock
         self.codec = codec_of(machine, codec)
         self.reactor: Any = monotonic_reactor(reactor)
-        self.replica = Replica(machine, self.codec, clock=clock)
+        self.replica = Replica(
+            machine, self.codec, clock=clock, log_tracebacks=settings.log_tracebacks
+        )
         self.components = Components(settings, self.reactor, clock, self.replica)
         self.serving = self.components.serving
         self.usage: Callable[[], Mapping[str, object]] = dict

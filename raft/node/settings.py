@@ -68,6 +68,8 @@ class NodeSettings:
         http_api: accept writes and reads as JSON at `http_endpoint`.
         upgrades: if any member has `manual`, a new version or schema takes effect only through
             `RaftService.finalize_upgrade`. Until then the previous release can be started again.
+        log_tracebacks: log the traceback and the text of a command's or query's exception. None
+            means only for a `Durable` class.
     """
 
     id: str
@@ -98,6 +100,7 @@ class NodeSettings:
     http_api: bool = field(default=False, kw_only=True)
     upgrades: Literal["automatic", "manual"] = field(default="automatic", kw_only=True)
     inherits_upgrades: bool = field(default=False, kw_only=True)
+    log_tracebacks: bool | None = field(default=None, kw_only=True)
 
 
 def check_settings(settings: NodeSettings) -> None:

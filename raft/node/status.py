@@ -266,6 +266,7 @@ def _of_machine(node: Components) -> dict[str, object]:
             f"; this failure at entry {min(replica.skips.unconfirmed)} is final only once a "
             "majority has had it, so first start the voters that are down, with the same code"
         )
+    versions = replica.class_machine.class_versions if replica.class_machine else (None, None)
     found = {
         "switch": upgrades.has_switch and (bool(error) or SWITCH in upgrades.withheld()),
         "ticks": node.ticks is not None and node.ticks.is_paused,
@@ -275,9 +276,20 @@ def _of_machine(node: Components) -> dict[str, object]:
         "skipped": sorted(replica.skips.done),
         "paused": [name for name, is_paused in found.items() if is_paused],
         "migration_error": error if upgrades.has_switch else "",
+        "class_version": versions[0],
+        "code_version": versions[1],
+        "takeover": _takeover(node.context),
         "timer_count": timer_count,
         "failing_timer_count": failing_count,
     }
+
+
+def _takeover(context: NodeContext) -> str:
+    if (chain := context.replica.chain) is None or not (machine := chain.machine).active_schema:
+        return ""
+    if not machine.logs_outcomes:
+        return "waiting"
+    return "unsaved" if chain.takeover_index > context.server.snapshot_index else ""
 
 
 def _repair(log_repair: LogRepair) -> dict[str, object] | None:

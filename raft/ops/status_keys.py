@@ -79,7 +79,12 @@ KEYS: Final[Mapping[str, str]] = {
     "skipped": "The entries that were skipped.",
     "paused": "What the leader has stopped appending after a skip: `switch`, `ticks`, or nothing.",
     "migration_error": "Why the pending migration of a class failed or is refused, or empty.",
-    "timer_count": "The number of timers of a `Coordinated` class; null for other state machines.",
+    "class_version": "The `version` of a replicated class that is in force; null for other state "
+    "machines.",
+    "code_version": "The `version` of that class in this node's code.",
+    "takeover": "For a class that has become `Durable`: `waiting` until the switch, `unsaved` "
+    "until this node has a snapshot from after it, and otherwise empty.",
+    "timer_count": "The number of timers of a class; null for a state machine without timers.",
     "failing_timer_count": "The number of timers that have failed or are paused.",
     "machine_version": "The version of the state machine in force; 1 for any replicated class.",
     "machine_versions": "The oldest and the newest version that this node supports.",

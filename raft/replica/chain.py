@@ -35,8 +35,8 @@ The payload of an outcome is a MessagePack array, from whose end default values 
     is_part   whether its writes are only staged
     schema    in the last part of a migration: the schema that it leads to
 
-In a snapshot, the first slice of the section is [basis, schema of the staged parts], and each
-further one holds the writes of a staged part.
+In a snapshot, the first slice of the section is [basis, schema of the staged parts, index of the
+switch from a former base class or 0], and each further one holds the writes of a staged part.
 """
 
 from __future__ import annotations
@@ -56,9 +56,9 @@ from raft.replica.outcomes import Result
 from raft.replica.sessions import Session
 
 SECTION: Final = ("chain", 1)
-STALE: Final[Result] = ("STALE", b"")
+STALE: Final[Result] = ("STALE", b"\x80")
 """The result of a stale entry. It never leaves the leader."""
-IN_EFFECT: Final[Result] = ("IN_EFFECT", b"")
+IN_EFFECT: Final[Result] = ("IN_EFFECT", b"\x80")
 """The result of an entry that took effect. The leader has the outcomes of its commands."""
 
 Link = tuple[int, int]
@@ -91,7 +91,7 @@ class Entry(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
 encode: Final = msgspec.msgpack.Encoder().encode
 decode: Final = msgspec.msgpack.Decoder(Entry).decode
 _decode_writes: Final = msgspec.msgpack.Decoder(list[Write]).decode
-_decode_head: Final = msgspec.msgpack.Decoder(tuple[Link, bytes]).decode
+_decode_head: Final = msgspec.msgpack.Decoder(tuple[Link, bytes, int]).decode
 
 
 def recorded_types(records: Iterable[Record], found: list[bytes]) -> Iterator[Record]:
@@ -127,12 +127,15 @@ class Chain:
         basis: what the next entry must name to take effect; `NO_BASIS` before the first schema.
         staged: the encoded writes of each staged part.
         staged_for: the schema to which the staged parts migrate, if they are a whole migration.
+        takeover_index: the switch from a former base class, or 0. A later release of the class may
+            be unable to replay the entries up to it, so no node must be sent them.
     """
 
     machine: IOutcomeMachine
     basis: Link = NO_BASIS
     staged: list[bytes] = Factory(list)
     staged_for: bytes = b""
+    takeover_index: int = 0
 
     def apply(
         self,
@@ -191,8 +194,10 @@ class Chain:
         """Return whether a switch to `schema` has all that it needs [RULES C6]."""
         return self.basis == NO_BASIS or self.staged_for == schema
 
-    def switched(self, context: Context) -> None:
+    def switched(self, context: Context, is_first: bool) -> None:
         """Store the writes of the migration that has led to the new schema [RULES C6]."""
+        if self.basis == NO_BASIS and self.machine.logs_outcomes and not is_first:
+            self.takeover_index = context.index
         if self.staged:
             self.machine.put(map(_decode_writes, self.staged), b"", context)
         self.cut(context.index)
@@ -204,12 +209,12 @@ class Chain:
 
     def section(self) -> Iterator[bytes]:
         """Return the slices for a snapshot [RULES C4]."""
-        return iter([encode((self.basis, self.staged_for)), *self.staged])
+        return iter([encode((self.basis, self.staged_for, self.takeover_index)), *self.staged])
 
     def restore(self, slices: Iterable[bytes]) -> None:
         """Load what `section` has returned. No slices means no basis."""
-        head, *self.staged = [bytes(each) for each in slices] or [encode((NO_BASIS, b""))]
-        self.basis, self.staged_for = _decode_head(head)
+        head, *self.staged = [bytes(each) for each in slices] or [encode((NO_BASIS, b"", 0))]
+        self.basis, self.staged_for, self.takeover_index = _decode_head(head)
 
 
 def _outcomes(results: list[bytes | int | Result], writes: list[Write]) -> list[Result]:

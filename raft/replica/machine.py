@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import uuid
 import weakref
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from inspect import iscoroutinefunction
@@ -109,6 +110,38 @@ class CommandContext:
 
     def uuid(self) -> uuid.UUID:
         """Return the next UUID (RFC 4122, shaped as version 4) drawn from `random`."""
+        return uuid.UUID(int=self.random.getrandbits(128), version=4)
+
+
+@define(eq=False)
+class LeaderContext:
+    """The `Context` of a command on the leader; see `RunContext`.
+
+    Attributes:
+        entry: a lower bound of the index of the command's entry, above that of all earlier entries.
+        has_given_index: whether a command has read `index`. The entry then ends with that command.
+    """
+
+    term: int
+    random: random.Random
+    wall_clock: Callable[[], float]
+    time: float = 0.0
+    entry: int = 0
+    has_given_index: bool = False
+
+    @property
+    def index(self) -> int:
+        """A number that no other command gets, and that is higher for each later one."""
+        self.has_given_index = True
+        return self.entry
+
+    @property
+    def date(self) -> datetime:
+        """The leader's wall clock."""
+        return datetime.fromtimestamp(self.wall_clock(), UTC)
+
+    def uuid(self) -> uuid.UUID:
+        """Return the next UUID from `random`."""
         return uuid.UUID(int=self.random.getrandbits(128), version=4)
 
 

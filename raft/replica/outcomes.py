@@ -38,6 +38,7 @@ from raft.interfaces import Value
 from raft.replica.digest import SHORT_BYTES, Digest
 from raft.replica.error_facts import HOST_ERRORS, class_name
 from raft.replica.error_facts import encoded_error as encoded_error
+from raft.runtime.rate_limited_log import RateLimitedLog
 
 Result = tuple[str, bytes]
 """An encoded outcome: ("", the encoded result) or (an error's code, its encoded facts)."""
@@ -62,9 +63,10 @@ class Outcomes:
     Attributes:
         digest: the rolling digest, which must be equal on all nodes.
         errors: the number of commands that ended with an error.
+        tracebacks: the log for the tracebacks of unexpected exceptions, or None to log no text.
     """
 
-    __slots__ = ("_codec", "_logged", "_stop_on_error", "digest", "errors")
+    __slots__ = ("_codec", "_logged", "_stop_on_error", "digest", "errors", "tracebacks")
 
     def __init__(self, codec: Codec, stop_on_error: bool) -> None:
         self._codec = codec
@@ -72,6 +74,7 @@ class Outcomes:
         self._logged: set[str] = set()
         self.digest = Digest()
         self.errors = 0
+        self.tracebacks: RateLimitedLog | None = None
 
     def encoded(self, result: Value) -> Result:
         """Return `result` as an encoded outcome, without adding it to the digest.
@@ -183,10 +186,14 @@ class Outcomes:
     def log_unforeseen(self, error: BaseException, index: int) -> None:
         """Log where an exception arose that is neither a `CommandError` nor a local fault.
 
-        The exception's text and the command are left out, because both may hold secrets. Each
-        source line gets only one warning, because a faulty command may be sent a million times.
+        Without `tracebacks`, the exception's text is left out, because it may hold secrets. The
+        warnings for each source line are limited, as a faulty command may be sent a million times.
         """
         place = where(error, OWN_FILES)
+        if self.tracebacks is not None:
+            text = "A call has failed, because the state machine raised an exception:\n{traceback}"
+            self.tracebacks.warn(text, place, traceback=_Traceback(error))
+            return
         self._log_once(place)(
             "The state machine raised {exception} at entry {index}, in {where}; the command failed",
             exception=class_name(error),
@@ -200,6 +207,19 @@ class Outcomes:
         if len(self._logged) < _LOGGED_LIMIT:
             self._logged.add(subject)
         return level
+
+
+class _Traceback:
+    """Formats an exception only if it is logged, from the application's first frame on."""
+
+    def __init__(self, error: BaseException) -> None:
+        self._found = traceback.TracebackException.from_exception(error, lookup_lines=False)
+
+    def __str__(self) -> str:
+        stack = self._found.stack
+        while len(stack) > 1 and stack[0].filename.startswith(OWN_FILES):
+            del stack[0]
+        return "".join(self._found.format()).rstrip()
 
 
 def skip_remedy(index: int) -> str:

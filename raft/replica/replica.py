@@ -72,6 +72,7 @@ from raft.interfaces import (
     Value,
 )
 from raft.internal_interfaces import (
+    IS_DURABLE,
     IClassMachine,
     IOutcomeMachine,
     ITimerMachine,
@@ -111,6 +112,7 @@ from raft.replica.versions import SECTION as _VERSION_SECTION
 from raft.replica.versions import Versions
 from raft.replica.work import Work
 from raft.runtime.clock import elapsed_seconds
+from raft.runtime.rate_limited_log import RateLimitedLog
 from raft.scanning import Steps
 
 SLICE_SECONDS: Final = 0.005
@@ -225,6 +227,7 @@ class Replica:
         seed: bytes = b"",
         clock: Callable[[], float] = elapsed_seconds,
         slice_seconds: float = SLICE_SECONDS,
+        log_tracebacks: bool | None = None,
     ) -> None:
         """Validate the state machine, and start before the first entry.
 
@@ -235,6 +238,7 @@ class Replica:
                 the same on every node.
             clock: returns the monotonic time in seconds.
             slice_seconds: the default time limit of one call of `apply`.
+            log_tracebacks: see `NodeSettings`.
 
         Raises:
             BadConfiguration: `machine` is not a valid state machine; the message says what it
@@ -265,7 +269,7 @@ class Replica:
         self._context = CommandContext(seed)
         self.stops_on_error = bool(getattr(machine, "stop_on_error", False))
         self._outcomes = Outcomes(codec, self.stops_on_error)
-        self.chain = self._connect_class()
+        self.chain = self._connect_class(log_tracebacks)
         self._ended: list[bytes] = []
         """The sessions that ended at the entry that is being applied, and why."""
         self.sessions = Sessions(self._session_ended)
@@ -281,15 +285,19 @@ class Replica:
         self._failure: NodeFailed | None = None
         self._is_open = False
 
-    def _connect_class(self) -> chain.Chain | None:
+    def _connect_class(self, log_tracebacks: bool | None) -> chain.Chain | None:
         if self.class_machine is not None:
             self.class_machine.record_effects = self._outcomes.digest.changed
         machine: IOutcomeMachine | None = IOutcomeMachine(self.machine, None)
+        if log_tracebacks or (log_tracebacks is None and machine is not None):
+            self._outcomes.tracebacks = RateLimitedLog(_log, self._clock)
         if machine is None:
             return None
-        outcomes = self._outcomes
-        machine.commands.log_exception = lambda it: outcomes.log_unforeseen(it, self.last_applied)
+        machine.commands.log_exception = self._log_exception
         return chain.Chain(machine)
+
+    def _log_exception(self, error: BaseException) -> None:
+        self._outcomes.log_unforeseen(error, self.last_applied)
 
     @property
     def seed(self) -> bytes:
@@ -602,6 +610,8 @@ class Replica:
                 f"{what} is of the state machine {meta.machine!r}, but this node runs"
                 f" {self._machine_name!r}: check the node's configuration"
             )
+        if self.class_machine is not None and self._readable_version < 3 == meta.machine_version:
+            raise StateMachineFailed(f"{what}: {IS_DURABLE}")
         if meta.machine_version > self._readable_version:
             raise StateMachineFailed(
                 f"{what} is of version {meta.machine_version} of the machine, this node"
@@ -1077,12 +1087,12 @@ class Replica:
 
     def _switch(self, payload: bytes) -> bool:
         """Apply a SCHEMA entry, and return whether it took effect."""
-        links = self.chain
-        if links is not None and not links.may_switch(decode_schema(payload)[1]):
+        links, (replaced, schema) = self.chain, decode_schema(payload)
+        if links is not None and not links.may_switch(schema):
             return False
         has_switched = schemas.switch(self.schemas, payload, self._context)
         if links is not None and has_switched:
-            links.switched(self._context)
+            links.switched(self._context, not replaced)
         return has_switched
 
     @cached_property

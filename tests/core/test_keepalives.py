@@ -146,3 +146,17 @@ def test_a_call_that_made_progress_has_time_to_read_however_long_it_was(make):
     stepped(server, [Resumed(server.now, progress_seconds=55.0)], server.now + 60.0)
     elapse(server, TIMEOUT / 4)
     assert server.role is role
+
+
+def test_a_follower_waits_as_long_as_its_leader_asks_but_only_until_the_next_message() -> None:
+    """E12."""
+    (send, _) = keepalives.due(serving(), 0.0, 5.0)
+    assert send.message == KeepAlive(2, True, 5.0)
+    server = follower()
+    usual = server.election_deadline
+    hear(server, "b", KeepAlive(0, True, 5.0))
+    assert server.election_deadline == usual
+    hear(server, "b", KeepAlive(1, True, 5.0))
+    assert server.election_deadline == usual + 5.0
+    hear(server, "b", append((1, 1)))
+    assert server.election_deadline == usual

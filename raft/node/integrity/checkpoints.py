@@ -77,6 +77,12 @@ def replay_to_checkpoint(
         "state than this node had before: the state machine was changed without a new version, "
         "or it is not deterministic"
     )
+    if replica.chain is not None:
+        raise BadConfiguration(
+            f"this code replays entries {first} to {last} of the former base class to another "
+            "state. The data is unchanged. Run the release that changed only the base class to "
+            "Durable until this node has a snapshot from after the switch; see raft status"
+        )
     if not may_refuse_start(context, stored):
         _log.error(
             "The state may be wrong, because {cause}; see {guide}", cause=cause, guide=_GUIDE

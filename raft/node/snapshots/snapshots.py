@@ -130,9 +130,9 @@ class Snapshots:
     def is_log_unverifiable(self) -> bool:
         """Whether a snapshot is due because a starting node could not verify the log.
 
-        That is so after a class's switch from format 1, and for other machines after a restore. The
-        nodes must first agree on the state after that switch: until then, a skip or a lagging node
-        may need the entries before it.
+        That is so after a class's switch from format 1 or to `Durable`, and for other machines
+        after a restore. The nodes must first agree on the state after that switch: until then,
+        a skip or a lagging node may need the entries before it.
         """
         replica = self.context.replica
         if replica.class_machine is not None:
@@ -311,10 +311,22 @@ class Snapshots:
         limit_bytes = 2 * self.policy.sending_bytes
         bounds = context.settings.bounds
         first = first_kept(context.server, index, bounds, sent, limit_bytes)
+        first = max(first, self._former_end(index))
         marked: Deferred[None] = Deferred()
         self.log.saves.mark(index, term, True, first, lambda: marked.callback(None))
         await self._until(marked)
         context.turns.post(ev.SnapshotSaved(index, index + 1 - first))
+
+    def _former_end(self, index: int) -> int:
+        """Return the end of a former base class's entries, if the snapshot at `index` has them."""
+        chain = self.context.replica.chain
+        return chain.takeover_index + 1 if chain and 0 < chain.takeover_index <= index else 0
+
+    def drop_former_entries(self) -> None:
+        """At a start, compact those entries again. The storage keeps them for one more snapshot."""
+        index = self.context.server.snapshot_index
+        if (end := self._former_end(index)) > self.context.server.log.first_index:
+            self.context.turns.post(ev.SnapshotSaved(index, index + 1 - end))
 
     async def _next_turn(self) -> None:
         await self._until(deferLater(self.context.reactor, 0, lambda: None))

@@ -335,8 +335,8 @@ class MachineVersions:
 
         def answer(_: object) -> None:
             self._switch_answered(term)
-            if not self.upgrades.has_new_schema:
-                # The switch after a restore must not wait.
+            if not self.upgrades.has_new_schema or self.upgrades.switch_obstacle:
+                # Neither the switch after a restore nor the retry of a migration must wait.
                 self._not_before = 0.0
             context.turns.review()
 

@@ -221,6 +221,8 @@ class Upgrades:
             # A client would repeat the request after `NotLeader`, and with it a failing migration.
             return OutcomeUnknown("the leader changed while the switch was requested")
 
+        if context.replica.chain is not None:
+            context.replica.chain.machine.migration_error = ""
         self._finalizing.append(failed_count)
         try:
             context.turns.review()

@@ -7,6 +7,8 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from twisted.logger import Logger
+
 from raft.codec import DEPTH_LIMIT, nests_deeper
 from raft.errors import CommandError, CommandFailed
 from raft.interfaces import Context
@@ -26,6 +28,9 @@ from raft.objects.timer_batches import TimerBatches
 from raft.objects.timers import CANCEL, RESUME, TIMER, Timers
 from raft.replica.error_facts import class_name, encoded_error, reason_of
 from raft.replica.outcomes import NOTHING, OWN_FILES, Result, where
+from raft.runtime.rate_limited_log import RateLimitedLog
+
+_log = Logger()
 
 GUARD_BYTES: Final = 8 << 20
 """The limit for the jobs of one command, which are in one entry."""
@@ -67,6 +72,7 @@ class Commands:
         self._former: dict[str, Iterator[tuple[Any, Any]]] = {}
         self._applied = served.unit.store
         self._run: RunContext
+        self._lines = RateLimitedLog(_log, lambda: self.clock())
 
     # What the node calls.
 
@@ -222,10 +228,13 @@ class Commands:
             if isinstance(error, Refusal):
                 writes = self._own(timers.cancel, name)[1]
             else:
-                if isinstance(found := self._error_for(error), CommandError):
-                    # No caller sees this error.
-                    self.log_exception(found)
+                found = self._error_for(error)
                 reason = reason_of(found) if isinstance(found, CommandError) else class_name(error)
+                text = "The timer {name!r} has failed with {problem}; it is tried each minute"
+                problem = (
+                    f"{reason} ({found.detail})" if isinstance(found, CommandError) else reason
+                )
+                self._lines.warn(text, command[0], name=name, problem=problem)
                 writes = self._own(timers.failed, name, reason, time)[1]
         self.batches.record(command[0], is_retry, began, self.clock())
         return NOTHING, writes, guard

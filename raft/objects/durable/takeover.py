@@ -21,7 +21,7 @@ from raft.machines.slices import packed
 from raft.objects.durable.conversion import converting
 from raft.objects.durable.machine import FORMAT, DurableMachine, schema_of, version_in
 from raft.objects.durable.store import END, TYPES, Head, Opened, Store
-from raft.objects.frozen.coordinated import Coordinated
+from raft.objects.frozen.coordinated_machine import CoordinatedMachine
 from raft.objects.frozen.machine import ObjectMachine
 from raft.objects.table import MISSING
 from raft.scanning import finish
@@ -73,6 +73,11 @@ class Takeover:
         return self.new.progress + (0 if self.old is None else int(self.old.progress))
 
     @property
+    def class_versions(self) -> tuple[int, int]:
+        """See `IClassMachine`."""
+        return (self.old or self.commands).active.version, self.new.served.kind._version
+
+    @property
     def active_format(self) -> int:
         """See `IClassMachine`."""
         return FORMAT if self.old is None else int(self.old.active_format)
@@ -88,7 +93,7 @@ class Takeover:
         if self.old is None:
             self.new.served.release()
             try:
-                self.engine = self.old = Coordinated._adapted(self.new.served.instance)
+                self.engine = self.old = CoordinatedMachine.serving(self.new.served.instance)
             except BadConfiguration as error:
                 raise NewerState(
                     "this node has no snapshot from after the switch to Durable; until it has one, "

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, ParamSpec
 
-from attrs import asdict
-
 from raft.errors import BadConfiguration
 from raft.objects.frozen.replicated import Replicated
 from raft.objects.timers import TimerFields
@@ -36,9 +34,7 @@ class Coordinated(Replicated):
 
         if not isinstance(machine := self._machine, CoordinatedMachine):
             _check_bases(type(self))
-            for name, value in asdict(TimerFields(), recurse=False).items():
-                object.__setattr__(self, name, value)
-            object.__setattr__(self, "_machine", machine := CoordinatedMachine(self))
+            machine = CoordinatedMachine.serving(self)
         return machine
 
     def start_timer(

@@ -12,6 +12,7 @@ from itertools import chain
 from operator import attrgetter
 from typing import Any, Final
 
+from attrs import asdict
 from twisted.logger import Logger
 from zope.interface import implementer
 
@@ -38,7 +39,7 @@ from raft.objects.frozen.timer_arguments import TimerArguments
 from raft.objects.frozen.values import BadValue, plain_of, safe_detail
 from raft.objects.methods import Method
 from raft.objects.timer_batches import TimerBatches
-from raft.objects.timers import CANCEL, LIST, RESUME, TIMER, Timers
+from raft.objects.timers import CANCEL, LIST, RESUME, TIMER, TimerFields, Timers
 from raft.replica.error_facts import class_name, reason_of
 from raft.replica.outcomes import LOCAL_ERRORS, OWN_FILES, where
 
@@ -92,6 +93,14 @@ class CoordinatedMachine(ObjectMachine):
                     f"{each.stored_name}, itself; add a method with another name, and remove this "
                     "one before the class becomes Coordinated"
                 )
+
+    @classmethod
+    def serving(cls, instance: Any) -> CoordinatedMachine:
+        """Give `instance` its hidden fields, and return a new machine that runs it."""
+        for name, value in asdict(TimerFields(), recurse=False).items():
+            object.__setattr__(instance, name, value)
+        object.__setattr__(instance, "_machine", machine := cls(instance))
+        return machine
 
     def __deepcopy__(self, memo: dict[int, Any]) -> ObjectMachine | None:
         # A copy of the object must not start the original's timers.

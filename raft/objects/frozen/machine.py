@@ -200,6 +200,11 @@ class ObjectMachine:
     # Schemas.
 
     @property
+    def class_versions(self) -> tuple[int, int]:
+        """See `IClassMachine`."""
+        return self.active.version, self.plan.schema.version
+
+    @property
     def active_format(self) -> int:
         """See `IClassMachine`."""
         return self.active.format if self.active_schema else 1

@@ -12,6 +12,7 @@ import msgspec
 from msgspec import Struct
 
 from raft.errors import BadConfiguration
+from raft.internal_interfaces import IS_DURABLE
 from raft.objects.frozen import format_1
 from raft.objects.frozen.shapes import PLAIN_ERRORS, Field, Shape, differences, field_differences
 
@@ -48,6 +49,8 @@ class Schema(Struct, frozen=True, omit_defaults=True):
     @classmethod
     def decode(cls, content: bytes) -> Schema:
         """Return the schema in `content`; raise `BadConfiguration` if there is none."""
+        if content.startswith(b'{"format":3,'):
+            raise BadConfiguration(IS_DURABLE)
         try:
             found = msgspec.json.decode(content, type=cls)
         except PLAIN_ERRORS as error:

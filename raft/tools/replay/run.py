@@ -168,9 +168,13 @@ class _Run:
     def _migrate(self, replica: ReplayingReplica) -> None:
         """Try the pending schema switch if `migrates` is set, or else note that one is pending."""
         machine, report = replica.class_machine, self.report
+        if replica.chain is not None and replica.chain.machine.logs_outcomes:
+            report.note("The log of a Durable class holds rows, so no command was run again.")
         if machine is None or machine.active_schema in (b"", machine.schema):
             if self._options.migrates:
                 report.note("No switch is waiting after the replayed entries, so none was tried.")
+        elif replica.chain is not None:
+            self._migrate_durable(replica)
         elif not self._options.migrates:
             active = Schema.decode(machine.active_schema)
             # A newer format of the same class runs no migration, so there is nothing to try.
@@ -194,6 +198,18 @@ class _Run:
                     "The migration's result is neither recorded nor compared. To check it, "
                     "compare the answers of --query."
                 )
+
+    def _migrate_durable(self, replica: ReplayingReplica) -> None:
+        if not self._options.migrates:
+            self.report.note("This code has a new schema. Use --migrate to try the switch to it.")
+            return
+        began = time.monotonic()
+        with _as_a_node():
+            count = replica.migrate_as_leader()
+        self.report.note(
+            f"The switch to this code succeeds; it took {time.monotonic() - began:.1f} s, and "
+            f"changes {count:,} rows."
+        )
 
     @contextmanager
     def _replica(self, snapshot_index: int) -> Iterator[ReplayingReplica]:

@@ -14,6 +14,7 @@ says what the parts and rows are:
     kv            `keys`: each [key, value]
     coordination  the head, each table and the history: the rows of the snapshot
     objects       each field in the schema: its value, or each [key, row] of a table
+    durable       each table of a `Durable` class: each [key, row], as they are stored
     sqlite        `sqlite_schema` and each table but `_raft_notes`: each row, after its rowid
     bytes         any other machine in memory. `content`: each [byte, count] of its snapshot.
                   `order`: the SHA-256 of the snapshot as the one row
@@ -39,8 +40,10 @@ from raft.machines.coordination import CoordinationMachine
 from raft.machines.kv import KeyValueStore
 from raft.machines.slices import unpacked
 from raft.machines.sqlite import SQLiteDatabase
+from raft.objects.durable.takeover import Takeover
 from raft.objects.frozen.coordinated_machine import CoordinatedMachine
 from raft.objects.frozen.machine import ObjectMachine
+from raft.objects.table import MISSING
 from raft.replica import Replica
 
 BYTES: Final = "bytes"
@@ -98,6 +101,12 @@ def hash_state(replica: Replica) -> tuple[StateHash, int] | None:
 def _method_of(machine: IStateMachine) -> tuple[str, Callable[[Any], _Rows]]:
     # A subclass with its own `snapshot` may have more state, in another format.
     snapshot = getattr(type(machine), "snapshot", None)
+    if isinstance(machine, Takeover):
+        return (
+            ("objects", lambda it: _coordinated_rows(it.old))
+            if machine.old
+            else ("durable", _durable_rows)
+        )
     if snapshot is KeyValueStore.snapshot:
         return "kv", _kv_rows
     if snapshot is CoordinationMachine.snapshot:
@@ -161,6 +170,13 @@ def _coordinated_rows(machine: CoordinatedMachine) -> _Rows:
     if machine.is_coordinated:
         for name, row in _coordination_rows(machine.coordination):
             yield f"coordination {name}", row
+
+
+def _durable_rows(machine: Takeover) -> _Rows:
+    for name, rows in machine.new.store.items():
+        yield from ((name, pair) for pair in rows.forwards(MISSING))
+    for name, row in _coordination_rows(machine.new.coordination):
+        yield f"coordination {name}", row
 
 
 def _sqlite_rows(machine: SQLiteDatabase) -> _Rows:

@@ -6,9 +6,8 @@ import msgspec
 
 from raft.errors import CommandError
 from raft.node.requests.answers import error_of
-from raft.node.requests.evaluation.fork import LeaderContext
 from raft.objects import BlockingProxy
-from raft.replica.machine import CommandContext, adapted
+from raft.replica.machine import CommandContext, LeaderContext, adapted
 
 
 class Bench:

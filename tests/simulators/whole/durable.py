@@ -93,7 +93,7 @@ class DurableReleases(Releases):
         if evaluation._fork is not None and service.reactor.rng.random() < WRONG_GUESS_SHARE:
             self._guess_wrongly(evaluation._fork)
 
-    def _guess_wrongly(self, found: fork.Fork) -> None:
+    def _guess_wrongly(self, found: Any) -> None:
         """Let a leader continue from an earlier state, which must cost nothing but time."""
         earlier, self._earlier = self._earlier, (found.state.fork(), found.basis)
         if earlier is not None:

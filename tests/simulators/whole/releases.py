@@ -102,7 +102,7 @@ class Releases:
     def turned(self, host: Host) -> None:
         """Look at a node's machine after a turn."""
 
-    def state_of(self, host: Any) -> Value:
+    def state_of(self, host: Any) -> Any:
         """Return what `right_state` is compared with."""
         return host.service.replica.machine.query(EVERYTHING)
 

@@ -162,7 +162,7 @@ class SerialOrder:
         machine.put, machine.apply, machine.revived = watched_put, watched_apply, watched_revived
 
     def _took_effect(self, before: int, after: int, index: int) -> None:
-        series, at = [], after
+        series, at = list[int](), after
         while at > before:
             series.insert(0, at)
             at = self.runs[at].before

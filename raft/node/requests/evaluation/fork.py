@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator
-from datetime import UTC, datetime
-from random import Random
 from typing import Any, Final
-from uuid import UUID
 
 from attrs import Factory, define
 
@@ -19,6 +16,7 @@ from raft.node.requests.answers import NO_FACTS, Outcome
 from raft.node.requests.evaluation.notices import Notices
 from raft.node.requests.evaluation.requests import Proposal, Request, Span
 from raft.replica import Replica, chain
+from raft.replica.machine import LeaderContext
 
 ENTRY_BYTES: Final = 1 << 20
 """An entry ends at this size, and the writes of a command with twice as much go into parts."""
@@ -31,38 +29,6 @@ WRITE_BYTES: Final = 24
 """An estimate of the size of a write, without its key and row."""
 
 _unpack_session: Final = struct.Struct("<16xQQ").unpack_from
-
-
-@define(eq=False)
-class LeaderContext:
-    """The `Context` of a command on the leader; see `RunContext`.
-
-    Attributes:
-        entry: a lower bound of the index of the command's entry, above that of all earlier entries.
-        has_given_index: whether a command has read `index`. The entry then ends with that command.
-    """
-
-    term: int
-    random: Random
-    wall_clock: Callable[[], float]
-    time: float = 0.0
-    entry: int = 0
-    has_given_index: bool = False
-
-    @property
-    def index(self) -> int:
-        """A number that no other command gets, and that is higher for each later one."""
-        self.has_given_index = True
-        return self.entry
-
-    @property
-    def date(self) -> datetime:
-        """The leader's wall clock."""
-        return datetime.fromtimestamp(self.wall_clock(), UTC)
-
-    def uuid(self) -> UUID:
-        """Return the next UUID from `random`."""
-        return UUID(int=self.random.getrandbits(128), version=4)
 
 
 def words_of(replica: Replica, payload: bytes, has_session: bool) -> Any:

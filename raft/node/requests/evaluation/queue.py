@@ -31,7 +31,7 @@ from raft.internal_interfaces import MigrationFailed
 from raft.node.context import NodeContext
 from raft.node.requests.answers import Outcome
 from raft.node.requests.batches import Batch
-from raft.node.requests.evaluation.fork import Fork, LeaderContext, words_of
+from raft.node.requests.evaluation.fork import Fork, words_of
 from raft.node.requests.evaluation.notices import Notices
 from raft.node.requests.evaluation.requests import NO_SESSION, Request, Span
 from raft.node.requests.refusals import refusal
@@ -39,6 +39,7 @@ from raft.node.requests.session_order import SessionOrder
 from raft.node.requests.writes import Writes
 from raft.replica.chain import IN_EFFECT, STALE, Chain
 from raft.replica.error_facts import class_name
+from raft.replica.machine import LeaderContext
 from raft.replica.schemas import fingerprint
 from raft.runtime.collector import without_full_collections
 from raft.transport.overload import Admission

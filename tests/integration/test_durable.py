@@ -1,0 +1,123 @@
+"""A `Durable` class in real processes: commands that block or kill them, and the tools."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import pytest_twisted
+
+from raft.testing.processes import ProcessCluster
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(120)]
+
+SOURCE = """
+import ctypes, os
+from raft.objects import Durable, Table, command, migration, query
+
+class App(Durable):
+    rows: Table[str, int]
+
+    @command
+    def block(self, microseconds: int) -> int:
+        # Unlike CDLL, this keeps the GIL.
+        ctypes.PyDLL(None).usleep(microseconds)
+        return self.count("block")
+
+    @command
+    def count(self, name: str) -> int:
+        if name == "killer":
+            os._exit(9)
+        self.rows[name] = self.rows.get(name, 0) + 1
+        return self.rows[name]
+
+    @command
+    def later(self, name: str, seconds: float) -> None:
+        self.start_timer(name, seconds, self.count, name)
+
+    @query
+    def row(self, name: str) -> int:
+        return self.rows.get(name, 0)
+"""
+MIGRATION = """
+    @migration(2)
+    def divide(self) -> None:
+        self.rows["share"] = 6 // {divisor}
+"""
+
+
+@pytest.fixture
+def cluster(tmp_path, monkeypatch):
+    (tmp_path / "app.py").write_text(SOURCE)
+    paths = [str(tmp_path), *filter(None, [os.environ.get("PYTHONPATH")])]
+    monkeypatch.setenv("PYTHONPATH", os.pathsep.join(paths))
+    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
+    settings = {"election_timeout": 0.5, "disk_timeout": 1.0}
+    cluster = ProcessCluster(tmp_path / "nodes", machine="app:App", settings=settings)
+    yield cluster
+    cluster.destroy()
+
+
+async def term_of(cluster):
+    return (await cluster.status(await cluster.wait_for_leader()))["term"]
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_command_that_holds_the_gil_completes(cluster):
+    await cluster.start()
+    client = cluster.client(timeout_seconds=30)
+    await client.write(["count", {"name": "first"}])
+    term = await term_of(cluster)
+    # The leader has never run it, so it tells the followers to wait.
+    assert await client.write(["block", {"microseconds": 2_000_000}]) == 1
+    assert await term_of(cluster) == term
+    await client.transfer_leadership()
+    assert await client.write(["block", {"microseconds": 0}]) == 2
+    term = await term_of(cluster)
+    # This leader knows it as quick, and is replaced. The next one expects the retry.
+    assert await client.write(["block", {"microseconds": 2_000_000}]) == 3
+    assert await term_of(cluster) <= term + 2
+    await client.close()
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_timer_that_kills_its_process_ends_one_leader(cluster):
+    leader = await cluster.start()
+    client = cluster.client(timeout_seconds=30)
+    await client.write(["later", {"name": "other", "seconds": 1}])
+    await client.write(["later", {"name": "killer", "seconds": 0.1}])
+
+    async def has_run_the_other():
+        return await client.read(["row", {"name": "other"}]) or None
+
+    await cluster.until(has_run_the_other, 30, "the other timer did not run")
+    assert set(cluster.nodes) - set(cluster.running) == {leader}
+    ((name, _, _, failures, error),) = await client.read(["$timers", True, 10])
+    assert (name, failures, error) == ("killer", 1, "Interrupted")
+    await client.close()
+
+
+def raft(*words, code=0):
+    command = [Path(sys.executable).with_name("raft"), *words]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60)
+    assert done.returncode == code, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+@pytest_twisted.ensureDeferred
+async def test_the_tools_show_the_version_and_try_a_migration(cluster, tmp_path):
+    leader = await cluster.start()
+    endpoint = "-e", cluster.node(leader).address
+    raft("write", *endpoint, '["count", {"name": "a"}]')
+    await cluster.stop()
+    replay = "replay", "--config", cluster.node(leader).config_path
+    assert "no command was run again" in raft(*replay, "--record", tmp_path / "recorded")
+    second = SOURCE.replace("(Durable)", "(Durable, version=47)") + MIGRATION
+    (tmp_path / "app.py").write_text(second.format(divisor=0))
+    assert "Use --migrate" in raft(*replay, "--compare", tmp_path / "recorded")
+    assert "would not happen: ZeroDivisionError" in raft(*replay, "--migrate", code=1)
+    (tmp_path / "app.py").write_text(second.format(divisor=2))
+    assert "3" in raft(*replay, "--migrate", "--query", '["row", {"name": "share"}]').split()
+    await cluster.start()
+    assert "47" in raft("version", *endpoint).split()
