@@ -373,7 +373,8 @@ class AppendFragment(OneWay):
     fragment counts as contact with the leader.
 
     With `keepalive`, `piece` is empty. If records are partly sent, the keepalive's sequence and
-    offset continue them.
+    offset continue them. `wait_ms` asks the follower to postpone its election by so much more,
+    until the leader's next message.
     """
 
     arguments: ClassVar = [
@@ -382,6 +383,7 @@ class AppendFragment(OneWay):
         (b"offset_bytes", _INTEGER),
         (b"piece", _LARGE_BYTES),
         (b"keepalive", _OPTIONAL_BOOLEAN),
+        (b"wait_ms", _OPTIONAL_INTEGER),
     ]
 
 

@@ -47,7 +47,7 @@ class DurableReleases(Releases):
     """
 
     serial: SerialOrder = field(init=False)
-    hold: tuple[int, int, int] | None = None
+    hold: tuple[int, int, bytes] | None = None
     delivery: tuple[int, int] | None = None
     _classes: tuple[type, ...] = ()
     _instances: dict[str, Any] = Factory(dict)
@@ -200,12 +200,12 @@ class DurableClient(Client):
             self._journal.append(Written(number, "", key, ["set", "key", number], seconds, None))
             self._send(self._journal[-1])
         elif kind in (ACQUIRE, TAKE):
-            self._unwitnessed(["lease", 1], partial(self._ask_for, kind, number))
+            self._unwitnessed(["lease", 1], partial(self._ask_for, kind, number.to_bytes(8)))
         else:
             # The leader does not see what is in flight, so the call's entry becomes stale.
             if kind == HOLD and releases.hold and number % 2:
                 lease, _, place = releases.hold
-                self._unwitnessed(["release", lease, f"lock {place}", place], bool)
+                self._unwitnessed(["release", lease, place.hex(), place], bool)
             if kind == FINISH and releases.delivery and number % 2:
                 self._unwitnessed(["back", QUEUE, *releases.delivery], bool)
             super()._write(number, op, key, command, seconds)
@@ -215,7 +215,7 @@ class DurableClient(Client):
         given = {"number": number, "operation": command}
         if kind == HOLD and releases.hold:
             _, token, place = releases.hold
-            return ["do", given, {"if": [["held", f"lock {place}", token, place]], "then": []}]
+            return ["do", given, {"if": [["held", place.hex(), token, place]], "then": []}]
         if kind == FINISH and releases.delivery:
             job = QUEUE, *releases.delivery
             return [
@@ -229,7 +229,7 @@ class DurableClient(Client):
         self._saved = None
         self._wait(0, self.client.write(command, 0.5), None, 0.5, then)
 
-    def _ask_for(self, kind: int, place: int, lease: int) -> None:
+    def _ask_for(self, kind: int, place: bytes, lease: int) -> None:
         def held(token: int) -> None:
             if token:
                 self._releases.hold = lease, token, place
@@ -239,6 +239,6 @@ class DurableClient(Client):
                 self._releases.delivery = delivery[0], delivery[2]
 
         if kind == ACQUIRE:
-            self._unwitnessed(["acquire", lease, f"lock {place}", place, 1, 1], held)
+            self._unwitnessed(["acquire", lease, place.hex(), place, 1, 1], held)
         else:
             self._unwitnessed(["take", lease, QUEUE, place, 1], given)
