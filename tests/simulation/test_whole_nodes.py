@@ -13,6 +13,7 @@ from attrs import evolve
 import tests.simulators.whole.releases
 from raft.interfaces import Value
 from tests.conftest import LoggedErrors
+from tests.simulation.planted_durable import leader_does_not_wait_for_a_restore
 from tests.simulation.planted_nodes import NODE_BUGS
 from tests.simulators.choices import Choices
 from tests.simulators.shrinking import Budget
@@ -142,6 +143,23 @@ def test_nothing_is_promised_in_vain_whatever_befalls_the_nodes(seed: int) -> No
     report = simulate(seed)
     assert report.commits
     assert sum(report.fired.values()) > 5
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", ci_and_deep([-2, -9, *range(-40, -10)], 2))
+def test_the_commands_of_a_durable_class_take_effect_once_and_in_order(seed: int) -> None:
+    """C1 to C8."""
+    report = simulate(seed)
+    assert report.commits
+    assert seed != -2 or report.fired["stale entry"]
+    assert seed != -9 or report.fired["backup restored"]
+
+
+@pytest.mark.deep
+def test_a_leader_that_does_not_wait_for_a_restore_does_no_harm(monkeypatch) -> None:
+    """C5: the injected bug of that rule needs this too."""
+    leader_does_not_wait_for_a_restore(monkeypatch)
+    assert simulate(-9).fired["backup restored"]
 
 
 def test_a_disk_is_waited_for_in_vain_and_with_success(monkeypatch: pytest.MonkeyPatch) -> None:
