@@ -29,6 +29,7 @@ def raft_cluster(request: pytest.FixtureRequest) -> Iterator[InProcessCluster]:
     from twisted.logger import LogLevel, formatEvent, globalLogPublisher
 
     from raft.testing.cluster.in_process import InProcessCluster
+    from raft.testing.cluster.real_waits import pass_time_during_waits
 
     warnings: dict[str, None] = {}
 
@@ -40,7 +41,9 @@ def raft_cluster(request: pytest.FixtureRequest) -> Iterator[InProcessCluster]:
     mark = request.node.get_closest_marker("raft_cluster") or pytest.mark.raft_cluster.mark
     with InProcessCluster(*mark.args, **mark.kwargs) as cluster:
         globalLogPublisher.addObserver(observer := cast("Any", collect))
+        stop = pass_time_during_waits(cluster.advance)
         yield cluster
+        stop()
         globalLogPublisher.removeObserver(observer)
         nodes = cluster.nodes.values()
         differ = any(node.is_set_aside or node.components.divergence.dispute for node in nodes)

@@ -106,9 +106,10 @@ blocking            numbering runtime security transport
 tools.replay        codec errors formats interfaces internal_interfaces machines objects replica
 tools.replay        runtime security storage
 testing             aio blocking bridge client codec config coordination core errors formats
-testing             interfaces node.bounds node.context node.frontend node.integrity node.log
-testing             node.requests node.service node.settings node.snapshots node.turn node.upgrades
-testing             node.watchdog numbering replica runtime security storage transport
+testing             interfaces internal_interfaces machines node.bounds node.context node.frontend
+testing             node.integrity node.log node.requests node.service node.settings node.snapshots
+testing             node.turn node.upgrades node.watchdog numbering replica runtime security storage
+testing             transport
 tools.chaos         aio blocking client codec config errors interfaces replica testing transport
 tools.bench         client codec config errors node.service ops runtime security storage tap testing
 tools.bench         transport

@@ -112,6 +112,17 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} has had no backup for over a day. Check the backup job."
+      - alert: RaftJobsFailed
+        expr: max by (job) (raft_failed_jobs) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} jobs of {{ $labels.job }} have used up their attempts. See raft status."
+      - alert: RaftTimersFailing
+        expr: max by (job) (raft_failing_timers) > 0
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} timers of {{ $labels.job }} are failing. See raft timers list --failing."
       - alert: RaftCertificateEnds
         expr: raft_tls_expires_seconds < 14 * 86400
         labels: {severity: warning}

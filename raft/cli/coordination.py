@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import click
 
@@ -12,8 +12,8 @@ from raft.blocking import BlockingClient
 from raft.cli.cluster_options import Cluster, cluster_options, interruptible
 from raft.cli.json_output import moment, print_result, to_json
 from raft.cli.pipes import while_output_is_read
-from raft.cli.tables import print_table
-from raft.errors import CommandError, CommandFailed, HistoryGone
+from raft.cli.tables import print_table, printable
+from raft.errors import CommandError, CommandFailed, HistoryGone, RaftError
 
 PAGE: Final = 1000
 GAP: Final = 4
@@ -32,13 +32,14 @@ def usage_of(client: BlockingClient) -> dict[Any, Any] | None:
 
 
 @contextmanager
-def connect(cluster: Cluster) -> Iterator[BlockingClient]:
+def connect(cluster: Cluster, **options: Any) -> Iterator[BlockingClient]:
     """Yield a client of a cluster that has the coordination machine."""
-    with cluster.connect() as client:
+    with cluster.connect(**options) as client:
         if usage_of(client) is None:
             raise click.ClickException(
-                'this needs a cluster with machine = "coordination", or with a Coordinated class; '
-                "during an upgrade to such a class, `raft status` says what the switch waits for"
+                'this needs a cluster with machine = "coordination", or with a Coordinated class '
+                "or a Durable one; during an upgrade to such a class, `raft status` says what the "
+                "switch waits for"
             )
         yield client
 
@@ -180,12 +181,33 @@ def revoke(cluster: Cluster, as_json: bool, lease: int, now: bool) -> None:
 
 @coordination.command()
 @click.argument("queue")
-@click.argument("item", type=NUMBER)
+@click.argument("item", type=NUMBER, required=False)
+@click.option("--all", "is_all", is_flag=True, help="Retry all failed items of QUEUE.")
 @cluster_options
-def retry(cluster: Cluster, as_json: bool, queue: str, item: int) -> None:
-    """Put the failed ITEM back into QUEUE."""
-    _write(cluster, ["retry", queue, item], f"{queue} has no failed item {item}")
-    print_result(as_json, "", queue=queue, item=item)
+def retry(cluster: Cluster, as_json: bool, queue: str, item: int | None, is_all: bool) -> None:
+    """Put the failed ITEM, or all failed items, back into QUEUE."""
+    if is_all == (item is not None):
+        raise click.UsageError("give either ITEM or --all")
+    if is_all:
+        with connect(cluster, sessions=True) as client:
+            count = _retry_all(client, queue)
+        text = printable(f"Put {count:,} failed item(s) back into {queue}.")
+        print_result(as_json, text, queue=queue, items=count)
+    else:
+        _write(cluster, ["retry", queue, item], f"{queue} has no failed item {item}")
+        print_result(as_json, "", queue=queue, item=item)
+
+
+def _retry_all(client: BlockingClient, queue: str) -> int:
+    """Retry each failed item once, even if it fails again meanwhile; return their number."""
+    count = after = 0
+    while page := cast("list[Any]", client.read(["failed", queue, 1000, after])):
+        for outcome in client.write_many(["retry", queue, item] for item, _ in page):
+            if isinstance(outcome, RaftError):
+                raise outcome
+            count += outcome is True
+        after = page[-1][0]
+    return count
 
 
 @coordination.command()

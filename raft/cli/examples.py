@@ -7,6 +7,8 @@ from typing import Final
 import click
 
 EXAMPLES: Final = """\
+raft dev hall:Hall
+raft dev sqlite --directory scratch
 raft init demo
 raft init demo --join 4
 raft init demo --tls
@@ -46,6 +48,7 @@ raft coordination failed mail
 raft coordination timers
 raft coordination revoke 1234
 raft coordination retry mail 1234
+raft coordination retry mail --all
 raft coordination drop mail 1234
 raft transfer
 raft transfer node2

@@ -24,6 +24,7 @@ from raft.release import VERSION
 DONE, FAILED, INTERRUPTED = 0, 1, 130
 
 COMMANDS: Mapping[str, tuple[str, str]] = {
+    "dev": ("raft.cli.dev:dev", "Run one node for development, and restart it after each edit."),
     "init": ("raft.cli.init:init", "Write the configuration files of a new cluster."),
     "certs": ("raft.cli.certs:certs", "Create, renew and inspect certificates and tokens."),
     "keys": ("raft.cli.keys:keys", "Create and rotate the keys that encrypt a node's data."),

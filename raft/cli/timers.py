@@ -30,7 +30,9 @@ def timers() -> None:
 
 @contextmanager
 def _connect(cluster: Cluster) -> Iterator[BlockingClient]:
-    refusal = click.ClickException("this needs a cluster that runs a Coordinated class")
+    refusal = click.ClickException(
+        "this needs a cluster that runs a Coordinated class or a Durable one"
+    )
     with cluster.connect() as client:
         # Another state machine may answer any query, and then stop at a command for timers.
         if client.leader_status().get("timer_count") is None:

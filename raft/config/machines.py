@@ -7,6 +7,7 @@ import importlib.util
 import re
 import stat
 import sys
+import traceback
 from collections.abc import Callable, Iterable, Mapping
 from importlib.machinery import PathFinder
 from pathlib import Path
@@ -55,6 +56,20 @@ def directory_with(name: str, directories: Iterable[Path]) -> Path | None:
     return min(found, key=lambda pair: pair[0])[1] if found else None
 
 
+def _remedy(error: Exception) -> str:
+    """Return what to do about a failed import: correct a line of the module, or install it."""
+    frames = traceback.extract_tb(error.__traceback__)
+    places = [(each.filename, each.lineno) for each in frames if each.name == "<module>"]
+    if isinstance(error, SyntaxError):
+        places.append((error.filename or "the module", error.lineno))
+    if places and not isinstance(error, ModuleNotFoundError):
+        return f"correct line {places[-1][1]} of {places[-1][0]}"
+    return (
+        "install it for the Python that runs this node, put it beside this file, or name its "
+        "directory in node.machine_path"
+    )
+
+
 def load_machine(name: str, directories: Iterable[Path] = ()) -> Callable[..., object]:
     """Return the class that `node.machine` names; its instances provide `IStateMachine`.
 
@@ -79,10 +94,7 @@ def load_machine(name: str, directories: Iterable[Path] = ()) -> Callable[..., o
         raise ValueError(f"cannot import {module_name}: {error}") from error
     except Exception as error:
         reason = f"{type(error).__name__}: {' '.join(str(error).split())}"
-        raise ValueError(
-            f"cannot import {module_name} ({reason}); install it for the Python that runs this "
-            "node, put it beside this file, or name its directory in node.machine_path"
-        ) from error
+        raise ValueError(f"cannot import {module_name} ({reason}); {_remedy(error)}") from error
     found = getattr(module, class_name, None)
     if found is None:
         classes = [each for each in vars(module) if not each.startswith("_")]
@@ -98,6 +110,6 @@ def load_machine(name: str, directories: Iterable[Path] = ()) -> Callable[..., o
         raise ValueError(
             f"{module_name}:{class_name} does not implement raft.interfaces.IStateMachine; "
             "write @implementer(IStateMachine) above the class, or derive it from "
-            "raft.objects.Replicated"
+            "raft.objects.Durable"
         )
     return found

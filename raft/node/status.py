@@ -267,6 +267,8 @@ def _of_machine(node: Components) -> dict[str, object]:
             "majority has had it, so first start the voters that are down, with the same code"
         )
     versions = replica.class_machine.class_versions if replica.class_machine else (None, None)
+    queues: Any = replica.machine if machine is None else getattr(machine, "coordination", None)
+    failed_jobs = queues._failed_jobs() if hasattr(queues, "_failed_jobs") else None
     found = {
         "switch": upgrades.has_switch and (bool(error) or SWITCH in upgrades.withheld()),
         "ticks": node.ticks is not None and node.ticks.is_paused,
@@ -281,6 +283,8 @@ def _of_machine(node: Components) -> dict[str, object]:
         "takeover": _takeover(node.context),
         "timer_count": timer_count,
         "failing_timer_count": failing_count,
+        "failed_jobs": failed_jobs,
+        "failed_job_count": None if failed_jobs is None else sum(failed_jobs.values()),
     }
 
 

@@ -34,6 +34,7 @@ GAUGES = {
     "last_applied_index": "last_applied",
     "timers": "timer_count",
     "failing_timers": "failing_timer_count",
+    "failed_jobs": "failed_job_count",
     "sessions": "session_count",
     "last_backup_timestamp_seconds": "last_backup_at",
     "client_connections": "client_count",

@@ -8,6 +8,7 @@ quoted.
 from __future__ import annotations
 
 import re
+import shlex
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from itertools import permutations, product
@@ -84,6 +85,7 @@ KINDS: Final = {
     "switch-paused": ("warning", "The version switch is paused, because it was skipped"),
     "migration": ("warning", "A migration has failed or is refused, so the switch did not happen"),
     "timers": ("warning", "Timers are failing"),
+    "jobs": ("warning", "Jobs have failed"),
     "engines": ("warning", "The nodes run different versions of SQLite"),
     "quota": ("warning", "The state is nearing its quota"),
     "low-memory": ("warning", "{id} is short of memory"),
@@ -481,6 +483,8 @@ def _of_code(status: Facts) -> Iterator[Problem]:
             ("New code has no effect until every node has it and the switch has happened.", ""),
             ("Then resume or cancel each timer:", "raft timers resume NAME"),
         )
+    if failed := status.get("failed_jobs"):
+        yield _failed_jobs(failed)
     if status.get("migration_error"):
         yield _failed_migration(status)
     elif "switch" in status.get("paused", ()):
@@ -496,6 +500,19 @@ def _of_code(status: Facts) -> Iterator[Problem]:
             f"{named}. The same statement may store different values.",
             ("Finish the upgrade as described in docs/howto/sqlite.md.", ""),
         )
+
+
+def _failed_jobs(counts: dict[str, int]) -> Problem:
+    named = ", ".join(f"{count:,} in {queue}" for queue, count in list(counts.items())[:5])
+    more = ", and more" if len(counts) > 5 else ""
+    queue = shlex.quote(next(iter(counts))) if len(counts) == 1 else "QUEUE"
+    return _problem(
+        "jobs",
+        "",
+        f"They have used up their attempts, and are not offered again: {named}{more}.",
+        ("List them; the workers' logs have the cause:", f"raft coordination failed {queue}"),
+        ("Once that is corrected, retry them:", f"raft coordination retry {queue} --all"),
+    )
 
 
 def _failed_migration(status: Facts) -> Problem:

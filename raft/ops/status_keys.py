@@ -86,6 +86,9 @@ KEYS: Final[Mapping[str, str]] = {
     "until this node has a snapshot from after it, and otherwise empty.",
     "timer_count": "The number of timers of a class; null for a state machine without timers.",
     "failing_timer_count": "The number of timers that have failed or are paused.",
+    "failed_jobs": "The number of jobs without attempts left, for each of up to 100 queues that "
+    "have any; null for a state machine without queues.",
+    "failed_job_count": "The number of jobs in `failed_jobs`.",
     "machine_version": "The version of the state machine in force; 1 for any replicated class.",
     "machine_versions": "The oldest and the newest version that this node supports.",
     "switch_waits_for": "Members that do not support the newest version, or are not connected.",

@@ -1366,6 +1366,8 @@ class Replica:
         try:
             try:
                 query = self.codec.decode(payload, may_outline=self.encoded is not None)
+            except BadCommand as error:
+                return encoded_error(error if self.codec.keeps_nothing else _for_query(error))
             except Refused as error:
                 return encoded_error(error)
             if prepare is not None and not _is_ready(prepare, query, may_work):
@@ -1400,6 +1402,13 @@ class Replica:
             return encoded_error(CommandFailed(class_name(error)))
         # A query applies nothing, so an answer that cannot be encoded is a failure.
         return CommandFailed.code if code else "", content
+
+
+def _for_query(error: BadCommand) -> BadCommand:
+    return BadCommand(
+        "the query does not fit the type of the codec, which applies to queries too; give it a "
+        f"union of the types of commands and queries, as in Codec(Add | Get) ({error.__cause__})"
+    )
 
 
 def _pass_over(slices: Iterable[bytes]) -> None:

@@ -20,7 +20,7 @@ from tests.cli.parsing import parse
 
 COMMON = "--config --endpoint --timeout --json --context --certificate --key --token-file".split()
 WITHOUT_A_CLUSTER = (
-    "init keys certs context recover log replay demo check chaos bench completion".split()
+    "dev init keys certs context recover log replay demo check chaos bench completion".split()
 )
 
 

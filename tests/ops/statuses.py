@@ -33,6 +33,7 @@ PROBLEMS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "switch-paused": ({"paused": ["switch"]}, {}),
     "migration": ({"paused": ["switch"], "migration_error": "it raised"}, {}),
     "timers": ({"failing_timer_count": 2}, {}),
+    "jobs": ({"failed_jobs": {"mail": 2}}, {}),
     "engines": ({}, {"engine": "SQLite 3.54.1"}),
     "cut-off": ({"voters_up": 2}, {"state": "unreachable"}),
     "failed": ({"role": "stopped", "failure": "a sync failed"}, {}),

@@ -478,7 +478,7 @@ async def test_every_metric_of_the_tables_is_served_with_what_was_measured(
     await until(lambda: all(each.count for each in node.histograms.values()))
     text = (await fetch(node, "/metrics")).body.decode()
     for name in (*HISTOGRAMS, *GAUGES, *(row[0] for row in DERIVED)):
-        is_optional = name.startswith(("tls_", "unauthorized")) or name.endswith("timers")
+        is_optional = name.startswith(("tls_", "unauthorized")) or name.endswith(("timers", "jobs"))
         assert (f"# TYPE raft_{name} " in text) != is_optional, name
     assert 0 < node.histograms["commit_seconds"].total <= node.status()["uptime_seconds"]
 

@@ -31,12 +31,13 @@ from raft.machines.coordination import (
 from raft.machines.coordination.checks import encode
 from raft.machines.coordination.rows import KeyRow
 from raft.machines.coordination.snapshots import TablesView, filling
-from raft.machines.coordination.state import LIMITS, Tables
+from raft.machines.coordination.state import LIMITS, Queued, Tables
 from raft.machines.coordination.wall_clock import WallClockCheck
 from raft.machines.encoded import normalizing
 from raft.machines.overlaid import POUR_KEYS
 from raft.scanning import Steps
 
+NAMED_QUEUES: Final = 100
 RECENT_WORDS: Final = 3 * 128
 """The length of `Tables.recent_sets` at which it is flushed to the history."""
 
@@ -163,6 +164,17 @@ class CoordinationMachine:
         history.record_sets(self._state)
         return self._state
 
+    def _failed_jobs(self) -> dict[str, int]:
+        """Return the number of failed items of the first queues that have any, for the status."""
+        state, found, name = self._state, dict[str, int](), ""
+        while len(found) < NAMED_QUEUES:
+            if (
+                first := next(state.failed_items.after(Queued(name, checks.LARGEST)), None)
+            ) is None:
+                break
+            found[name := first.queue] = state.counts_of(first.queue).failed
+        return found
+
     def switch(self, version: int) -> None:
         """Do nothing, because every state of version 1 is also valid in version 2."""
 
@@ -201,13 +213,19 @@ class CoordinationMachine:
         return revision
 
     def _apply(self, command: Value, context: Context) -> Value:
-        state, head = self._current, self._state.head
-        if not head.is_ready and _verb(command) != "tick":
+        if not self._state.head.is_ready and _verb(command) != "tick":
             raise _not_ready()
+        commands = COMMANDS if self._state.version > 1 else COMMANDS_1
+        return self._change(commands.call, command, context)
+
+    def _change(
+        self, change: Callable[[Tables, Any], Value], words: Any, context: Context
+    ) -> Value:
+        """Call `change` atomically for the entry of `context`, and grant what has become free."""
+        state, head = self._current, self._state.head
         state.revision, state.time = context.index + head.base, context.time
-        commands = COMMANDS if state.version > 1 else COMMANDS_1
         try:
-            result: Value = state.atomically(commands.call, command)
+            result = state.atomically(change, words)
         except Exception:
             # Forget the candidates for grants. A node that restores a snapshot here would not have
             # them, and must make the same grants as this one.

@@ -19,6 +19,11 @@ DECODED_BYTES: Final = 16 << 10
 """A larger container stays encoded in the result of `take`, or the digest would sort its dicts."""
 
 
+def backoff_seconds(attempt: int) -> float:
+    """Return the growing delay after a failed attempt. Five attempts span over 11 minutes."""
+    return float(min(8 * 4 ** min(attempt - 1, 5), 3600))
+
+
 def put(state: Tables, queue: str, value: object, options: object = None) -> int:
     """Add an item to `queue`, and return its id.
 

@@ -40,7 +40,7 @@ class DueTimers:
 
     def __attrs_post_init__(self) -> None:
         """Let the state machine measure its timers, also while this node is a follower."""
-        self.machine.use_clock(self.turn.context.clock)
+        self.machine.use_clock(self.turn.context.clock, self.turn.log.encoding.date)
 
     def append_due(self) -> None:
         """Append a batch of due timers. Call it only on a leader that has applied its own term.

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Any, ParamSpec
+from datetime import datetime, timedelta
+from typing import Any, ParamSpec, cast
 
-from raft.errors import CommandError
 from raft.interfaces import Context
 from raft.objects.base import ClassPlan, ClusterObject
 from raft.objects.durable.plan import plan_of
@@ -50,47 +50,53 @@ class Durable(ClusterObject):
 
     @property
     def context(self) -> Context:
-        """The log index and the cluster time of the running command."""
-        if not isinstance(self, Remote) and self._machine and self._machine.context is None:
-            raise CommandError("no-context", "only a command has self.context; use datetime.now()")
+        """The index, time and random values of the running command. A query has only `date`."""
+        machine = None if isinstance(self, Remote) else self._machine
+        if machine is not None and machine.context is None and hasattr(machine, "outside"):
+            return cast("Context", machine.outside)
         return super().context
 
     def start_timer(
         self,
         name: str,
-        seconds: float,
+        when: float | timedelta | datetime,
         call: Callable[P, object],
         /,
         *args: P.args,
         **named: P.kwargs,
     ) -> None:
-        """Schedule a command of this class to take effect once, after `seconds` of cluster time.
+        """Schedule a command of this class to take effect once, and never early.
 
         The timer replaces one of the same name. If the command raises a `Refusal`, the timer ends.
         After any other exception it is retried every minute.
 
         Args:
             name: the timer's name, at most 512 bytes.
-            seconds: the delay, up to ten years. Time without a leader does not count.
+            when: an aware `datetime`, which follows the leader's calendar. Or a delay of up to ten
+                years, in seconds or as a `timedelta`, in which time without a leader does not
+                count. A timer that is already due runs at once.
             call: the command, such as `self.expire`.
             *args: its arguments.
             **named: its arguments by name.
         """
-        _running(self).start_timer(name, seconds, call, args, named)
+        _running(self).start_timer(name, when, call, args, named)
 
     def cancel_timer(self, name: str) -> bool:
         """Remove a timer, and return whether it existed."""
         machine = _running(self)
         return bool(machine.is_coordinated and machine.cancel_timer(name))
 
-    def enqueue(self, queue: str, value: object, *, delay: float = 0, attempts: int = 5) -> None:
+    def enqueue(
+        self, queue: str, value: object, *, delay: float | timedelta = 0, attempts: int = 5
+    ) -> None:
         """Put a job into a work queue, if and only if the running command succeeds.
 
         Args:
             queue: the name under which workers ask for it.
             value: the job, a plain value.
-            delay: seconds until the job is offered.
-            attempts: how often it is offered before it counts as failed.
+            delay: the time until the job is offered, in seconds or as a `timedelta`.
+            attempts: how often it is offered before it counts as failed. The pauses between them
+                grow: 8 s, 32 s, about 2, 9 and 34 minutes, and then an hour each.
         """
         _running(self).enqueue(queue, value, delay, attempts)
 

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import signal
+import time
 from collections.abc import Callable, Iterator, Mapping
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from attrs import define
 from twisted.logger import Logger
 
 from raft.codec import DEPTH_LIMIT, nests_deeper
@@ -15,7 +18,8 @@ from raft.interfaces import Context
 from raft.internal_interfaces import NO_CALL, MigrationFailed, Ran, RunContext, Write
 from raft.objects.coordination import checked_name, checked_seconds, is_for_coordination
 from raft.objects.durable import migrating
-from raft.objects.durable.jobs import Jobs
+from raft.objects.durable.dated_timers import REACH, DatedTimers
+from raft.objects.durable.jobs import JOB_BYTES, MOST_JOBS, Jobs
 from raft.objects.durable.plan import Operation
 from raft.objects.durable.served import Served
 from raft.objects.durable.shapes import Misfit
@@ -25,15 +29,12 @@ from raft.objects.durable.unit import bad_value
 from raft.objects.durable.values import READING, Node, checked, pack, unpack
 from raft.objects.methods import Refusal
 from raft.objects.timer_batches import TimerBatches
-from raft.objects.timers import CANCEL, RESUME, TIMER, Timers
+from raft.objects.timers import CANCEL, RESUME, TIMER
 from raft.replica.error_facts import class_name, encoded_error, reason_of
 from raft.replica.outcomes import NOTHING, OWN_FILES, Result, where
 from raft.runtime.rate_limited_log import RateLimitedLog
 
 _log = Logger()
-
-GUARD_BYTES: Final = 8 << 20
-"""The limit for the jobs of one command, which are in one entry."""
 
 _ANY: Final = Node()
 
@@ -45,12 +46,31 @@ class Version(NamedTuple):
     version: int
 
 
+@define
+class OutsideContext:
+    """The part of `Context` that a query has: this node's wall clock."""
+
+    wall_clock: Callable[[], float] = time.time
+
+    @property
+    def date(self) -> datetime:
+        """The date in UTC."""
+        return datetime.fromtimestamp(self.wall_clock(), UTC)
+
+    def __getattr__(self, name: str) -> Any:
+        if name in ("index", "term", "time", "random", "uuid"):
+            text = f"only a command has self.context.{name}; a query has self.context.date"
+            raise CommandError("no-context", text)
+        raise AttributeError(name)
+
+
 class Commands:
     """Runs the code of a class; see `CommandRunner`. The base class `Durable` calls it too.
 
     Attributes:
         active: the schema in force.
         context: the context of the running command, or None.
+        outside: what `self.context` gives outside a command.
         log_exception: gets each exception that is neither a `Refusal` nor a `CommandError`.
     """
 
@@ -60,10 +80,11 @@ class Commands:
         self.active = active
         self.context: Context | None = None
         self.log_exception: Callable[[BaseException], None] = lambda _: None
-        self.timers = Timers(served.hidden)
+        self.timers = DatedTimers(served.hidden)
         self.claims = TimerClaims(self.timers, served.hidden)
         self.batches = TimerBatches(self.timers)
         self.clock: Callable[[], float] = float
+        self.outside = OutsideContext()
         self._served, self._unit, self._coordination = served, served.unit, coordination
         used = [it for it in served.plan.operations.values() if it.name not in served.kind._retired]
         self._calls = {name: it for it in used for name in (it.stored_name, it.name)}
@@ -128,6 +149,8 @@ class Commands:
                 return self._own(self.timers.cancel, name)
             case [verb, str(name)] if verb == RESUME:
                 return self._own(self.timers.resume, name, self._run.time)
+            case [verb, []] if verb == REACH:
+                return self._own(self.timers.reach, self._run.date.timestamp(), self._run.time)
             case [verb, list(names)] if verb == CLAIM:
                 return self._own(self.claims.claim, [*map(checked_name, names)], self._run)
         raise CommandError("bad-command", NO_CALL)
@@ -190,11 +213,13 @@ class Commands:
 
     def _guard(self) -> bytes:
         """Return the conditions and jobs of a command, or raise if they would be refused now."""
-        if len(guard := pack([self._conditions, self._operations])) > GUARD_BYTES:
-            text = (
-                f"the jobs of one command have at most {GUARD_BYTES >> 20} MiB; put fewer at once"
+        guard = pack([self._conditions, self._operations])
+        if len(guard) > JOB_BYTES or len(self._operations) > MOST_JOBS:
+            raise CommandError(
+                "too-large",
+                f"one command can put {MOST_JOBS:,} jobs with {JOB_BYTES >> 20} MiB in all; let it "
+                "put a part, and start a timer for the rest",
             )
-            raise CommandError("too-large", text)
         if self._operations:
             self._coordination.try_out(self._operations, self._run.entry, self._run.time)
         return guard
@@ -217,8 +242,8 @@ class Commands:
         return CommandFailed(class_name(error))
 
     def _fire(self, name: str) -> Ran:
-        timers, time, began = self.timers, self._run.time, self.clock()
-        if (command := timers.due_command(name, time)) is None or not self._coordination.is_ready:
+        timers, now, began = self.timers, self._run.time, self.clock()
+        if (command := timers.due_command(name, now)) is None or not self._coordination.is_ready:
             return NOTHING, [], b""
         is_retry = timers.is_failing(name)
         try:
@@ -235,7 +260,7 @@ class Commands:
                     f"{reason} ({found.detail})" if isinstance(found, CommandError) else reason
                 )
                 self._lines.warn(text, command[0], name=name, problem=problem)
-                writes = self._own(timers.failed, name, reason, time)[1]
+                writes = self._own(timers.failed, name, reason, now)[1]
         self.batches.record(command[0], is_retry, began, self.clock())
         return NOTHING, writes, guard
 
@@ -252,7 +277,7 @@ class Commands:
         return undo
 
     def start_timer(
-        self, name: str, seconds: Any, call: Any, args: Any, named: Mapping[str, Any]
+        self, name: str, when: Any, call: Any, args: Any, named: Mapping[str, Any]
     ) -> None:
         """See `Durable.start_timer`."""
         method = getattr(getattr(call, "func", None), "__self__", None)
@@ -263,16 +288,19 @@ class Commands:
                 "start_timer() needs a command, such as self.expire, followed by its arguments; a "
                 "partial, a lambda or a method without @command cannot be stored"
             )
-        is_past = type(seconds) in (int, float) and seconds < 0
-        due = self._run.time + (0 if is_past else checked_seconds("seconds", seconds))
         command = [operation.stored_name, operation.plain(args, named)]
-        self.timers.start(checked_name(name), due, command)
+        if isinstance(when, datetime):
+            if when.utcoffset() is None:
+                raise ValueError("start_timer() needs a datetime with a time zone, such as UTC")
+            self.timers.start_at(checked_name(name), when.timestamp(), command)
+        else:
+            self.timers.start(checked_name(name), self._run.time + _seconds("when", when), command)
 
     def cancel_timer(self, name: str) -> bool:
         """See `Durable.cancel_timer`."""
         return self.timers.cancel(checked_name(name))
 
-    def enqueue(self, queue: str, value: object, delay: float, attempts: int) -> None:
+    def enqueue(self, queue: str, value: object, delay: Any, attempts: int) -> None:
         """See `Durable.enqueue`."""
         try:
             checked(_ANY, value, job := unpack(content := pack(value)))
@@ -280,8 +308,10 @@ class Commands:
                 raise Misfit("it is nested too deeply")
         except Exception as error:
             raise bad_value("a job must be a plain value", error) from None
-        options = {"delay": checked_seconds("delay", delay), "attempts": attempts}
-        self._operations.append(["put", checked_name(queue), job, options])
+        options = {"delay": _seconds("delay", delay), "attempts": attempts}
+        self._operations.append(["put", queue := checked_name(queue), job, options])
+        if queue not in (names := self._served.hidden._raft_queues):
+            names[queue] = None
 
     def former(self, name: str) -> Iterator[tuple[Any, Any]]:
         """See `Durable.former`."""
@@ -301,6 +331,15 @@ def _encoded(method: Operation | None, result: Any, changed: list[Any]) -> Resul
     except Exception as error:
         raise bad_value("the result", error) from error
     return "", content
+
+
+def _seconds(name: str, delay: Any) -> float:
+    """Return the checked length of a delay. One that has already passed is 0."""
+    if isinstance(delay, timedelta):
+        delay = delay.total_seconds()
+    if type(delay) not in (int, float):
+        raise TypeError(f"{name} is a {type(delay).__name__}; give seconds or a timedelta")
+    return checked_seconds(name, max(delay, 0))
 
 
 def _signal_raises() -> bool:

@@ -2,43 +2,50 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Container
+from contextlib import suppress
+from typing import Any, Final
 
-from raft.interfaces import Context
-from raft.machines.coordination import transactions
+from raft.errors import CommandError
+from raft.interfaces import Context, Value
+from raft.machines.coordination import queues, transactions
 from raft.machines.coordination.machine import _not_ready
 from raft.machines.coordination.state import Tables
 from raft.objects.coordination import ClassCoordination
+
+MOST_JOBS: Final = 50_000
+JOB_BYTES: Final = 16 << 20
+"""The limits for the jobs of one command. Each node applies them at once."""
 
 
 class _Tried(Exception):
     """Undoes a trial that has succeeded."""
 
 
-class Jobs(ClassCoordination):
-    """Applies any number of operations of one command, all or none."""
+def _operate(state: Tables, operations: list[Any]) -> None:
+    for operation in operations:
+        if transactions.OPERATIONS.call(state, operation) is False and operation[0] == "done":
+            raise CommandError("no-lease", "the job is no longer this worker's")
 
-    def _runs(self, operations: list[Any]) -> list[list[Any]]:
-        most = self._state.head.limits["operations"]
-        return [operations[at : at + most] for at in range(0, len(operations), most)]
+
+def _try(state: Tables, operations: list[Any]) -> None:
+    _operate(state, operations)
+    raise _Tried
+
+
+class Jobs(ClassCoordination):
+    """Applies the operations of one command, all or none, and delays the retries of its jobs."""
 
     def try_out(self, operations: list[Any], index: int, time: float) -> None:
         """Raise `CommandError` if `operations` would be refused now; change nothing."""
-        state = self._current
         if not self.is_ready:
             raise _not_ready()
+        state = self._current
         before = state.revision, state.time
         state.revision, state.time = index + state.head.base, time
-
-        def tried(state: Tables) -> None:
-            for run in self._runs(operations):
-                state.atomically(transactions.commit, [], run)
-            raise _Tried
-
         try:
-            state.atomically(tried)
-        except _Tried:
-            pass
+            with suppress(_Tried):
+                state.atomically(_try, operations)
         finally:
             state.revision, state.time = before
             state.stirred_locks.clear()
@@ -48,9 +55,17 @@ class Jobs(ClassCoordination):
         self, conditions: list[Any] | None, operations: list[Any], context: Context
     ) -> None:
         """Apply the operations if the conditions are true, or else raise `CommandError`."""
+        if not self.is_ready:
+            raise _not_ready()
         if conditions is not None:
             self.check(conditions)
-        if len(runs := self._runs(operations)) > 1:
-            self.try_out(operations, context.index, context.time)
-        for run in runs:
-            self.apply(["commit", [], run], context)
+        if operations:
+            self._change(_operate, operations, context)
+
+    def with_backoff(self, command: Value, names: Container[str]) -> Value:
+        """Return `command` with a growing delay, if it gives back a job of one of these queues."""
+        match command:
+            case ["back", str(queue), int(item), token] | ["back", str(queue), int(item), token, 0]:
+                if queue in names and (row := self._state.items.get(item)) is not None:
+                    return ["back", queue, item, token, queues.backoff_seconds(row.attempt)]
+        return command

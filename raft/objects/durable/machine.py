@@ -21,6 +21,7 @@ from raft.objects.changes import Change, ChangeLog
 from raft.objects.coordination import BothViews
 from raft.objects.durable import keys
 from raft.objects.durable.commands import Commands, Version
+from raft.objects.durable.dated_timers import REACH
 from raft.objects.durable.jobs import Jobs
 from raft.objects.durable.served import Served
 from raft.objects.durable.shapes import Misfit
@@ -121,11 +122,12 @@ class DurableMachine:
         match command:
             case [verb, dict(), *_] if verb != "limits":
                 raise CommandError("out-of-order", "a later number of the session was applied")
-        return self.coordination.apply(command, context)
+        names = self.served.hidden._raft_queues
+        return self.coordination.apply(self.coordination.with_backoff(command, names), context)
 
     def role_of(self, command: Any) -> str:
         """Return the role that a client with a certificate needs for `command`."""
-        if type(command) is list and command[:1] == [CLAIM]:
+        if type(command) is list and command[:1] in ([CLAIM], [REACH]):
             return "admin"
         return self.coordination.role_in_class(command, self._role_of_call)
 
@@ -148,18 +150,21 @@ class DurableMachine:
         """See `ITimedStateMachine`."""
         return self.coordination.tick(date)
 
-    def use_clock(self, clock: Callable[[], float]) -> None:
+    def use_clock(self, clock: Callable[[], float], date: Callable[[], float]) -> None:
         """See `ITimerMachine`."""
-        self.commands.clock = clock
+        self.commands.clock, self.commands.outside.wall_clock = clock, date
 
     def timer_commands(self, time: float, most: int) -> tuple[list[Value], float | None]:
         """See `ITimerMachine`."""
         runner, is_ready = self.commands, self.coordination.is_ready
         if (unfinished := runner.claims.unfinished(time)) is not None:
             return unfinished
+        dated = self.timers.first_date
+        if dated is not None and (dated := time + dated - runner.outside.wall_clock()) <= time:
+            return [[REACH, []]], None
         idle_seconds = time - self._last_time
         found, due = runner.batches.commands(time, runner.clock, most, is_ready, idle_seconds)
-        return runner.claims.claiming(found), due
+        return runner.claims.claiming(found), dated if due is None else min(due, dated or due)
 
     def timer_counts(self) -> tuple[int, int]:
         """See `ITimerMachine`."""
@@ -223,7 +228,8 @@ class DurableMachine:
                 return [self.changes.revision, self.changes.history, listed]
             case [verb, bool(only_failing), limit, *after] if verb == LIST and len(after) < 2:
                 last = checks.name(after[0]) if after else None
-                return checks.page(limit, self.timers.listed(last, only_failing))
+                ahead = self.commands.outside.wall_clock() - self._last_time
+                return checks.page(limit, self.timers.listed_at(last, only_failing, ahead))
         raise CommandError("bad-command", NO_CALL)
 
     def _answer(self, name: object, given: Any) -> Value:

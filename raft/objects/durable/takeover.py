@@ -82,10 +82,10 @@ class Takeover:
         """See `IClassMachine`."""
         return FORMAT if self.old is None else int(self.old.active_format)
 
-    def use_clock(self, clock: Callable[[], float]) -> None:
+    def use_clock(self, clock: Callable[[], float], date: Callable[[], float]) -> None:
         """See `ITimerMachine`."""
-        self.new.use_clock(clock)
-        self.engine.use_clock(clock)
+        self.new.use_clock(clock, date)
+        self.engine.use_clock(clock, date)
 
     # Changing the engine.
 
@@ -103,7 +103,7 @@ class Takeover:
             self.old.coordination = self.new.coordination
             self.old.record_effects = lambda *facts: self.record_effects(*facts)
             self.old.record_exception = lambda *facts: self.record_exception(*facts)
-            self.old.use_clock(self.commands.clock)
+            self.old.use_clock(self.commands.clock, self.commands.outside.wall_clock)
             self.new.changes.pass_observers(self.old.changes)
         return self.old
 

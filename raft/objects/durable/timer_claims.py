@@ -11,9 +11,10 @@ from __future__ import annotations
 from itertools import takewhile
 from typing import Any, Final, NamedTuple
 
-from attrs import define
+from attrs import Factory, define
 
 from raft.interfaces import Context, Value
+from raft.objects.table import Table
 from raft.objects.timers import TIMER, TimerFields, Timers
 
 CLAIM: Final = "$claim-timers"
@@ -40,6 +41,9 @@ class HiddenFields(TimerFields):
     """The fields that txraft keeps in the store of a `Durable` class."""
 
     _raft_claim: Claim = Claim()
+    _raft_calendar: Table[tuple[float, str], None] = Factory(Table)
+    _raft_queues: Table[str, None] = Factory(Table)
+    """The queues into which the class has put a job. Their retries have a growing delay."""
 
 
 @define(eq=False)

@@ -36,6 +36,8 @@ class SimulatedNetwork:
     ports: dict[int, MemoryPort] = Factory(dict)
     mutex: threading.RLock = Factory(threading.RLock)
     calling_thread: int | None = None
+    on_call: Callable[[SimulatedHost, DelayedCall, float], None] | None = None
+    """Called with each new delayed call and its delay."""
     _calls: list[tuple[float, int, SimulatedHost, DelayedCall]] = Factory(list)
     _numbers: count[int] = Factory(count)
 
@@ -104,6 +106,8 @@ class SimulatedHost:
         due = self.network.now + max(delay, TURN_SECONDS)
         delayed = DelayedCall(due, call, args, named, lambda _: None, self._plan, self.seconds)
         self._plan(delayed)
+        if self.network.on_call is not None:
+            self.network.on_call(self, delayed, delay)
         return delayed
 
     def _plan(self, call: DelayedCall) -> None:

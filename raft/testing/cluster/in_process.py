@@ -20,19 +20,26 @@ from raft.client import RaftClient
 from raft.codec import PLAIN, Codec, codec_of
 from raft.coordination import Coordination, CoordinationMachine
 from raft.core.configuration import Member
-from raft.errors import BadConfiguration
+from raft.errors import BadConfiguration, RaftError, cause_of
 from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
 from raft.runtime.scratch import make_scratch, remove_scratch
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.memory import MemoryStorage
+from raft.testing.cluster.dates import simulate_date
 from raft.testing.cluster.hosts import SimulatedHost, SimulatedNetwork
+from raft.testing.cluster.idle_time import IdleTime
 from raft.testing.cluster.proxy_clients import BlockingCalls
+from raft.testing.cluster.real_waits import pass_time_during_waits
 from raft.testing.cluster.threads import STEP_SECONDS, WAIT_SECONDS, SimulatedThread
 from raft.testing.cluster.world import NeverHappened
 
 T = TypeVar("T")
 
+SKIPPED_SECONDS: Final = 5.0
+"""A longer `advance` skips idle time."""
+LOOP_TURNS: Final = 10
+RECONNECT_SECONDS: Final = 2.0
 POLL_SECONDS: Final = 0.25
 """The polling interval for a condition that advances time by calling the cluster."""
 
@@ -79,6 +86,7 @@ class InProcessCluster:
         self._machine, self._codec, self._settings = machine, codec_of(machine, codec), settings
         self._network, self._test_thread = SimulatedNetwork(), threading.get_ident()
         self._epoch = datetime.now(UTC).timestamp()
+        self._idle = IdleTime(self._network, self._reachable_leader)
         self._members = tuple(
             Member(f"n{n}", "", f"tcp:127.0.0.1:700{n}", f"tcp:127.0.0.1:710{n}")
             for n in range(1, nodes + 1)
@@ -170,13 +178,18 @@ class InProcessCluster:
     @property
     def seconds(self) -> float:
         """The simulated time that has passed, in seconds."""
-        return self._network.now
+        return self._network.now + self._idle.skipped_seconds
+
+    def _reachable_leader(self) -> RaftService | None:
+        host = self._hosts.get(id := self.leader)
+        return None if id is None or host is None or host.is_paused else self.nodes[id]
 
     @property
     def date(self) -> datetime:
         """The nodes' wall-clock time.
 
-        Setting it affects `schedule` and `context.date`, but not leases or the timers of a class.
+        Setting it affects `schedule`, `context.date` and timers at a date, but no lease or delay.
+        In a `Durable` class, `datetime.now()` gives it too.
         """
         return datetime.fromtimestamp(self._epoch + self.seconds, UTC)
 
@@ -216,15 +229,69 @@ class InProcessCluster:
             raise NeverHappened(f"the condition was not met within {timeout:g} s of simulated time")
 
     def advance(self, seconds: float) -> None:
-        """Advance simulated time by `seconds`."""
-        self._network.run(seconds, lambda: False)
+        """Advance simulated time by `seconds`.
+
+        With a `Durable` class, time in which nothing is due is skipped, so a month costs little.
+        The `seconds()` of the simulated reactors do not count that time.
+        """
+        if not self._skips(seconds):
+            self._network.run(seconds, lambda: False)
+            return
+        for _ in self._idle.advancing(seconds):
+            pass
+
+    def _skips(self, seconds: float) -> bool:
+        is_long = isinstance(seconds, int | float) and seconds > SKIPPED_SECONDS
+        return is_long and self._network.on_call is not None
 
     async def advance_async(self, seconds: float) -> None:
         """Advance simulated time by `seconds`, while other tasks of the asyncio loop run."""
         end = self.seconds + seconds
-        while (left := end - self.seconds) > 0:
+        for _ in self._idle.advancing(seconds) if self._skips(seconds) else ():
+            # A task may need several turns of the loop to react to what has just happened.
+            for _ in range(LOOP_TURNS):
+                await asyncio.sleep(0)
+        while (left := end - self.seconds) > 1e-6:
             await asyncio.sleep(0)
             self.advance(min(left, STEP_SECONDS))
+
+    def deploy(self, machine: Callable[[], object]) -> None:
+        """Restart the nodes one by one with another release of the state machine, or a former one.
+
+        A migration, like any other switch, waits for `migrate`.
+
+        Raises:
+            BadConfiguration: the first node refuses this code. It runs the previous code again.
+        """
+        before, self._settings["upgrades"] = self._machine, "manual"
+        self._machine = machine
+        for id in sorted(self.nodes):
+            self.crash(id)
+            try:
+                self.restart(id)
+            except RaftError as error:
+                self._machine = before
+                self.restart(id)
+                raise BadConfiguration(f"{id} does not start: {cause_of(error)}") from error
+            finally:
+                self.until(self._is_settled)
+
+    def _is_settled(self) -> bool:
+        leader = self._reachable_leader()
+        last = None if leader is None else leader.context.server.log.last_index
+        return all(it.leader() and it.replica.last_applied == last for it in self.nodes.values())
+
+    def migrate(self) -> None:
+        """Switch to the release that was deployed last, which runs its migration.
+
+        Raises:
+            Refused: the migration has failed, and changed nothing.
+        """
+        # The leader must first have met each member's new code.
+        self.advance(RECONNECT_SECONDS)
+        self.until(self._is_settled)
+        self.run(self.nodes[self.leader or ""].finalize_upgrade(WAIT_SECONDS))
+        self.until(self._is_settled)
 
     def crash(self, party: Party) -> None:
         """Kill the simulated process of a node, given by its id, or of a client of this cluster.
@@ -245,12 +312,12 @@ class InProcessCluster:
             raise BadConfiguration(f"cannot restart {id!r}: it is not a crashed node")
         endpoints = (f"tcp:{port}{id[1:]}:interface=127.0.0.1" for port in (700, 710))
         given: Any = {"first_members": self._members, "cluster_id": "test", **self._settings}
-        host = SimulatedHost(self._network)
+        host, machine = SimulatedHost(self._network), self._machine()
         node = RaftService(
             NodeSettings(
                 id, os.path.join(self._path, id), next(endpoints), next(endpoints), **given
             ),
-            self._machine(),
+            machine,
             reactor=host,
             codec=self._codec,
             clock=host.seconds,
@@ -258,6 +325,9 @@ class InProcessCluster:
             open_directory=self._open_directory,
         )
         node.date = lambda: self._epoch + self.seconds
+        if node.replica.chain is not None:
+            self._network.on_call = self._idle.note
+            simulate_date(machine)
         try:
             with self._network.mutex:
                 node.startService()
@@ -307,7 +377,10 @@ class InProcessCluster:
 
 
 class RaftClusterMixin:
-    """Gives each `unittest` or trial test a `raft_cluster`. List it before the `TestCase` base."""
+    """Gives each `unittest` or trial test a `raft_cluster`. List it before the `TestCase` base.
+
+    While a test waits for a Deferred that it has returned, time passes at the real clock's speed.
+    """
 
     raft_cluster: InProcessCluster
     addCleanup: Callable[..., Any]
@@ -320,4 +393,5 @@ class RaftClusterMixin:
         """Start the cluster."""
         self.raft_cluster = self.make_raft_cluster()
         self.addCleanup(self.raft_cluster.close)
+        self.addCleanup(pass_time_during_waits(self.raft_cluster.advance))
         return super().setUp()  # type: ignore[misc]

@@ -25,6 +25,7 @@ from raft.node.bounds import Bounds
 from raft.storage.memory import MemoryStorage
 from raft.testing.cluster.auditor import NAME, Auditor
 from raft.testing.cluster.client import SimClient, serving
+from raft.testing.cluster.dates import simulate_date
 from raft.testing.cluster.node import SWITCH_SECONDS, SimNode
 from raft.testing.cluster.proxy_clients import AsyncCalls, BlockingCalls
 from raft.testing.cluster.storm import Commands, FaultInjector
@@ -421,6 +422,7 @@ class SimCluster(Generic[M]):
                 f"{kind} keeps its state on a real disk, which cannot be simulated; use a state "
                 "machine that keeps its state in memory"
             )
+        simulate_date(machine)
         # Each start of a node gets a wall clock with a different offset and rate.
         skew, rate = self.rng.uniform(-DAY_SECONDS, DAY_SECONDS), self.rng.uniform(0.5, 2)
         clock = WallClock(lambda: EPOCH + skew + self.seconds * rate, machine)

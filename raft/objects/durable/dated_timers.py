@@ -1,0 +1,58 @@
+"""Timers that are due at a date, and so follow the calendar instead of the cluster's time.
+
+Such a timer has its date in `_raft_timers`, and a row in `_raft_calendar` instead of one in the
+agenda. When the leader's wall clock reaches the date, it becomes an ordinary timer that is due.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice, takewhile
+from typing import Any, Final
+
+from raft.objects.table import Table
+from raft.objects.timers import Timers
+
+REACH: Final = "$reach-date"
+REACHED_TIMERS: Final = 1000
+"""The most timers that one `REACH` command makes due."""
+
+
+class DatedTimers(Timers):
+    """The timers of a `Durable` class. A date is in seconds since 1970."""
+
+    def __init__(self, fields: Any) -> None:
+        super().__init__(fields)
+        self._calendar: Table[tuple[float, str], None] = fields._raft_calendar
+
+    @property
+    def first_date(self) -> float | None:
+        """The earliest date of a timer, or None."""
+        return next(iter(self._calendar))[0] if self._calendar else None
+
+    def start_at(self, name: str, date: float, command: list[Any]) -> None:
+        """Add or replace a timer that runs the plain `command` at `date`."""
+        self.start(name, date, command)
+        due, content = self._timers[name]
+        del self._agenda[due, name]
+        self._timers[name], self._calendar[date, name] = (date, content), None
+
+    def cancel(self, name: str) -> bool:
+        """See `Timers`."""
+        if self._calendar and (found := self._timers.get(name)) is not None:
+            self._calendar.pop((found[0], name), None)
+        return super().cancel(name)
+
+    def reach(self, date: float, time: float) -> None:
+        """Make the earliest timers up to `date` due, in their order, at the cluster time `time`."""
+        reached = takewhile(lambda key: key[0] <= date, self._calendar)
+        for own, name in list(islice(reached, REACHED_TIMERS)):
+            self._store(name, time - (date - own), self._timers[name][1])
+
+    def listed_at(
+        self, after: str | None, only_failing: bool, date_ahead_seconds: float
+    ) -> Iterator[list[Any]]:
+        """Yield like `listed`, with dates as the cluster time at which they are expected."""
+        for name, due, *rest in self.listed(after, only_failing):
+            is_dated = (key := (self._timers[name][0], name)) in self._calendar
+            yield [name, key[0] - date_ahead_seconds if is_dated else due, *rest]

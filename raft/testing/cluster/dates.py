@@ -1,0 +1,35 @@
+"""Lets `datetime.now()` and `time.time()` in a `Durable` class give the simulated date."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from raft.internal_interfaces import IOutcomeMachine
+from raft.replica.machine import adapted
+
+
+def simulate_date(instance: object) -> None:
+    """Patch the wall clock while the commands and queries of `instance` run, if it is `Durable`."""
+    machine: Any = IOutcomeMachine(adapted(instance), None)
+    if machine is None:
+        return
+    # It imports pytest if that is installed, which the nodes of other tests do not need.
+    from time_machine import travel
+
+    commands, travels = machine.commands, []
+    begin, end, query = commands.begin, commands.end, machine.new.query
+
+    def begin_at_date(*arguments: object) -> None:
+        travels.append(travel(commands.outside.wall_clock(), tick=False))
+        travels[-1].start()
+        begin(*arguments)
+
+    def end_at_date() -> None:
+        travels.pop().stop()
+        end()
+
+    def query_at_date(words: object) -> object:
+        with travel(commands.outside.wall_clock(), tick=False):
+            return query(words)
+
+    commands.begin, commands.end, machine.new.query = begin_at_date, end_at_date, query_at_date

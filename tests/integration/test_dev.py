@@ -1,0 +1,62 @@
+"""`raft dev` keeps a node running with the present source."""
+
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from raft.blocking import BlockingClient
+from raft.testing.ports import free_base_port
+from tests.contract.callers import until
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
+
+SOURCE = """
+from raft.objects import Durable, command
+
+class Hall(Durable):
+    total: int = 0
+
+    @command
+    def add(self) -> int:
+        self.total += 1
+        return self.total
+"""
+
+
+def test_it_restarts_after_an_edit_and_waits_after_a_refused_one(tmp_path):
+    source, output, port = (
+        tmp_path / "hall.py",
+        tmp_path / "output",
+        free_base_port(1, (0, 1000, 2000)),
+    )
+    source.write_text(SOURCE)
+    words = [Path(sys.executable).with_name("raft"), "dev", "hall:Hall", "--base-port", str(port)]
+
+    def edit(text, awaited):
+        seen = len(output.read_text())
+        source.write_text(text)
+        assert until(lambda: awaited in output.read_text()[seen:], 30), output.read_text()
+        return output.read_text()[seen:]
+
+    with output.open("w") as log:
+        process = subprocess.Popen(words, cwd=tmp_path, stdout=log, stderr=log)
+    try:
+        with BlockingClient(f"127.0.0.1:{port + 1001}", timeout_seconds=30) as client:
+            assert client.write(["add"]) == 1
+            other = subprocess.run(words, cwd=tmp_path, capture_output=True, text=True, timeout=30)
+            assert "--base-port" in other.stderr
+            refusal = edit(SOURCE.replace("total: int = 0", "total: str = ''"), "Waiting for")
+            assert "does not fit the stored data" in refusal
+            assert f"correct line 2 of {source}" in edit("\nunknown()", "Waiting for")
+            edit(SOURCE.replace("+= 1", "+= 9"), "is leader")
+            assert client.write(["add"]) == 10
+        process.send_signal(signal.SIGINT)
+        assert process.wait(30) == 0
+    finally:
+        process.kill()
+        process.wait()
+    assert "Traceback" not in output.read_text()
+    assert (tmp_path / ".raft-dev" / ".gitignore").exists()
