@@ -46,6 +46,7 @@ class PendingSession:
         end: one more than the highest sequence number in flight. A refusal lowers it.
         pending: the batches that are queued or appended, in order of arrival.
         early: the batches that are waiting for lower sequence numbers.
+        has_gap: whether a refusal may have left queued batches without their predecessor.
     """
 
     session: bytes
@@ -53,6 +54,7 @@ class PendingSession:
     end: int = 0
     pending: dict[SequenceRange, Batch] = Factory(dict)
     early: dict[SequenceRange, Batch] = Factory(dict)
+    has_gap: bool = False
 
     def covering(
         self, sequence_range: SequenceRange
@@ -84,6 +86,7 @@ class PendingSession:
                 # out of order themselves.
                 before = takewhile(lambda own: own is not sequence_range, self.pending)
                 self.end = min(self.end, max((own.end for own in before), default=0))
+                self.has_gap = True
             del self.pending[sequence_range]
         self.owner.leave(self)
 
@@ -124,6 +127,11 @@ class SessionOrder:
         for the lower numbers. A batch is refused if too many are unanswered or waiting.
         """
         pending_session = self.pending_sessions.get(sequence_range.session)
+        if pending_session is not None and pending_session.has_gap:
+            # A retry that fills the gap is queued behind them, so it must not make them valid.
+            self.in_order([each for each in pending_session.pending.values() if each.payloads])
+            pending_session.has_gap = False
+            pending_session = self.pending_sessions.get(sequence_range.session)
         if pending_session is None:
             pending_session = self.pending_sessions[sequence_range.session] = PendingSession(
                 sequence_range.session, self

@@ -257,3 +257,15 @@ def test_numbers_reach_the_log_in_order_and_copies_share_one_answer(
             leader.lose(*arguments)
         leader.check()
     leader.drain()
+
+
+def test_a_retry_that_fills_a_gap_does_not_let_the_batches_behind_the_gap_go_first():
+    leader = Leader()
+    leader.write(1, 1, 0.1)
+    leader.write(2, 1, 10)
+    leader.now = 1
+    leader.writes.expire(leader.now)
+    leader.write(1, 1, 10)
+    leader.turn(10)
+    assert [number for number, _, _ in leader.log] == [1]
+    assert isinstance(leader.sent[1].answers[0], NotApplied)

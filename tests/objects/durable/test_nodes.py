@@ -8,6 +8,7 @@ from raft.errors import (
     BadConfiguration,
     CommandError,
     CommandFailed,
+    ElectionInProgress,
     LeaseLost,
     Overloaded,
     Refused,
@@ -15,6 +16,7 @@ from raft.errors import (
 )
 from raft.formats.records import SessionLimits
 from raft.node.bounds import Bounds
+from raft.node.requests.evaluation.queue import Evaluation
 from raft.objects import BlockingProxy, DeferredProxy
 from tests.node.deployment import Deployment, roll_out
 from tests.objects.loading import load
@@ -307,3 +309,19 @@ def test_observers_and_followers_of_changes_see_only_committed_rows(cluster):
     assert "uncommitted" in cluster.module.RUNS
     assert [each.keys for each in seen] == [(("accounts", "b"),)]
     assert cluster.bank.next_change(first).keys == (("accounts", "b"),)
+
+
+def test_a_command_that_arrives_in_the_turn_of_an_election_is_not_logged_as_it_is(
+    cluster, monkeypatch
+):
+    cluster.bank.pay("ada")
+    take = Evaluation.take
+
+    def take_as_a_candidate(self, batches):
+        monkeypatch.undo()
+        with monkeypatch.context() as patch:
+            patch.setattr(Evaluation, "_obstacle", lambda _: ElectionInProgress())
+            take(self, batches)
+
+    monkeypatch.setattr(Evaluation, "take", take_as_a_candidate)
+    assert cluster.bank.pay("ada") == 2

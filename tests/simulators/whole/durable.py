@@ -91,12 +91,15 @@ class DurableReleases(Releases):
         self.world.fired["stale entry"] += evaluation.stale_count
         evaluation.stale_count = 0
         if evaluation._fork is not None and service.reactor.rng.random() < WRONG_GUESS_SHARE:
-            self._guess_wrongly(evaluation._fork)
+            self._guess_wrongly(evaluation._fork, evaluation.chain.basis)
 
-    def _guess_wrongly(self, found: Any) -> None:
-        """Let a leader continue from an earlier state, which must cost nothing but time."""
+    def _guess_wrongly(self, found: Any, applied: tuple[int, int]) -> None:
+        """Let a leader continue from an earlier state, which must cost nothing but time.
+
+        Not from one that could still be valid: a leader returns to that only with none in flight.
+        """
         earlier, self._earlier = self._earlier, (found.state.fork(), found.basis)
-        if earlier is not None:
+        if earlier is not None and earlier[1] < applied:
             found.state, found.basis = earlier
 
     # Acting.

@@ -157,14 +157,16 @@ class Evaluation:
         """Queue batches that the leader has accepted, or pass on those that need not wait."""
         if (error := self._obstacle()) is not None:
             self.give_up(error)
-            self._passing += batches
-            return
         has_backlog, now = bool(self._waiting), self.context.clock()
         for batch in batches:
             session = batch.sequence_range.session if batch.sequence_range else NO_SESSION
             is_free = batch.kind not in _QUEUED or batch.frees_log or batch.is_tick
             if is_free or (has_backlog and self._may_overtake(batch, session)):
                 self._passing.append(batch)
+                continue
+            if error is not None:
+                # The core would append it as it is, if this node wins an election in this turn.
+                self.writes.answers.put(batch, error)
                 continue
             size_bytes = batch.size_bytes
             self.waiting_bytes += size_bytes
