@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from raft.blocking.channel import Channel
@@ -51,6 +52,7 @@ GRACE_SECONDS: Final = 1.0
 _WRITE: Final = pair(b"_command", b"Write")
 _READ: Final = pair(b"_command", b"Read")
 _WITH_INDEX: Final = pair(b"with_index", b"True")
+_SHARED: Final = pair(b"shared", b"True")
 
 
 async def write_batch(
@@ -118,6 +120,15 @@ async def _read_at(
     results = await channel.ask(body, one_result, False, seconds, channels.watchdog)
     channels.seen = max(channels.seen, results.last_index)
     return Indexed(_only(results), results.last_index, results.age_seconds)
+
+
+def read_plainly(
+    channels: Channels, channel: Channel, payloads: list[bytes], seconds: float
+) -> Coroutine[Any, Any, Results]:
+    """Send linearizable queries of different callers once. A long one among them is refused."""
+    head, count = _READ + _timeout_pair(seconds), len(payloads)
+    body = close_box(head if count == 1 else head + _SHARED, b"queries", pack_commands(payloads))
+    return channel.ask(body, partial(results_in, count=count), False, seconds, channels.watchdog)
 
 
 async def wait(

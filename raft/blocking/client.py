@@ -15,6 +15,7 @@ from raft.blocking import batches
 from raft.blocking.connections import Channels, run
 from raft.blocking.interrupts import pass_on
 from raft.blocking.session_writes import SessionWrites
+from raft.blocking.shared_reads import ALONE, SharedReads
 from raft.blocking.sockets import Sockets
 from raft.client import member_changes
 from raft.client.checks import checked_addresses, checked_setting, checked_timeout, checked_wait
@@ -49,22 +50,23 @@ class _ProcessState:
     pid: int
     channels: Channels
     writes: SessionWrites
+    reads: SharedReads
     cluster: ClusterRequests
 
 
 class _Deadline:
     """The deadline of one call. `with` yields a `Remaining`, and adds context to a `Timeout`."""
 
-    __slots__ = ("_at", "_client", "_operation", "_seconds")
+    __slots__ = ("_client", "_operation", "_seconds", "at")
 
     def __init__(self, client: BlockingClient, seconds: float, operation: str) -> None:
         self._client, self._seconds, self._operation = client, seconds, operation
-        self._at = elapsed_seconds() + seconds
+        self.at = elapsed_seconds() + seconds
 
     def _remaining(self) -> float:
         if self._client.is_closed:
             raise NotAppended("the client is closed")
-        return self._at - elapsed_seconds()
+        return self.at - elapsed_seconds()
 
     def __enter__(self) -> Remaining:
         self._remaining()
@@ -82,7 +84,7 @@ class BlockingClient:
     write, which is still applied exactly once. It starts no thread and sends no keep-alives: if the
     session of an idle client expires, the next write opens a new one.
 
-    Threads and greenlets may share a client. Their calls overlap, and their writes share batches.
+    Threads and greenlets may share a client. Their calls overlap, and they share requests.
     After a fork the child opens its own connections and session.
     """
 
@@ -208,9 +210,14 @@ class BlockingClient:
             Refused: the state machine or the node refused the request. See the subclasses, such as
                 `CommandError`.
         """
-        return self.read_indexed(
-            query, timeout, consistency=consistency, min_index=min_index, max_age=max_age
-        ).value
+        payload, state = self._codec.encode(query), self._state
+        deadline = self._time(timeout)
+        is_plain = consistency == "" and type(min_index) is int and not min_index
+        with deadline as remaining:
+            if is_plain and max_age is None and not self._is_monotonic:
+                if (result := state.reads.read(payload, deadline.at)) is not ALONE:
+                    return self._codec.read(result) if self._codec.is_typed else result
+            return self._read(payload, ReadTerms(consistency, min_index, max_age), remaining).value
 
     def read_indexed(
         self,
@@ -223,15 +230,18 @@ class BlockingClient:
     ) -> Indexed:
         """Read like `read`; return the answer with the index and age of its state."""
         payload, wanted = self._codec.encode(query), ReadTerms(consistency, min_index, max_age)
+        with self._time(timeout) as remaining:
+            return self._read(payload, wanted, remaining)
+
+    def _read(self, payload: bytes, wanted: ReadTerms, remaining: Remaining) -> Indexed:
         channels = self._state.channels
 
         def terms() -> ReadTerms:
-            if self._is_monotonic and channels.seen > min_index:
+            if self._is_monotonic and channels.seen > wanted.min_index:
                 return evolve(wanted, min_index=channels.seen)
             return wanted
 
-        with self._time(timeout) as remaining:
-            result = run(batches.read(channels, payload, terms, remaining))
+        result = run(batches.read(channels, payload, terms, remaining))
         return self._codec.read(result) if self._codec.is_typed else result
 
     def wait(
@@ -436,5 +446,5 @@ class BlockingClient:
 
     def _new_state(self, session: SavedSession | None) -> _ProcessState:
         channels = self._new_channels()
-        writes = SessionWrites(channels, session)
-        return _ProcessState(os.getpid(), channels, writes, ClusterRequests(channels.search))
+        writes, reads = SessionWrites(channels, session), SharedReads(channels)
+        return _ProcessState(os.getpid(), channels, writes, reads, ClusterRequests(channels.search))

@@ -604,7 +604,8 @@ class Read(Question):
 
     After 16 MiB of results or 50 ms of work, the remaining queries fail with `OVERLOADED` and
     should be retried. A single result that is too large is `COMMAND_ERROR` with the reason
-    `too-large`.
+    `too-large`. `shared` says that the queries are of different callers: one that would run in a
+    thread, and so delay the others, then fails with `OVERLOADED` too.
     """
 
     arguments: ClassVar = [
@@ -613,6 +614,7 @@ class Read(Question):
         (b"consistency", _OPTIONAL_UNICODE),
         (b"min_index", _OPTIONAL_INTEGER),
         (b"max_age_ms", _OPTIONAL_INTEGER),
+        (b"shared", _OPTIONAL_BOOLEAN),
     ]
     response: ClassVar = [
         (b"results", _LARGE_BYTES),

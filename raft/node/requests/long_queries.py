@@ -68,6 +68,10 @@ class LongQueries:
         `results` has an outcome for each query. The placeholder `LONG` marks those that must still
         be run, in another thread and on a view of the current state.
         """
+        if getattr(batch.caller, "is_shared", False):
+            # The queries are of different threads, and the quick ones must not wait.
+            self.reads.answers.put(batch, [LATER if each is LONG else each for each in results])
+            return
         parts = self.reads.split(batch)
         if parts == [batch]:
             self._take(batch, results)

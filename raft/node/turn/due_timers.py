@@ -32,6 +32,8 @@ class DueTimers:
 
     turn: Turn
     machine: ITimerMachine
+    is_woken: bool = False
+    """Whether a wake-up or an answer has come, and the state machine has not been asked since."""
     _most: int = 1
     """The maximum number of timers in the next batch, which is one until a batch succeeds."""
     _is_in_flight: bool = False
@@ -47,7 +49,7 @@ class DueTimers:
 
         It does nothing while a batch is in flight. If no timer can run yet, it schedules a turn.
         """
-        context = self.turn.context
+        context, self.is_woken = self.turn.context, False
         if self._is_in_flight:
             return
         now, time = context.clock(), self.turn.log.encoding.now_us() / 1_000_000
@@ -64,7 +66,7 @@ class DueTimers:
             self.turn.pending.write(Batch(payloads, now + TIMEOUT_SECONDS, self._answered))
 
     def _answered(self, result: list[Outcome] | RaftError) -> None:
-        self._is_in_flight, self._most = False, MOST_TIMERS
+        self._is_in_flight, self._most, self.is_woken = False, MOST_TIMERS, True
         if isinstance(result, RaftError) or result[0][0]:
             self._most, self._not_before = 1, self.turn.context.clock() + BACKOFF_SECONDS
 
@@ -73,7 +75,11 @@ class DueTimers:
         is_planned = call is not None and call.active()
         if not is_planned or call.getTime() > context.reactor.seconds() + seconds + 0.01:
             self.stop()
-            self._wake_up = context.reactor.callLater(seconds, context.turns.schedule)
+            self._wake_up = context.reactor.callLater(seconds, self._wake)
+
+    def _wake(self) -> None:
+        self.is_woken = True
+        self.turn.context.turns.schedule()
 
     def stop(self) -> None:
         """Cancel the scheduled wake-up, if there is one."""

@@ -30,6 +30,9 @@ an election or a slow call expires none. The time between several stalls counts 
 SETTLE_SHARE: Final = 0.25
 """The minimum delay of a tick after a stall, as a share of its length, up to `GRACE_SECONDS`."""
 
+POLL_SECONDS: Final = 0.005
+"""How often the state machine is asked on the fast path, while it applies nothing."""
+
 LONGEST_DELAY_SECONDS: Final = 30.0
 """Even if the node stalls continuously, the state machine gets one tick within this time."""
 
@@ -54,6 +57,7 @@ class Ticks:
     is_paused: bool = False
     _term: int = 0
     _checked_at: float = -math.inf
+    _checked_index: int = 0
     _not_before: float = 0.0
     _delayed_seconds: float = 0.0
     _is_in_flight: bool = False
@@ -81,7 +85,11 @@ class Ticks:
         server, leader = context.server, context.server.state
         if not isinstance(leader, Leader) or context.replica.is_restoring:
             return
-        now = context.clock()
+        now, index = context.clock(), context.replica.last_applied
+        is_same = index == self._checked_index and self.turn.took_fast_path
+        if is_same and now < self._checked_at + POLL_SECONDS and not (self.timers and self.timers.is_woken):
+            return
+        self._checked_index = index
         is_new, has_stalled = server.current_term != self._term, self._has_stalled(leader, now)
         if is_new:
             self._delayed_seconds, self._kept = 0.0, None

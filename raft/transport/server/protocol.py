@@ -186,6 +186,8 @@ class ClientServer(ThrottledConnection):
             if terms is not None:
                 self._open_reads += 1
                 answer.connection = self  # type: ignore[attr-defined]
+                if b"shared" in box:
+                    answer.is_shared = True  # type: ignore[attr-defined]
                 self._service.read_batch(items, timeout_seconds, terms, answer)
             elif session is not None:
                 with_index = box.get(b"with_index") == b"True"

@@ -1,0 +1,138 @@
+"""Reads from several threads that share a request, as writes do.
+
+A read joins only a request that is not yet sent, so the state that answers it is as recent as for a
+request of its own. The request goes once to the node that answered last. A read that gets no
+answer from it is repeated alone, with the search for a node, the backoff and the retries.
+
+There is no lock, so a caller that is interrupted anywhere delays the others by `JOIN_SECONDS`.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from typing import Any, Final
+
+from attrs import Factory, define
+
+from raft.blocking import batches
+from raft.blocking.channel import Channel
+from raft.blocking.connections import Channels, run
+from raft.blocking.interrupts import pass_on
+from raft.errors import CommandError, CommandFailed, RaftError, Timeout
+from raft.runtime.clock import elapsed_seconds
+from raft.transport.client.boxes import ANSWER_SHARE
+from raft.transport.client.failures import plain_address
+
+IN_FLIGHT: Final = 2
+JOIN_SECONDS: Final = 0.003
+"""While that many requests are in flight, reads wait for an answer, at most for this long."""
+QUERY_BYTES: Final = 4096
+"""A larger query goes alone."""
+MOST_QUERIES: Final = 256
+
+ALONE: Final[Any] = object()
+"""The result of a read that must be repeated alone."""
+_PENDING: Final[Any] = object()
+
+
+class _Read:
+    """One caller's query. `wake` is released when it has a result, or may send a request."""
+
+    __slots__ = ("is_taken", "payload", "result", "wake")
+
+    def __init__(self, payload: bytes) -> None:
+        self.payload, self.result, self.is_taken = payload, _PENDING, False
+        self.wake = threading.Lock()
+        self.wake.acquire()
+
+    def notify(self) -> None:
+        try:
+            self.wake.release()
+        except RuntimeError:
+            return
+
+
+@define(eq=False)
+class SharedReads:
+    """The linearizable reads of one process that need nothing but their result."""
+
+    channels: Channels
+    _queue: deque[_Read] = Factory(deque)
+    _in_flight: list[object] = Factory(list)
+    _busy_until: float = 0.0
+
+    def read(self, payload: bytes, deadline: float) -> Any:
+        """Return the result of a query, or `ALONE`. Raise the state machine's error, or `Timeout`."""
+        channel = self.channels.kept
+        if channel is None or not channel.leads or not channel.usable:
+            return ALONE
+        if len(payload) > min(QUERY_BYTES, channel.command_bytes):
+            return ALONE
+        self._queue.append(own := _Read(payload))
+        while (result := own.result) is _PENDING:
+            if (now := elapsed_seconds()) >= deadline:
+                raise Timeout(False, f"{plain_address(channel.address)} did not answer")
+            if own.is_taken:
+                own.wake.acquire(timeout=deadline - now)
+            elif len(self._in_flight) >= IN_FLIGHT and now < (until := self._busy_until):
+                own.wake.acquire(timeout=min(until, deadline) - now)
+            elif not self._send(channel, now, deadline - now) and not own.is_taken:
+                return ALONE
+        if isinstance(result, RaftError):
+            raise result
+        return result
+
+    def _send(self, channel: Channel, now: float, seconds: float) -> bool:
+        """Send the queued reads, and give each its result. Return whether there were any."""
+        reads: list[_Read] = []
+        self._busy_until = now + JOIN_SECONDS
+        # This avoids `finally`, whose body a KeyboardInterrupt at its start would skip.
+        try:
+            self._in_flight.append(None)
+            self._take(reads)
+            self._end(reads, self._results(channel, reads, seconds) if reads else [])
+        except BaseException:
+            self._end(reads, [ALONE] * len(reads))
+            raise
+        return bool(reads)
+
+    def _take(self, reads: list[_Read]) -> None:
+        queue = self._queue
+        try:
+            while queue and len(reads) < MOST_QUERIES:
+                reads.append(read := queue.popleft())
+                read.is_taken = True
+        except IndexError:
+            return
+
+    def _results(self, channel: Channel, reads: list[_Read], seconds: float) -> list[Any]:
+        payloads, began = [each.payload for each in reads], elapsed_seconds()
+        try:
+            results = run(batches.read_plainly(self.channels, channel, payloads, seconds))
+        except RaftError as error:
+            pass_on(error)
+            if len(reads) == 1 and type(error) is Timeout:
+                if elapsed_seconds() - began >= ANSWER_SHARE * seconds - JOIN_SECONDS:
+                    return [Timeout.because(error)]
+            return [ALONE] * len(reads)
+        return [
+            ALONE if isinstance(each, RaftError) and not isinstance(each, _FINAL) else each
+            for each in results
+        ]
+
+    def _end(self, reads: list[_Read], results: list[Any]) -> None:
+        """Wake the next sender first, so that its request overlaps the work of these callers."""
+        del self._in_flight[-1:]
+        try:
+            if self._queue:
+                self._queue[0].notify()
+        except IndexError:
+            pass
+        for read, result in zip(reads, results, strict=True):
+            read.result = result
+            read.notify()
+
+
+_FINAL: Final = (CommandError, CommandFailed)
+"""The errors of the state machine, which a repetition would only raise again."""

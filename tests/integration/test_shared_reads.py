@@ -1,0 +1,100 @@
+"""Reads of threads that share the requests of one `BlockingClient`."""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from raft import errors
+from raft.blocking import BlockingClient, batches, shared_reads
+from raft.testing.processes import ProcessCluster
+
+pytestmark = [pytest.mark.integration, pytest.mark.deadline(120)]
+
+ENDLESS = "WITH RECURSIVE c (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c) SELECT count(*) FROM c"
+
+
+class Held:
+    """Keeps the answers of the first requests back, so that further reads share the next one."""
+
+    def __init__(self, client, monkeypatch, first):
+        self.client, self.sizes, self.released = client, [], threading.Event()
+        self.pool, answered, send = (
+            ThreadPoolExecutor(20),
+            threading.Semaphore(0),
+            batches.read_plainly,
+        )
+
+        async def held(channels, channel, payloads, seconds):
+            self.sizes.append(len(payloads))
+            results = await send(channels, channel, payloads, seconds)
+            answered.release()
+            self.released.wait(30)
+            return results
+
+        client.read(first)
+        monkeypatch.setattr(shared_reads, "JOIN_SECONDS", 60)
+        monkeypatch.setattr(batches, "read_plainly", held)
+        self.first = self.pool.submit(client.read, first)
+        assert answered.acquire(timeout=30)
+        monkeypatch.setattr(shared_reads, "IN_FLIGHT", 1)
+
+    def together(self, *reads):
+        futures = []
+        for arguments in reads:
+            futures.append(self.pool.submit(self.client.read, *arguments))
+            while len(self.client._state.reads._queue) < len(futures):
+                self.released.wait(0.001)
+        self.released.set()
+        return futures
+
+
+@pytest.fixture
+def client(shared):
+    with BlockingClient(shared.addresses, timeout_seconds=30) as found:
+        yield found
+
+
+def test_a_read_joins_only_a_request_that_is_not_sent_and_has_its_own_outcome(client, monkeypatch):
+    client.write(["set", "shared", "old"])
+    held = Held(client, monkeypatch, ["get", "shared"])
+    client.write(["set", "shared", "new"])
+    good, bad, other = held.together([["get", "shared"]], [["nonsense"]], [["get", "no such key"]])
+    assert (held.first.result(), good.result(), other.result()) == ("old", "new", None)
+    assert isinstance(bad.exception(), errors.CommandError)
+    assert held.sizes == [1, 3]
+
+
+def test_a_read_keeps_its_own_timeout_while_it_waits(client, monkeypatch):
+    held = Held(client, monkeypatch, ["count"])
+    with pytest.raises(errors.Timeout):
+        client.read(["count"], 0.05)
+    held.released.set()
+    assert held.first.result() == client.read(["count"])
+
+
+@pytest.mark.parametrize("error", [errors.NotAppended("lost"), KeyboardInterrupt()])
+def test_the_reads_of_a_request_that_fails_are_repeated_alone(client, monkeypatch, error):
+    held = Held(client, monkeypatch, ["get", "no such key"])
+
+    def failing(*_):
+        raise error
+
+    monkeypatch.setattr(batches, "read_plainly", failing)
+    sender, *others = held.together(*[[["get", "no such key"]]] * 4)
+    assert [each.result() for each in others] == [None] * 3
+    assert sender.exception() is (error if isinstance(error, KeyboardInterrupt) else None)
+
+
+def test_a_long_query_does_not_delay_the_reads_that_share_its_request(tmp_path, monkeypatch):
+    cluster = ProcessCluster(tmp_path, size=1, machine="sqlite")
+    try:
+        cluster.start_processes()
+        with BlockingClient(cluster.addresses, timeout_seconds=30) as client:
+            held = Held(client, monkeypatch, ["query", "SELECT 1"])
+            long, quick = held.together([["query", ENDLESS]], [["query", "SELECT 1"]])
+            assert quick.result(20) == held.first.result()
+            assert not long.done()
+            assert held.sizes == [1, 2]
+    finally:
+        cluster.destroy()
