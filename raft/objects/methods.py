@@ -133,7 +133,11 @@ class Method(Generic[P, R]):
         if machine.context is None:
             raise TypeError(f"{self.name} is a command; call it through a proxy, or from a command")
         # The call is made here, since a further frame would lower the depth that a recursion has.
-        undo = machine.begin_nested()
+        if machine.active.format > 2:
+            # `Durable` also undoes changes to the arguments, which may be rows.
+            undo = machine.begin_nested((*args, *named.values()))
+        else:
+            undo = machine.begin_nested()
         try:
             return self.function(instance, *args, **named)
         except BaseException:

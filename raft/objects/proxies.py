@@ -8,6 +8,8 @@ what the client or node raises. After any `Refused` error nothing has changed.
 A refused command that is sent again is a second write. Later calls could overtake it, and it takes
 another number of the session, which a program that resumes the session would use again. So only a
 `BlockingProxy` repeats a command in another form, and only if its client's session is not saved.
+A `Durable` class needs another form only before the switch from a former base class. An embedded
+proxy asks its node about that, and sends the right form at once.
 """
 
 from __future__ import annotations
@@ -39,6 +41,8 @@ from raft.interfaces import Value
 from raft.internal_interfaces import NO_CALL
 from raft.objects.base import PLAIN_ERRORS, ClassPlan, ClusterObject, PlannedCall, PlannedMethod
 from raft.objects.changes import QUERY, Change
+from raft.objects.durable.base import Durable
+from raft.objects.durable.operations import Call
 from raft.objects.methods import Remote, ReturnsCoroutines, ReturnsDeferreds
 
 PAUSE_SECONDS: Final = 0.1
@@ -101,6 +105,12 @@ def _client_of(via: Any, is_async: bool) -> Any:
     return via._proxy_client(is_async) if hasattr(type(via), "_proxy_client") else via
 
 
+def _runs_former_engine(node: Any) -> bool:
+    """Return whether the switch to `Durable` is still ahead of an embedded node."""
+    replica = getattr(getattr(node, "service", node), "replica", None)
+    return not getattr(getattr(replica, "machine", None), "logs_outcomes", False)
+
+
 def _is_limit(name: str) -> bool:
     """Return whether `name` is that of a limit of coordination or of a class's timers."""
     # A program that has only proxies need not import the coordination machine at its start.
@@ -128,6 +138,7 @@ class _Proxy(Remote):
         self._plan: ClassPlan = kinds[0]._raft_plan()
         self._is_coordinated = kinds[0]._raft_has_coordination
         self._via, self._timeout = via, timeout
+        self._may_be_taking_over = hasattr(via, "write_once") and issubclass(kinds[0], Durable)
         self._options = () if timeout is None else (timeout,)
         if hasattr(via, "write_once"):
             self._write = via.write_once
@@ -166,7 +177,7 @@ class _Proxy(Remote):
                 with `LeaseLost` if this delivery has ended.
 
         Raises:
-            BadConfiguration: the class is not `Coordinated`, or the value is no hold or item.
+            BadConfiguration: the class is only `Replicated`, or the value is no hold or item.
                 That includes None, which `try_acquire` returns if another client has the lock.
                 Or an attribute of this object replaces a command.
         """
@@ -175,7 +186,9 @@ class _Proxy(Remote):
             ("finishing", finishing, "finish"),
         ):
             if given is not _UNCHANGED and not self._is_coordinated:
-                raise BadConfiguration(f"{name}= needs a class that inherits from Coordinated")
+                raise BadConfiguration(
+                    f"{name}= needs a class that inherits from Coordinated or Durable"
+                )
             if given is not _UNCHANGED and not (hasattr(given, "proof") and hasattr(given, needed)):
                 wanted = "the hold of an acquired lock" if name == "holding" else "a queue's item"
                 found = "None" if given is None else f"a {type(given).__name__}"
@@ -204,6 +217,8 @@ class _Proxy(Remote):
         return operation
 
     def _send(self, operation: PlannedMethod, call: PlannedCall) -> Any:
+        if self._may_be_taking_over and _runs_former_engine(self._via):
+            cast("Call", call).suit_former_engine()
         if not operation.is_command:
             return self._read(call.request, *self._options)
         if not self._is_conditional:
@@ -231,8 +246,9 @@ class _Proxy(Remote):
             return
         if self._is_conditional and (error.reason, error.detail) == ("bad-command", NO_CALL):
             raise LeaseLost(
-                "the cluster has no locks or jobs, because no Coordinated class is in force, as "
-                "after the restore of an older backup; see `raft status`"
+                "the cluster has no locks or jobs, because no Coordinated class is in force, "
+                "nor a Durable one, as before the switch to it or after the restore of an older "
+                "backup; see `raft status`"
             ) from None
         if self._is_coordinated and error.reason not in self._plan.refusals:
             # A command may raise a `CommandError` of its own with one of these reasons.

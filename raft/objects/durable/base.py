@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
-from typing import Any, ParamSpec, cast
+from typing import Any, ClassVar, ParamSpec, Self, cast
 
 from raft.interfaces import Context
 from raft.objects.base import ClassPlan, ClusterObject
+from raft.objects.durable.declaration import give_tables_defaults, prepare_defaults
 from raft.objects.durable.plan import plan_of
 from raft.objects.methods import Remote
 from raft.objects.timers import TimerFields
@@ -35,6 +36,27 @@ class Durable(ClusterObject):
     __slots__ = ("_raft_takeover",)
     _raft_hidden = TimerFields
     _raft_has_coordination = True
+    _raft_own_plan: ClassVar[ClassPlan | None] = None
+    _raft_is_prepared: ClassVar[bool] = True
+
+    def __init_subclass__(
+        cls,
+        *,
+        version: int | None = None,
+        renamed: Mapping[str, str] | None = None,
+        retired: Iterable[str] | None = None,
+    ) -> None:
+        super().__init_subclass__(version=version, renamed=renamed, retired=retired)
+        # They exist from the start, so that no thread adds one while another examines the class.
+        cls._raft_own_plan, cls._raft_is_prepared = None, False
+        give_tables_defaults(cls)
+
+    def __new__(cls, *_: object, **__: object) -> Self:
+        """Make an object that no node serves yet."""
+        if not cls._raft_is_prepared:
+            prepare_defaults(cls)
+            cls._raft_is_prepared = True
+        return super().__new__(cls)
 
     def _adapted(self) -> Any:
         # A program that has only proxies need not import the engine.
@@ -101,9 +123,11 @@ class Durable(ClusterObject):
         _running(self).enqueue(queue, value, delay, attempts)
 
     def former(self, name: str) -> Iterator[tuple[Any, Any]]:
-        """In a migration, yield the keys and the plain rows of a field whose type has changed.
+        """In a migration, yield the keys and the plain rows that a field had before it.
 
-        The field itself begins the migration empty. One that is no table has the one key None.
+        A record is a dict, and a date or a Decimal a string. A field that is no table has the one
+        key None. The field may be a deleted one. If its type has changed, it begins the migration
+        empty or with its default, and the migration must read all of these rows.
         """
         rows: Iterator[tuple[Any, Any]] = _running(self).former(name)
         return rows

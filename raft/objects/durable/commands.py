@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -17,26 +17,27 @@ from raft.errors import CommandError, CommandFailed
 from raft.interfaces import Context
 from raft.internal_interfaces import NO_CALL, MigrationFailed, Ran, RunContext, Write
 from raft.objects.coordination import checked_name, checked_seconds, is_for_coordination
-from raft.objects.durable import migrating
 from raft.objects.durable.dated_timers import REACH, DatedTimers
+from raft.objects.durable.fields import bad_value
 from raft.objects.durable.jobs import JOB_BYTES, MOST_JOBS, Jobs
-from raft.objects.durable.plan import Operation
+from raft.objects.durable.migrating import Migration
+from raft.objects.durable.operations import Operation
 from raft.objects.durable.served import Served
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.store import Store
 from raft.objects.durable.timer_claims import CLAIM, TimerClaims
-from raft.objects.durable.unit import bad_value
-from raft.objects.durable.values import READING, Node, checked, pack, unpack
+from raft.objects.durable.values import check, pack, unpack
+from raft.objects.durable.values.nodes import Anything
 from raft.objects.methods import Refusal
 from raft.objects.timer_batches import TimerBatches
 from raft.objects.timers import CANCEL, RESUME, TIMER
 from raft.replica.error_facts import class_name, encoded_error, reason_of
-from raft.replica.outcomes import NOTHING, OWN_FILES, Result, where
+from raft.replica.outcomes import NOTHING, OWN_FILES, where
 from raft.runtime.rate_limited_log import RateLimitedLog
 
 _log = Logger()
 
-_ANY: Final = Node()
+_ANY: Final = Anything()
 
 
 class Version(NamedTuple):
@@ -90,7 +91,7 @@ class Commands:
         self._calls = {name: it for it in used for name in (it.stored_name, it.name)}
         self._conditions: list[Any] | None = None
         self._operations: list[Any] = []
-        self._former: dict[str, Iterator[tuple[Any, Any]]] = {}
+        self._migration: Migration | None = None
         self._applied = served.unit.store
         self._run: RunContext
         self._lines = RateLimitedLog(_log, lambda: self.clock())
@@ -162,20 +163,21 @@ class Commands:
         self.active = before._replace(version=served.kind._version)
         self._conditions, self._operations = None, []
         try:
-            writes, self._former = migrating.begin(served)
-            for function in due:
+            self._migration = migration = Migration(served)
+            writes = migration.begin()
+            for function in migration.steps(due):
                 _, more, guard = self._own(function, served.instance)
                 if guard:
                     text = "a migration cannot enqueue a job; let it start a timer that does"
                     raise CommandError("bad-command", text)
                 writes += more
-            return writes + migrating.end(self._former)
+            return writes + migration.end()
         except BaseException as error:
             found = self._error_for(error)
             reason = found if isinstance(found, CommandError) else class_name(error)
             raise MigrationFailed(f"{reason}, in {where(error, OWN_FILES)}") from error
         finally:
-            self.active, self._former = before, {}
+            self.active, self._migration = before, None
 
     # Units of work.
 
@@ -202,14 +204,17 @@ class Commands:
             if method is None:
                 result = given()
             else:
-                result = method.function(self._served.instance, **method.typed(given))
+                result = method.invoke(self._served.instance, given)
             changed = unit.changes()
-            outcome = _encoded(method, result, changed)
+            if method is None:
+                outcome = "", pack(result)
+            else:
+                outcome = "", method.encoded_result(result, changed)
             guard = self._guard() if self._operations or self._conditions is not None else b""
         except BaseException:
             unit.roll_back()
             raise
-        return outcome, unit.commit(changed), guard
+        return NOTHING if result is None else outcome, unit.commit(changed), guard
 
     def _guard(self) -> bytes:
         """Return the conditions and jobs of a command, or raise if they would be refused now."""
@@ -266,9 +271,9 @@ class Commands:
 
     # What a command calls.
 
-    def begin_nested(self) -> Callable[[], None]:
+    def begin_nested(self, arguments: Iterable[object] = ()) -> Callable[[], None]:
         """Begin a command within another one; return a function that undoes it if it raises."""
-        count, undo_rows = len(self._operations), self._unit.savepoint()
+        count, undo_rows = len(self._operations), self._unit.savepoint(arguments)
 
         def undo() -> None:
             undo_rows()
@@ -303,7 +308,7 @@ class Commands:
     def enqueue(self, queue: str, value: object, delay: Any, attempts: int) -> None:
         """See `Durable.enqueue`."""
         try:
-            checked(_ANY, value, job := unpack(content := pack(value)))
+            job = unpack(content := check.encoded(_ANY, value))
             if nests_deeper(content, DEPTH_LIMIT - 1):
                 raise Misfit("it is nested too deeply")
         except Exception as error:
@@ -315,22 +320,9 @@ class Commands:
 
     def former(self, name: str) -> Iterator[tuple[Any, Any]]:
         """See `Durable.former`."""
-        return migrating.former(self._former, name)
-
-
-def _encoded(method: Operation | None, result: Any, changed: list[Any]) -> Result:
-    """Return the outcome for `result`. One that is a changed row shares that row's bytes."""
-    node = method.result if method else _ANY
-    if type(result) is node.exact:
-        return NOTHING if result is None else ("", pack(result))
-    for field, _, value, content in changed:
-        if value is result and method and field.types[-1] == method.result_type:
-            return "", content
-    try:
-        checked(node, result, unpack(content := pack(node.dump(result, READING, None))))
-    except Exception as error:
-        raise bad_value("the result", error) from error
-    return "", content
+        if self._migration is None:
+            raise TypeError("self.former() works only in a migration")
+        return self._migration.former(name)
 
 
 def _seconds(name: str, delay: Any) -> float:

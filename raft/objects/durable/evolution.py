@@ -3,68 +3,97 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
-from raft.objects.durable import shapes
-from raft.objects.durable.shapes import Part, Recorded
+from raft.objects.durable import compatibility
+from raft.objects.durable.fields import Field
+from raft.objects.durable.shapes import Part, Recorded, Release, fingerprint
 from raft.objects.durable.store import TYPES, Store, Write
-from raft.objects.durable.unit import Field
 from raft.objects.durable.values import pack
 from raft.objects.table import MISSING
 
-_decode = msgspec.msgpack.Decoder(Recorded).decode
+_ALL_NAMES: Final = ""
+_decode: Final = msgspec.msgpack.Decoder(Recorded).decode
+
+
+def recorded_in(content: bytes) -> Recorded:
+    """Decode the row of the recorded types, which is `MISSING` in a new cluster."""
+    return Recorded() if content is MISSING else _decode(content)
 
 
 class Evolution:
-    """Sets the `problem` of each field that cannot read what is stored."""
+    """Tells each field what is stored for it, or why it cannot read that.
+
+    Attributes:
+        renamings: the problems of fields that may have been renamed, which no migration solves.
+    """
 
     def __init__(self, fields: list[Field], retired: Collection[str]) -> None:
         self._fields, self._retired = fields, retired
+        self._own = {each.stored_name: Part(each.shape, names=(each.name,)) for each in fields}
         self._content: object = None
-        self._wanted, self._new = b"", list[Field]()
+        self._wanted = b""
+        self.renamings: list[str] = []
 
     def follow(self, store: Store) -> None:
         """Compare again if the recorded types have changed."""
         if (content := store[TYPES].get(b"")) != self._content:
             self.compare(content)
 
-    def compare(self, content: bytes, replaced: Collection[Field] = ()) -> list[str]:
-        """Compare with the recorded `content`, except for the `replaced`; return the problems."""
-        recorded = Recorded() if content is MISSING else _decode(content)
-        own = {each.stored_name: Part(each.shape) for each in self._fields}
-        found, accepted, self._new = dict(recorded.fields), [*recorded.accepted], []
+    def compare(self, content: bytes) -> list[str]:
+        """Compare with the recorded types in `content`, and return the problems."""
+        recorded = recorded_in(content)
+        renamed = compatibility.renamed_fields(recorded.fields, self._own, (), self._retired)
+        number = _position(recorded, _ALL_NAMES, fingerprint(sorted(self._own)))
+        self.renamings = []
         for field in self._fields:
-            name, mark = field.stored_name, shapes.fingerprint(field.stored_name, field.shape)
-            before, field.problem = recorded.fields.get(name), ""
-            if before is None or field in replaced:
-                if before is None:
-                    field.problem = shapes.renaming(recorded.fields, own, name, "", self._retired)
-                    self._new += [] if field.problem else [field]
-                shape = field.shape
-                accepted = [each for each in accepted if each.partition(" ")[0] != name]
-            elif f"{name} {mark}" in accepted:
-                shape = before.shape
+            field.is_recorded = field.stored_name in recorded.fields
+            if (former := renamed.get(field.stored_name)) and field.name not in self._retired:
+                field.problem = compatibility.renaming_text("", field.name, former)
+                self.renamings.append(field.problem)
             else:
-                texts = shapes.problems(before.shape, field.shape, field.name, self._retired)
-                field.problem, shape = "; ".join(texts), shapes.merged(before.shape, field.shape)
-            if not field.problem:
-                found[name], field.last = Part(shape), (None, None)
-                accepted += [] if f"{name} {mark}" in accepted else [f"{name} {mark}"]
-                field.node.learn(shape.items[1] if field.is_table else shape)
+                field.problem = self._merge(field, recorded, number)
         problems = [each.problem for each in self._fields if each.problem]
-        for name in found.keys() - own.keys() if not problems else ():
-            found[name] = replace(found[name], gone=True)
-        self._content, self._wanted = content, pack(Recorded(found, accepted))
+        if not self.renamings:
+            release = Release(number, self._retired)
+            recorded.fields = compatibility.parts_as_led_by(recorded.fields, self._own, (), release)
+        self._content, self._wanted = content, pack(recorded)
         return problems
+
+    def _merge(self, field: Field, recorded: Recorded, since: int) -> str:
+        """Add the shape of `field` to `recorded`, or return why it does not fit."""
+        name, mark = field.stored_name, fingerprint(field.shape.outline())
+        part = recorded.fields.get(name) or Part(field.shape, since=since)
+        shape, is_known = part.shape, mark in recorded.accepted.get(name, ())
+        if not is_known:
+            comparison = compatibility.Comparison(field.name, self._retired)
+            if problems := [*comparison.problems(shape, field.shape, field.name)]:
+                return ". ".join(dict.fromkeys(problems))
+        release = Release(_position(recorded, name, mark), self._retired)
+        if not is_known:
+            shape = compatibility.merged(shape, field.shape, release.number)
+        shape = compatibility.as_led_by(shape, field.shape, release)
+        recorded.fields[name] = replace(part, shape=shape)
+        field.learn(shape, release)
+        return ""
 
     def record(self, store: Store) -> list[Write]:
         """Store this code's types, and the initial rows of new fields, unless that is done."""
         self.follow(store)
         if self._content == self._wanted:
             return []
-        writes = [(TYPES, b"", self._wanted), *(it for each in self._new for it in each.initial)]
+        new = [each for each in self._fields if not (each.is_recorded or each.problem)]
+        writes = [(TYPES, b"", self._wanted), *(it for each in new for it in each.initial_writes())]
         store.put(writes)
         self.follow(store)
         return writes
+
+
+def _position(recorded: Recorded, name: str, mark: str) -> int:
+    """Return the position of a fingerprint among the accepted ones, and add it if it is new."""
+    if mark not in (accepted := recorded.accepted.setdefault(name, [])):
+        accepted.append(mark)
+    return accepted.index(mark)

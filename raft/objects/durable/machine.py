@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raft.errors import BadConfiguration, CommandError
+from raft.errors import CommandError
 from raft.interfaces import Context, Value
 from raft.internal_interfaces import NO_CALL, NewerState, Write
 from raft.machines.coordination import checks
@@ -22,13 +22,13 @@ from raft.objects.coordination import BothViews
 from raft.objects.durable import keys
 from raft.objects.durable.commands import Commands, Version
 from raft.objects.durable.dated_timers import REACH
+from raft.objects.durable.fields import Field
 from raft.objects.durable.jobs import Jobs
 from raft.objects.durable.served import Served
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.store import FIELDS, TYPES, Head, Opened, Store
 from raft.objects.durable.timer_claims import CLAIM, HiddenFields
-from raft.objects.durable.unit import Field, bad_value
-from raft.objects.durable.values import READING, pack, unpack
+from raft.objects.durable.values import pack, unpack
 from raft.objects.methods import role_hook
 from raft.objects.table import MISSING
 from raft.objects.timers import LIST
@@ -195,17 +195,8 @@ class DurableMachine:
 
     def check_types(self, recorded: bytes | None, schema: bytes) -> None:
         """See `IOutcomeMachine`."""
-        served = self.served
-        if (recorded := recorded or self.store[TYPES].get(b"")) is MISSING:
-            return
-        problems = served.evolution.compare(recorded)
-        served.show(self.store)
-        stored = version_in(schema or self.schema).version
-        if problems and all(each <= stored for each in served.plan.migrations):
-            raise BadConfiguration(
-                f"{served.plan.name} does not fit the stored data, which is unchanged. "
-                + ". ".join(problems)
-            )
+        if (recorded := recorded or self.store[TYPES].get(b"")) is not MISSING:
+            self.served.check_types(recorded, version_in(schema or self.schema).version)
 
     def switch_to(self, schema: bytes, context: Context | None) -> None:
         """See `IClassMachine`. The writes of a migration come with `put`."""
@@ -233,20 +224,12 @@ class DurableMachine:
         raise CommandError("bad-command", NO_CALL)
 
     def _answer(self, name: object, given: Any) -> Value:
-        method, unit = self.commands.operation(name, False), self.served.unit
-        unit.copies = {}
         try:
-            result = method.function(self.served.instance, **method.typed(given))
-            try:
-                plain: Value = method.result.dump(result, READING, None)
-            except Misfit as error:
-                raise bad_value("the result", error) from None
+            plain: Value = self.served.answer(self.commands.operation(name, False), given)
         except Exception as error:
             if (found := self.commands.typed_error(error)) is None:
                 raise
             raise found from None
-        finally:
-            unit.copies = None
         return plain
 
     def prepare(self, query: Value, may_work: bool) -> bool:

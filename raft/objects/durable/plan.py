@@ -2,146 +2,95 @@
 
 from __future__ import annotations
 
-import dataclasses
 import inspect
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
-from typing import Any, ClassVar, get_args, get_origin, get_type_hints
+from typing import Any, Final, get_args, get_origin
 
-import attrs
 import msgspec
 
-from raft.errors import BadCommand, BadConfiguration, CommandError
-from raft.objects.base import BAD_ARGUMENT, RESERVED
+from raft.errors import BadConfiguration, CommandError
+from raft.objects.base import RESERVED
 from raft.objects.durable import keys as stored_keys
+from raft.objects.durable.declaration import annotated_names, table_hint
+from raft.objects.durable.fields import Field
+from raft.objects.durable.operations import Operation
+from raft.objects.durable.refusals import Refusals
 from raft.objects.durable.shapes import Misfit
-from raft.objects.durable.unit import Field, bad_value
-from raft.objects.durable.values import CONSTRUCTING, READING, Compiler, Record, checked
-from raft.objects.methods import Method, Refusal, subclasses
+from raft.objects.durable.values.annotations import first_name, is_storable_class
+from raft.objects.durable.values.hints import hint_of, members_of
+from raft.objects.durable.values.records import duplicate
+from raft.objects.methods import Method, Refusal
 from raft.objects.migrations import migrations_of
-from raft.objects.table import Table
 
-
-@attrs.define
-class Call:
-    """One call of a proxy."""
-
-    request: list[Any]
-
-    def try_another_form(self, error: CommandError) -> bool:
-        """See `PlannedCall`."""
-        return False
-
-
-class Operation:
-    """A command or a query."""
-
-    def __init__(self, name: str, method: Method[..., Any], renamed: Mapping[str, str]) -> None:
-        self.name, self.stored_name = name, renamed.get(name, name)
-        self.function, self.is_command = method.function, method.is_command
-        hints, make = get_type_hints(self.function, include_extras=True), Compiler(renamed)
-        _, *parameters = inspect.signature(self.function).parameters.values()
-        if inspect.iscoroutinefunction(self.function) or inspect.isgeneratorfunction(self.function):
-            raise Misfit("it must return its result, and not be async or yield")
-        for each in parameters:
-            if each.name not in hints or each.kind not in (
-                each.POSITIONAL_OR_KEYWORD,
-                each.KEYWORD_ONLY,
-            ):
-                raise Misfit(f"{each} must have an annotation, and be passable by name")
-        if "return" not in hints:
-            raise Misfit("annotate its result, as in `-> None`")
-        self.signature = inspect.Signature(parameters)
-        self.arguments = {each.name: make.node(hints[each.name]) for each in parameters}
-        self.required = {each.name for each in parameters if each.default is each.empty}
-        self.result_type, self.result = hints["return"], make.node(hints["return"])
-
-    def plain(self, args: tuple[object, ...], named: Mapping[str, object]) -> dict[str, Any]:
-        """Return the given arguments as plain values; raise `BadCommand` for a bad one."""
-        given, name = dict(zip(self.arguments, args, strict=False), **named), ""
-        try:
-            if not len(given) == len(args) + len(named) == len(self.arguments) or named:
-                self.signature.bind(*args, **named)
-            for name, value in given.items():
-                if type(value) is not (node := self.arguments[name]).exact:
-                    given[name] = node.dump(value, CONSTRUCTING, None)
-                    checked(node, value, given[name], CONSTRUCTING)
-        except Exception as error:
-            raise BadCommand(f"{self.name}({name}): {error}") from error
-        return given
-
-    def call(self, args: tuple[object, ...], named: Mapping[str, object], may_repeat: bool) -> Call:
-        """Return a proxy's request."""
-        return Call([self.stored_name, self.plain(args, named)])
-
-    def typed(self, given: Any) -> dict[str, Any]:
-        """Return plain arguments as their annotated types, which runs their validators."""
-        nodes, found, name = self.arguments, {}, ""
-        try:
-            if type(given) is not dict:
-                raise Misfit("give the arguments as a dict")
-            if given.keys() != nodes.keys():
-                for name in sorted(map(str, {*given} - {*nodes} | self.required - {*given})):
-                    raise Misfit("it is missing" if name in nodes else "this release lacks it")
-            for name, plain in given.items():
-                node = nodes[name]
-                found[name] = plain if type(plain) is node.exact else node.load(plain, CONSTRUCTING)
-        except Exception as error:
-            detail = bad_value(f"{self.name}({name[:100]})", error).detail
-            raise CommandError(BAD_ARGUMENT, detail) from None
-        return found
-
-    def decode_result(self, plain: object) -> Any:
-        """Return a proxy's result."""
-        try:
-            return plain if type(plain) is self.result.exact else self.result.load(plain, READING)
-        except Misfit as error:
-            raise ValueError(str(error)) from None
+_RESERVED: Final = RESERVED | {"former", "_machine", "_renamed", "_retired", "_version"}
+_RESERVED_FOR_METHODS: Final = frozenset({"limits", "usage"})
+"""Requests of coordination that look like calls."""
 
 
 class Plan:
-    """The description of a class. It has what proxies use of `raft.objects.plan.Plan`."""
+    """The description of a class; see `ClassPlan`.
+
+    Attributes:
+        fields: converters for a proxy. A node makes its own, which learn the recorded types.
+        migrations: the methods by their versions, in order.
+    """
 
     def __init__(self, kind: Any) -> None:
-        self.name, self.kind, self.renamed = kind.__name__, kind, kind._renamed
-        self.migrations, self.refusals = migrations_of(kind), dict[str, Any]()
-        self._records: dict[type, Record] = {}
+        """Raise `BadConfiguration`, with the remedy, if the class cannot be replicated."""
+        self.name, self.kind = kind.__name__, kind
+        _check_keywords(kind)
         self.fields, self.operations = self.new_fields(), dict[str, Operation]()
-        for name, method in inspect.getmembers(kind, lambda each: isinstance(each, Method)):
+        methods = dict(inspect.getmembers_static(kind, lambda it: issubclass(type(it), Method)))
+        for name, method in methods.items():
             try:
-                self.operations[name] = Operation(name, method, self.renamed)
-            except (Misfit, NameError) as error:
-                raise BadConfiguration(f"{self.name}.{name}(): {error}") from error
-        for name in {*RESERVED, "former", "limits", "usage"} & {
-            *self.operations,
-            *(each.name for each in self.fields),
-        }:
-            raise BadConfiguration(f"{self.name}.{name}: this name is reserved; choose another one")
+                self.operations[name] = Operation(kind, name, method, methods)
+            except Misfit as error:
+                place = f"{self.name}.{name}(){': ' if error.path else ''}"
+                raise BadConfiguration(error.at(place)) from error
+        self._check_names({each.name: each.stored_name for each in self.fields}, _RESERVED)
+        stored_names = {at: each.stored_name for at, each in self.operations.items()}
+        self._check_names(stored_names, _RESERVED | _RESERVED_FOR_METHODS)
+        self.migrations, self._refusals = migrations_of(kind), Refusals(kind)
+        self.refusals = self._refusals.visible
+
+    def _check_names(self, stored_names: Mapping[str, str], reserved: frozenset[str]) -> None:
+        all_stored = list(stored_names.values())
+        for name, stored in sorted(stored_names.items(), key=lambda pair: pair[0] != pair[1]):
+            path = f"{self.name}.{name}"
+            if name in reserved or stored.startswith("_raft_"):
+                raise BadConfiguration(f"{path}: this name is reserved; choose another one")
+            if all_stored.count(stored) > 1 or not stored.isidentifier():
+                error = Misfit(
+                    f"its former name {stored!r} is in use, or no name", "correct `renamed`"
+                )
+                raise BadConfiguration(
+                    (duplicate(name, name) if name == stored else error).at(path)
+                )
 
     def new_fields(self, hidden: type | None = None) -> list[Field]:
-        """Return converters for the fields, or for those of `hidden`."""
-        found = []
-        bases = [each for each in self.kind.__mro__ if not each.__module__.startswith("raft.")]
-        own = {name for each in bases for name in inspect.get_annotations(each)}
-        declared = attrs.fields_dict(self.kind) if attrs.has(self.kind) else {}
-        names = {"ObjectMachine": Any, "Takeover": Any}
-        for name, hint in get_type_hints(
-            hidden or self.kind, localns=names, include_extras=True
-        ).items():
-            is_field = name in own and (name in declared or name[0] != "_")
-            if hidden or (is_field and ClassVar not in (hint, get_origin(hint))):
-                types = get_args(hint) if get_origin(hint) is Table else (hint,)
-                try:
-                    found.append(
-                        Field(name, self.renamed.get(name, name), types, Compiler(self.renamed))
-                    )
-                except (Misfit, NameError) as error:
-                    raise BadConfiguration(f"{self.name}.{name}: {error}") from error
+        """Return converters for the fields of the class, or for those of `hidden`."""
+        kind, renamed, found = hidden or self.kind, {} if hidden else self.kind._renamed, []
+        names = list(annotated_names(kind))
+        for name in names:
+            try:
+                if name.startswith("_") and _is_local(kind, name):
+                    continue
+                types = _types_of(hint_of(kind, name))
+                found.append(Field(name, first_name(name, renamed, names), types, renamed))
+            except Misfit as error:
+                raise BadConfiguration(error.at(f"{self.name}.{name}")) from error
         return found
 
     def plain_keys(self, keys: Iterable[tuple[str, Any]]) -> list[Any]:
         """Return the keys of a `Change` as a node sends them."""
-        named = [(self.renamed.get(name, name), key) for name, key in keys]
+        fields = {each.name: each for each in self.fields}
+        named = [
+            (
+                field.stored_name,
+                stored_keys.decode(field.encode_key(key)) if field.is_table else None,
+            )
+            for field, key in ((fields[name], key) for name, key in keys)
+        ]
         return list(msgspec.to_builtins(named, builtin_types=(bytes,)))
 
     def changed_keys(self, keys: Iterable[Any]) -> tuple[tuple[str, Any], ...]:
@@ -150,7 +99,7 @@ class Plan:
         try:
             for name, plain in keys:
                 if (field := fields.get(name)) is not None and field.is_table:
-                    key = stored_keys.from_plain(field.shape.items[0], plain)
+                    key = stored_keys.from_plain(field.key_shape, plain)
                     found.append((field.name, field.key_of(field.encode_key(key))))
                 elif field is not None:
                     found.append((field.name, None))
@@ -158,32 +107,49 @@ class Plan:
             raise ValueError(str(error)) from None
         return tuple(found)
 
-    def _record(self, kind: type) -> Record | None:
-        has_fields = attrs.has(kind) or dataclasses.is_dataclass(kind)
-        if has_fields and kind not in self._records:
-            self._records[kind] = Record(kind, Compiler(self.renamed))
-        return self._records.get(kind)
-
     def error_for(self, refusal: Refusal) -> CommandError:
-        """Return the error that carries a refusal, with its fields as JSON."""
-        name, plain = type(refusal).__name__, {"args": [*map(str, refusal.args)]}
-        if (record := self._record(type(refusal))) is not None:
-            plain = record.dump(refusal, READING, None)
-        return CommandError(self.renamed.get(name, name), msgspec.json.encode(plain).decode())
+        """Return the error that carries a refusal; raise `Misfit` if a field cannot be sent."""
+        return self._refusals.error_for(refusal)
 
     def typed(self, error: CommandError) -> Exception:
-        """Return the `Refusal` that a node encoded in `error`, or else `error` itself."""
-        for kind in reversed([*subclasses()]):
-            if self.renamed.get(kind.__name__, kind.__name__) == error.reason:
-                with suppress(Exception):
-                    plain = msgspec.json.decode(error.detail)
-                    record = self._record(kind)
-                    return record.load(plain, READING) if record else kind(*plain["args"])
-        return error
+        """See `ClassPlan`."""
+        return self._refusals.typed(error)
+
+
+def _check_keywords(kind: Any) -> None:
+    if type(kind._version) is not int or kind._version < 1:
+        text = f"{kind.__name__}: version is {kind._version!r}; give an integer from 1 on"
+        raise BadConfiguration(text)
+    names = (*kind._renamed, *kind._renamed.values(), *kind._retired)
+    if not all(type(each) is str for each in names):
+        raise BadConfiguration(
+            f"{kind.__name__}: `renamed` and `retired` take names, as in "
+            "renamed={'User.email': 'mail'} and retired=['old']"
+        )
+
+
+def _is_local(kind: type, name: str) -> bool:
+    """Return whether a private attribute is something like a logger, which holds no state."""
+    try:
+        hints = [each.hint for each in members_of(hint_of(kind, name))]
+    except Misfit:
+        # Its type is imported only for type checkers.
+        return True
+    classes = [get_origin(each) or each for each in hints if each is not type(None)]
+    return bool(classes) and not any(map(is_storable_class, classes))
+
+
+def _types_of(hint: Any) -> tuple[Any, ...]:
+    if (table := table_hint(hint)) is None:
+        return (hint,)
+    if len(types := get_args(table)) != 2:
+        raise Misfit("a table needs the types of its keys and rows", "write Table[str, int]")
+    return types
 
 
 def plan_of(kind: Any) -> Plan:
     """Return the plan of a class; raise `BadConfiguration` if it cannot be replicated."""
-    if "_durable_plan" not in vars(kind):
-        kind._durable_plan = Plan(kind)
-    return kind._durable_plan  # type: ignore[no-any-return]
+    plan: Plan | None = vars(kind).get("_raft_own_plan")
+    if plan is None:
+        plan = kind._raft_own_plan = Plan(kind)
+    return plan

@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import inspect
+from collections.abc import Callable, Iterator
 from typing import Any
 
-from raft.errors import BadConfiguration
+from raft.errors import BadConfiguration, CommandError
+from raft.objects.durable.declaration import decorated_defaults, own_classes
 from raft.objects.durable.evolution import Evolution
+from raft.objects.durable.fields import Field
+from raft.objects.durable.local_state import LocalState, no_field
+from raft.objects.durable.operations import Operation
 from raft.objects.durable.plan import plan_of
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.store import Store
-from raft.objects.durable.unit import Field, ServedTable, Unit
-from raft.objects.durable.values import READING, checked, pack
-from raft.objects.table import MISSING, Table
+from raft.objects.durable.tables import ServedTable
+from raft.objects.durable.unit import Unit
+from raft.objects.durable.values.record_classes import cached_names
+from raft.objects.table import MISSING
 
 
 class Served:
@@ -31,28 +38,66 @@ class Served:
         self.unit = Unit(store)
         self.fields = plan.new_fields()
         self.evolution = Evolution(self.fields, self.kind._retired)
-        members = {it.name: self._member(it, instance) for it in self.fields}
+        members: dict[str, Any] = {it.name: self._member(it, instance) for it in self.fields}
+        caches = dict(_cached_properties(self.kind))
+        members = {at: self._per_call(it) for at, it in caches.items()} | members
+        if (local := LocalState(instance, members)).values:
+            self.unit.guard = local
+        members |= {"__slots__": (), "__setattr__": self._setter(members)}
+        members |= {at: getattr(self.kind, at) for at in ("__module__", "__qualname__")}
         metaclass: Any = type(self.kind)
-        self._class = metaclass(plan.name, (self.kind,), {"__slots__": (), **members})
+        self._class = metaclass(plan.name, (self.kind,), members)
         own = {it.name: self._member(it, hidden()) for it in plan.new_fields(hidden)}
         self.hidden: Any = type(hidden.__name__, (), own)()
+        self.show(store)
 
     def _member(self, field: Field, source: Any) -> property:
         """Encode the default of a field, and return the property that replaces it."""
-        value, unit = getattr(source, field.name, Table() if field.is_table else MISSING), self.unit
+        path, unit = f"{self.plan.name}.{field.name}", self.unit
         try:
-            if value is MISSING:
-                raise Misfit("give it a default")
-            for key, row in value.items() if field.is_table else [(None, value)]:
-                checked(field.node, row, plain := field.node.dump(row, READING, None))
-                at = field.encode_key(key) if field.is_table else field.key
-                field.initial.append((field.table, at, pack(plain)))
+            if (value := getattr(source, field.name, MISSING)) is MISSING:
+                raise Misfit("it has no value in a new cluster", "give it a default")
+            field.begin_with(value)
         except Misfit as error:
-            raise BadConfiguration(f"{self.plan.name}.{field.name}: {error}") from error
-        if field.is_table:
-            table = ServedTable(unit, field)
-            return property(lambda _: table)
-        return property(lambda _: unit.get(field), lambda _, it: unit.write(field, field.key, it))
+            raise BadConfiguration(error.at(f"the default of {path}")) from error
+        if not field.is_table:
+            return property(
+                lambda _: unit.get(field), lambda _, it: unit.write(field, field.key, it)
+            )
+        table = ServedTable(unit, field)
+
+        def refuse(_: object, value: object) -> None:
+            # A copy of the rows would miss later changes of `value`, and a swap would lose rows.
+            if value is not table:
+                text = f"{path} is a table, and cannot be replaced; use its clear() and update()"
+                raise CommandError("bad-value", text)
+
+        return property(lambda _: table, refuse)
+
+    def _setter(self, members: dict[str, Any]) -> Callable[[Any, str, Any], None]:
+        """Return a `__setattr__` that lets a command or query assign only what is stored."""
+        unit, kind, assign = self.unit, self.kind, self.kind.__setattr__
+        descriptors = inspect.getmembers_static(kind, inspect.isdatadescriptor)
+        allowed = {*members, *(at for at, it in descriptors if not inspect.ismemberdescriptor(it))}
+
+        def set_attribute(instance: Any, name: str, value: Any) -> None:
+            if name not in allowed and (unit.rows is not None or unit.copies is not None):
+                raise no_field(kind, name)
+            assign(instance, name, value)
+
+        return set_attribute
+
+    def _per_call(self, function: Callable[[Any], Any]) -> property:
+        """Return a cached property that lasts for one call, since the state may then change."""
+        unit, cache = self.unit, list[Any]()
+
+        def get(instance: Any) -> Any:
+            call = unit.copies if unit.rows is None else unit.rows
+            if call is None or not cache or cache[0] is not call:
+                cache[:] = call, function(instance)
+            return cache[1]
+
+        return property(get, lambda *_: cache.clear(), lambda _: cache.clear())
 
     def serve(self, machine: object) -> None:
         """Make the object's fields use the store, and its base class call `machine`."""
@@ -67,3 +112,44 @@ class Served:
         """Let the fields read and write `store`, with the types that it has recorded."""
         self.unit.store = store
         self.evolution.follow(store)
+
+    def check_types(self, recorded: bytes, version: int) -> None:
+        """Raise `BadConfiguration` if this code cannot read the data of that `version`.
+
+        A migration that is still to run may convert what does not fit, or else it fails.
+        """
+        problems = self.evolution.compare(recorded)
+        if any(each > version for each in self.plan.migrations):
+            problems = self.evolution.renamings
+        self.show(self.unit.store)
+        if problems:
+            raise BadConfiguration(
+                f"{self.plan.name} does not fit the stored data, which is unchanged. "
+                + ". ".join(problems)
+            )
+
+    def answer(self, query: Operation, given: Any) -> Any:
+        """Run a query with plain arguments, and return its plain result."""
+        self.unit.copies = {}
+        try:
+            return query.plain_result(query.invoke(self.instance, given))
+        finally:
+            self.unit.copies = None
+
+
+def _cached_properties(kind: Any) -> Iterator[tuple[str, Callable[[Any], Any]]]:
+    """Yield the name and the function of each cached property of a class."""
+    for name in cached_names(kind):
+        if (function := getattr(inspect.getattr_static(kind, name), "func", None)) is not None:
+            yield name, function
+    fields = decorated_defaults(kind)
+    for members in map(vars, own_classes(kind)):
+        # attrs turns them into slots, which a generated `__getattr__` fills.
+        if "__getattr__" in members and "__attrs_attrs__" in members:
+            for name in members.get("__slots__", ()):
+                if name not in fields and not name.startswith(("__", "_attrs_")):
+                    yield name, _filling(members["__getattr__"], name)
+
+
+def _filling(fill: Callable[[Any, str], Any], name: str) -> Callable[[Any], Any]:
+    return lambda instance: fill(instance, name)

@@ -1,27 +1,88 @@
-"""The stored types as data, and the rules by which they may change.
+"""The stored types as data.
 
 The cluster records one shape for each field, which covers all that any release may have stored,
 and the fingerprints of the shapes that it has accepted. Code with a known fingerprint always
 starts, which permits a rollback. Other code must be able to read the recorded shape.
+
+Format, as the manual shows it:
+
+The row of `$types` is a MessagePack map. Here and within it, a key with an empty value is left out.
+
+    fields     the first name of each field of the class -> its part
+    accepted   that name -> the fingerprints of its shapes, in the order of their releases;
+               under the empty name, those of the sets of all names
+
+A *part* describes a field of the class or of a record:
+
+    shape      its type
+    optional   whether a row may lack it
+    default    its first default, encoded, which is its value in a row that lacks it
+    names      the names that it has had in the code, the latest last
+    since      the position, in `accepted`, of the first release that had it
+    gone       whether the release that led last has deleted it
+
+A *shape* describes a type:
+
+    kind       the name of a scalar, or any, enum, flag, list, set, deque, tuple, dict, pairs,
+               record, union or table
+    items      the shapes inside a container, a union or a table
+    fields     the first name of each field of a record -> its part
+    values     the stored values of an enum, a flag or a Literal
+    members    name -> value for an enum or a flag; name -> position for a NamedTuple in a key
+    name       the first name of the class of a record, an enum or a flag
+    classes    the names of that class and of its bases in the code
+    tagged     whether this member of a union is stored with a tag
+    bare       whether an earlier release has stored it without that tag
+    recursive  whether this union contains itself
+    back       where a record or union occurs within itself, 1 + the number of records around its
+               definition; such a shape has no items or fields
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable
 from hashlib import sha256
-from typing import Any
+from typing import Any, Final, Self
 
 import msgspec
 from msgspec import Struct
-from msgspec.structs import replace
+
+_PLAIN_TYPES: Final = {
+    **{each: each for each in ("bool", "int", "float", "bytes", "dict")},
+    **dict.fromkeys(("list", "set", "deque", "tuple", "pairs"), "list"),
+    "None": "NoneType",
+    "flag": "int",
+    "record": "dict",
+}
 
 
 class Misfit(Exception):
-    """A value does not fit its type. The text has types and names, but no value."""
+    """A value does not fit its type, or a type cannot be stored. The text has no stored value.
+
+    Attributes:
+        path: the place within the value, such as `.items[2].price`.
+    """
+
+    def __init__(self, problem: str, remedy: str = "") -> None:
+        super().__init__(problem)
+        self.problem, self.remedy, self.path = problem, remedy, ""
+
+    def within(self, place: str) -> Self:
+        """Put `place` in front of the path, and return this error."""
+        self.path = place + self.path
+        return self
+
+    def at(self, place: str) -> str:
+        """Return the message for an error within `place`."""
+        path, remedy = place + self.path[:300], self.remedy and f"; {self.remedy}"
+        return f"{path}: {self.problem}{remedy}" if path else self.problem + remedy
+
+    def __str__(self) -> str:
+        return self.at("")
 
 
 class Shape(Struct, frozen=True, omit_defaults=True):
-    """One annotation. A record is `tagged` in a union of records, and `bare` if once it was not."""
+    """One annotation; see the format above."""
 
     kind: str
     items: tuple[Shape, ...] = ()
@@ -29,122 +90,106 @@ class Shape(Struct, frozen=True, omit_defaults=True):
     values: tuple[Any, ...] = ()
     members: dict[str, Any] = {}
     name: str = ""
+    classes: tuple[str, ...] = ()
     tagged: bool = False
     bare: bool = False
+    recursive: bool = False
+    back: int = 0
 
     def __str__(self) -> str:
+        if self.classes:
+            return self.classes[0]
+        if self.kind == "union":
+            return " | ".join(map(str, self.items)) or "..."
+        kind = "Literal" if self.kind == "enum" and not self.members else self.kind
         inside = ", ".join([*map(str, self.items), *map(repr, self.values)])
-        return self.name or (f"{self.kind}[{inside}]" if inside else self.kind)
+        return f"{kind}[{inside}]" if inside else kind
+
+    @property
+    def alternatives(self) -> tuple[Shape, ...]:
+        """The members of a union, or else this shape."""
+        return self.items if self.kind == "union" and not self.back else (self,)
+
+    @property
+    def tag(self) -> str:
+        """The name under which a union stores it."""
+        return self.name or (f"tuple{len(self.items)}" if self.kind == "tuple" else self.kind)
+
+    @property
+    def plain_types(self) -> set[str]:
+        """The names of the classes of its plain forms."""
+        if self.kind == "enum":
+            return {type(each).__name__ for each in self.values}
+        if self.kind == "union":
+            return {name for each in self.items for name in each.plain_types}
+        return {_PLAIN_TYPES.get(self.kind, "str")}
+
+    def counterpart(self, own: Shape) -> Shape | None:
+        """Return the member of this recorded shape that holds the values of the member `own`."""
+        found = [each for each in self.alternatives if each.kind == own.kind]
+        if own.tagged:
+            return next((each for each in found if each.tag == own.tag), None)
+        untagged = [each for each in found if each.bare or not each.tagged]
+        fitting = [it for it in untagged if it.plain_types & own.plain_types] or found
+        return next(
+            (each for each in fitting if each.tag == own.tag), fitting[0] if fitting else None
+        )
+
+    def reserved_beside(self, member: Shape) -> frozenset[str]:
+        """Return the plain types of the other members, except for numbers that `member` equals."""
+        equal = ("int", "float") if member.kind in ("int", "float") else ("int",)
+        others = (it for it in self.alternatives if it.kind not in equal and not it.tagged)
+        return frozenset(name for each in others for name in each.plain_types) - member.plain_types
 
     def outline(self) -> Any:
         """Return all that decides how a value is read."""
         fields = sorted((at, it.optional, it.shape.outline()) for at, it in self.fields.items())
         items = [each.outline() for each in self.items]
+        items = sorted(items, key=repr) if self.kind == "union" else items
         values = sorted(map(repr, (*self.values, *self.members.items())))
-        return self.kind, items, fields, values, self.tagged and self.name
+        return self.kind, items, fields, values, self.tagged and self.tag, self.back
 
 
 class Part(Struct, frozen=True, omit_defaults=True):
-    """A field. `default` is its first default, encoded, which is the value in rows that lack it."""
+    """A field of the class or of a record; see the format above."""
 
     shape: Shape
     optional: bool = False
     default: bytes = b""
+    names: tuple[str, ...] = ()
+    since: int = 0
     gone: bool = False
 
+    def is_among(self, listed: Collection[str], name: str, classes: Iterable[str] = ()) -> bool:
+        """Return whether `listed` has this field, which is stored as `name` in those `classes`."""
+        prefixes = [f"{each}." for each in classes] or [""]
+        return any(each + it in listed for each in prefixes for it in (name, *self.names))
 
-class Recorded(Struct):
-    """The types that the cluster has stored."""
+
+class Recorded(Struct, omit_defaults=True):
+    """The types that the cluster has stored; see the format above."""
 
     fields: dict[str, Part] = {}
-    accepted: list[str] = []
+    accepted: dict[str, list[str]] = {}
 
 
-def fingerprint(name: str, shape: Shape) -> str:
-    """Return a short hash of a field's name and shape."""
-    return sha256(msgspec.msgpack.encode([name, shape.outline()])).hexdigest()[:16]
+class Release:
+    """This code, in relation to the recorded shape of one field.
+
+    Attributes:
+        number: the position of its own shape among those that the cluster has accepted.
+        retired: the names in the class statement.
+        lacks_fields: becomes true when a converter learns of stored fields that its class lacks.
+    """
+
+    def __init__(self, number: int, retired: Collection[str]) -> None:
+        self.number, self.retired, self.lacks_fields = number, retired, False
+
+    def has_deleted(self, part: Part, name: str, classes: Iterable[str]) -> bool:
+        """Return whether a field that this code lacks is deleted, and not a later release's."""
+        return part.since < self.number or part.is_among(self.retired, name, classes)
 
 
-def _members(shape: Shape) -> tuple[Shape, ...]:
-    return shape.items if shape.kind == "union" else (shape,)
-
-
-def counterpart(one: Shape, other: Shape) -> Shape | None:
-    """Return `other`, or that member of it, if it corresponds to `one`."""
-    found = (each for each in _members(other) if each.kind == one.kind)
-    return next((it for it in found if it.name == one.name or not (it.tagged or one.tagged)), None)
-
-
-def problems(old: Shape, new: Shape, path: str, retired: Collection[str]) -> Iterator[str]:
-    """Yield why code with the shape `new` could not read, or would misread, values of `old`."""
-    for before in _members(old):
-        after, kinds = counterpart(before, new), {each.kind for each in _members(new)}
-        if after is None or len(after.items) != len(before.items):
-            is_wider = before.kind == "int" and "float" in kinds
-            as_values = {type(each).__name__ for each in before.values}
-            if not (is_wider or (as_values and as_values <= kinds)):
-                hint = ", or `renamed` for a class with a new name" if before.name else ""
-                yield f"{path} was {before}, and is {new}: use a new field or a migration{hint}"
-            continue
-        for name, value in before.members.items():
-            if after.members.get(name, value) != value:
-                yield f"{path}: the member {name} had the value {value!r}: give it that value"
-        for value in before.values:
-            if value not in after.values:
-                yield f"{path}: rows may hold {value!r}: keep that member, or use a migration"
-        for at, (one, other) in enumerate(zip(before.items, after.items, strict=True)):
-            if before.kind == "table" and not at and _key_kinds(one) != _key_kinds(other):
-                yield f"the keys of {path} were {one}, and are {other}: use a migration"
-            else:
-                yield from problems(one, other, path, retired)
-        yield from _field_problems(before, after, path, retired)
-
-
-def _key_kinds(shape: Shape) -> Any:
-    kind = type(shape.values[0]).__name__ if shape.values else shape.kind
-    return kind, [*map(_key_kinds, shape.items)]
-
-
-def _field_problems(old: Shape, new: Shape, path: str, retired: Collection[str]) -> Iterator[str]:
-    for name, part in new.fields.items():
-        if name in old.fields:
-            yield from problems(old.fields[name].shape, part.shape, f"{path}.{name}", retired)
-        elif text := renaming(old.fields, new.fields, name, f"{new.name}.", retired):
-            yield text
-        elif not part.optional:
-            yield f"{path}.{name} is new, and stored rows lack it: give it a constant default"
-    for name, part in old.fields.items():
-        if name not in new.fields and not part.optional:
-            yield (
-                f"{path}.{name} is gone, and the former release needs it in every row: give it a "
-                "default in one release, and delete it in the next"
-            )
-
-
-def renaming(
-    old: dict[str, Part], new: dict[str, Part], name: str, owner: str, retired: Collection[str]
-) -> str:
-    """Return a remedy if the new field `name` appears while one that it could read vanishes."""
-    for former, part in old.items():
-        vanishes = former not in new and not part.gone and owner + former not in retired
-        if vanishes and not any(problems(part.shape, new[name].shape, "", retired)):
-            return (
-                f"{owner}{name} looks like {former} renamed: write renamed={{'{owner}{name}': "
-                f"'{former}'}} in the class statement, or else retired=['{owner}{former}']"
-            )
-    return ""
-
-
-def merged(old: Shape, new: Shape) -> Shape:
-    """Return `new`, which can read `old`, with the first defaults and the deleted fields."""
-    if new.kind == "union":
-        return replace(new, items=tuple(merged(old, each) for each in new.items))
-    if (before := counterpart(new, old)) is None:
-        return new
-    fields = {name: replace(part, gone=True) for name, part in before.fields.items()}
-    for name, part in new.fields.items():
-        first = fields.get(name, part)
-        shape, optional = merged(first.shape, part.shape), first.optional or part.optional
-        fields[name] = Part(shape, optional, first.default or part.default)
-    bare = new.tagged and (before.bare or not before.tagged)
-    return replace(new, items=tuple(map(merged, before.items, new.items)), fields=fields, bare=bare)
+def fingerprint(outline: Any) -> str:
+    """Return a short hash of the outline of a shape, or of a list of names."""
+    return sha256(msgspec.msgpack.encode(outline)).hexdigest()[:16]

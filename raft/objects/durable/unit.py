@@ -1,311 +1,327 @@
 """The unit of work: the rows that a command has touched, as ordinary objects.
 
 A row is decoded when it is first read, and encoded again when the command ends. Those whose bytes
-differ are the outcome. A row of an immutable type is remembered only if it is assigned. A query
-has no unit: each of its reads makes a copy.
+differ are the outcome. A row that cannot change in place is remembered only if it is assigned, and
+during a long scan, unchanged rows to which nothing refers are forgotten. A query has no unit: each
+of its reads makes a copy.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Any, Final
+from weakref import ref
 
 from raft.errors import CommandError
-from raft.objects.durable import keys
-from raft.objects.durable.shapes import Misfit, Shape
+from raft.objects.durable.fields import LARGE_ROW_BYTES, Field, bad_value
+from raft.objects.durable.local_state import LocalState
+from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.store import FIELDS, Store, Write
-from raft.objects.durable.values import READ, READING, Compiler, Node, Notes, checked, pack, unpack
-from raft.objects.table import MISSING, Table
+from raft.objects.durable.values import check, pack, unpack
+from raft.objects.durable.values.in_place import Images, is_shared
+from raft.objects.durable.values.nodes import Dumping, Loading
+from raft.objects.durable.values.unknown_fields import Origin, UnknownFields
+from raft.objects.table import MISSING
 
+KEPT_ROWS: Final = 2000
+"""The number of rows that a command may have before it looks for some to forget."""
 _PENDING: Final = b""
-"""Holds the place of an assigned row in the leader's copy, until the command ends."""
-ROW_BYTES: Final = 4 << 20
+"""Holds the place of a new key in the leader's copy, until the command ends."""
+_INTERRUPTED: Final = object()
+"""The value of a row whose assignment has raised, and may be half done."""
+_SIMPLE: Final = (bool, int, str, bytes)
 
-
-def bad_value(path: str, error: Exception) -> CommandError:
-    """Return the error for a value that cannot be stored or sent."""
-    is_safe = isinstance(error, Misfit) or type(error).__module__ == "msgspec"
-    return CommandError("bad-value", f"{path}: {error if is_safe else type(error).__name__}")
-
-
-class Field:
-    """A field of the class. If it is no table, it is the row `key` of the table `FIELDS`."""
-
-    def __init__(self, name: str, stored_name: str, types: tuple[Any, ...], make: Compiler) -> None:
-        self.name, self.stored_name, self.types = name, stored_name, types
-        self.is_table, self.node = len(types) == 2, make.node(types[-1])
-        self.table, self.key = (
-            (stored_name, b"") if self.is_table else (FIELDS, stored_name.encode())
-        )
-        self.shape, self.problem, self.initial = self.node.shape(), "", list[Write]()
-        self.last: tuple[bytes | None, Any] = None, None
-        if self.is_table:
-            self.key_node: Node = make.node(types[0])
-            self.shape = Shape("table", (self.key_node.shape(), self.shape))
-            self.encode_key = keys.encoder(self.shape.items[0])
-            self.has_enums = "enum" in str(self.shape.items[0])
-
-    def key_of(self, content: bytes) -> Any:
-        """Return a key as the class annotates it."""
-        key = keys.decode(content)
-        return self.key_node.load(key, READING) if self.has_enums else key
-
-    def decode(self, content: bytes, notes: Notes) -> Any:
-        """Return a new object for a stored row."""
-        try:
-            return self.node.load(unpack(content), notes)
-        except Misfit as error:
-            text = f"{self.name}: {error}; a newer release may have stored this row"
-            raise CommandError("unreadable-row", text) from None
+Place = tuple[Field, bytes]
+Changed = tuple[Field, bytes, Any, bytes | None]
+"""The field, key, object and bytes of a changed row. A deleted one has no bytes."""
 
 
 class Row:
-    """A row that the command has: its object or `MISSING`, and its bytes before the command."""
+    """A row that the command has.
 
-    __slots__ = ("is_assigned", "is_exact", "scope", "stored", "value")
+    Attributes:
+        value: its object, or `MISSING` if it is deleted.
+        stored: its bytes before the command, or `MISSING`.
+        scope: the number of inner commands that had begun when it was read or assigned.
+        origins: its records whose classes lack stored fields.
+        plain: the plain form from which they were read, if one has a newer release's field.
+    """
 
-    def __init__(self, value: Any, stored: Any, is_assigned: bool, is_exact: bool, scope: int):
-        self.value, self.stored, self.scope = value, stored, scope
-        self.is_assigned, self.is_exact = is_assigned, is_exact
+    __slots__ = ("is_assigned", "origins", "plain", "scope", "stored", "value")
+
+    def __init__(self, value: Any, stored: Any, is_assigned: bool, scope: int) -> None:
+        self.value, self.stored, self.is_assigned, self.scope = value, stored, is_assigned, scope
+        self.origins: list[Origin] | None = None
+        self.plain: Any = None
+
+
+class Savepoint:
+    """The beginning of an inner command. It exists only as long as that call does.
+
+    Attributes:
+        images: copies of the objects that the inner command can reach, and the outer one has too.
+    """
+
+    def __init__(self, scope: int, writes: int) -> None:
+        self.scope, self.writes, self.images = scope, writes, Images()
 
 
 class Unit:
-    """The rows of the running command, over the applied `store` or the leader's copy of it."""
+    """The rows of the running command, over the applied `store` or the leader's copy of it.
+
+    Attributes:
+        progress: counts the rows that commands have read or written.
+        rows: those of the running command, or None.
+        copies: the fields other than tables that the running query has read, or None.
+        guard: watches the attributes that are no fields, if any can change in place.
+    """
 
     def __init__(self, store: Store) -> None:
         self.store, self.progress = store, 0
-        self.rows: dict[tuple[Field, bytes], Row] | None = None
+        self.rows: dict[Place, Row] | None = None
         self.copies: dict[Field, Any] | None = None
-        """The plain fields that the running query has read."""
-        self.failure: CommandError | None = None
-        self._notes, self._journal = READING, list[tuple[Field, bytes, Row | None, Any]]()
-        self._scope, self._scopes, self._watched = 0, 0, list[tuple[Field, Row, Any]]()
+        self.guard: LocalState | None = None
+        self._unknown: UnknownFields | None = None
+        self._savepoints: list[ref[Savepoint]] = []
+        self._journal: list[tuple[Place, Row | None]] = []
+        """The rows that writes have replaced within inner commands."""
+        self._scope, self._most_rows = 0, KEPT_ROWS
 
     def begin(self) -> None:
         """Begin a command."""
-        self.rows, self._journal, self._notes = {}, [], Notes(READ, {})
-        self.failure, self._scope, self._watched = None, 0, []
+        self.rows, self._most_rows = {}, KEPT_ROWS
+        if self.guard is not None:
+            self.guard.begin()
+
+    # Reading.
 
     def read(self, field: Field, key: bytes, content: bytes) -> Any:
-        """Return the object of a row that exists."""
+        """Return the object of a row that exists. `content` is what the store has for it."""
         if (rows := self.rows) is None:
-            return field.decode(content, READING)
+            return field.decode(content)
         self.progress += 1
         if (row := rows.get((field, key))) is not None:
-            if row.scope < self._scope and field.node.is_mutable:
-                row.scope = self._scope
-                self._watched.append((field, row, _fingerprint(field, row.value)))
+            for each in self._live_savepoints() if self._savepoints else ():
+                if row.scope < each.scope:
+                    each.images.take([row.value])
             return row.value
-        notes = self._notes
-        notes.is_exact = True
-        value = field.decode(content, notes)
-        if field.node.is_mutable:
-            rows[field, key] = Row(value, content, False, notes.is_exact, self._scope)
-            if self._scope:
-                self._journal.append((field, key, None, content))
-        return value
+        if not field.is_tracked:
+            return field.decode(content)
+        if len(rows) >= self._most_rows:
+            self._forget_unchanged(rows)
+        if field.lacks_fields:
+            row = self._read_with_origins(field, content)
+        else:
+            row = Row(field.decode(content), content, False, self._scope)
+        rows[field, key] = row
+        return row.value
+
+    def _read_with_origins(self, field: Field, content: bytes) -> Row:
+        how, plain = Loading(), unpack(content)
+        how.unknown = unknown = self._unknown = self._unknown or UnknownFields()
+        unknown.recent = origins = list[Origin]()
+        try:
+            row = Row(field.load(plain, how), content, False, self._scope)
+        except CommandError:
+            unknown.forget(origins)
+            raise
+        row.origins, row.plain = origins, plain if any(it.newer for it in origins) else None
+        return row
+
+    def get(self, field: Field) -> Any:
+        """Return a field that is no table."""
+        if field.problem:
+            field.check_usable()
+        if self.rows and (field, field.key) in self.rows:
+            return self.read(field, field.key, _PENDING)
+        if (content := self.store[FIELDS].get(field.key)) is MISSING:
+            content = field.initial.get(field.key)
+        if content is field.last[0]:
+            return field.last[1]
+        if not field.is_tracked:
+            field.last = content, field.decode(content)
+            return field.last[1]
+        if self.copies is None:
+            return self.read(field, field.key, content)
+        if field not in self.copies:
+            self.copies[field] = field.decode(content)
+        return self.copies[field]
+
+    def _forget_unchanged(self, rows: dict[Place, Row]) -> None:
+        """Forget the rows that were only read, and that the command can no longer change."""
+        noted = self._unknown.origins if self._unknown else ()
+        for place, row in list(rows.items()):
+            if row.is_assigned or row.plain is not None or is_shared(row, noted):
+                continue
+            with suppress(Misfit):
+                if _is_unchanged(place[0], row, self._content(place[0], row, Dumping())):
+                    self._drop(rows, place)
+        self._most_rows = max(KEPT_ROWS, 2 * len(rows))
+
+    def _drop(self, rows: dict[Place, Row], place: Place) -> None:
+        if (origins := rows.pop(place).origins) and self._unknown is not None:
+            self._unknown.forget(origins)
+
+    # Writing.
 
     def write(self, field: Field, key: bytes, value: Any) -> None:
         """Assign a row, or delete it for `MISSING`."""
         if (rows := self.rows) is None:
             raise CommandError("read-only", f"only a command can change {field.name}")
         if field.problem:
-            raise CommandError("stored-types", field.problem)
+            field.check_usable()
         self.progress += 1
-        before = self.store[field.table].exchange(key, value if value is MISSING else _PENDING)[1]
-        row = rows.get((field, key))
-        rows[field, key] = Row(value, row.stored if row else before, True, False, self._scope)
-        self._journal.append((field, key, row, before))
+        table, place = self.store[field.table], (field, key)
+        before, present = rows.get(place), table.get(key)
+        row = Row(value, present if before is None else before.stored, True, self._scope)
+        row.plain = before and before.plain
+        if self._savepoints and self._live_savepoints():
+            self._journal.append((place, before))
+        # The row comes first, so that `roll_back` knows the key whatever is raised below.
+        rows[place] = row
+        if field.is_table and (value is MISSING) != (present is MISSING):
+            try:
+                table.exchange(key, MISSING if value is MISSING else _PENDING)
+            except BaseException:
+                row.value = _INTERRUPTED
+                raise
 
-    def get(self, field: Field) -> Any:
-        """Return a field that is no table."""
-        if field.problem:
-            raise CommandError("stored-types", field.problem)
-        if (content := self.store[FIELDS].get(field.key)) is MISSING:
-            content = field.initial[0][2]
-        if content is field.last[0]:
-            return field.last[1]
-        if self.copies is not None:
-            if field not in self.copies:
-                self.copies[field] = field.decode(content, READING)
-            value = self.copies[field]
-        else:
-            value = self.read(field, field.key, content)
-        if content and not field.node.is_mutable and not self._notes.unknown:
-            field.last = content, value
-        return value
-
-    def changes(self) -> list[tuple[Field, bytes, Any, bytes | None]]:
-        """Encode and check the touched rows. Return field, key, object and bytes of the changed."""
-        if self.failure is not None:
-            raise self.failure
-        found, notes = list[tuple[Field, bytes, Any, bytes | None]](), self._notes
+    def changes(self) -> list[Changed]:
+        """Encode and check the touched rows, and return those that have changed."""
+        if self.guard is not None:
+            self.guard.end()
+        found = list[Changed]()
+        if self._unknown is not None:
+            self._unknown.begin_encoding()
         for (field, key), row in (self.rows or {}).items():
-            value, stored, node = row.value, row.stored, field.node
             self.progress += 1
-            if value is MISSING:
-                found += [(field, key, value, None)] if stored is not MISSING else []
+            if row.value is MISSING:
+                found += [(field, key, MISSING, None)] if row.stored is not MISSING else []
                 continue
             try:
-                if type(value) is node.exact:
-                    content = pack(value)
-                else:
-                    old = None if row.is_exact or stored is MISSING else unpack(stored)
-                    content = pack(node.dump(value, notes, old))
-                    if not row.is_assigned and (content == stored or self._is_as_read(field, row)):
-                        continue
-                    loaded = checked(node, value, unpack(content))
-                    if not (field.is_table or node.is_mutable or notes.unknown):
-                        field.last = content, loaded
-                if len(content) > ROW_BYTES:
-                    raise Misfit("a row has at most 4 MiB; keep a large collection in a Table")
+                content = self._checked_content(field, key, row)
             except Exception as error:
-                raise bad_value(field.name, error) from error
-            if content == stored:
-                self.store[field.table].exchange(key, stored)
-            else:
-                found.append((field, key, value, content))
+                raise bad_value(field.place, error) from error
+            if content != row.stored:
+                found.append((field, key, row.value, content))
+            elif row.is_assigned:
+                self.store[field.table].exchange(key, row.stored)
+        try:
+            if self._unknown is not None:
+                self._unknown.check()
+        except Misfit as error:
+            raise CommandError("newer-field", str(error)) from None
         return found
 
-    def _is_as_read(self, field: Field, row: Row) -> bool:
-        """Return whether a row differs from its bytes only since another release wrote them."""
-        if row.is_exact:
-            return False
-        return _fingerprint(field, row.value) == _fingerprint(
-            field, field.decode(row.stored, READING)
-        )
+    def _checked_content(self, field: Field, key: bytes, row: Row) -> bytes:
+        """Return the new bytes of a row, or the stored ones if it is unchanged."""
+        value = row.value
+        if value is _INTERRUPTED:
+            raise Misfit("its assignment was interrupted by an exception that the command caught")
+        content = self._content(field, row, how := Dumping())
+        if not row.is_assigned and _is_unchanged(field, row, content):
+            return row.stored  # type: ignore[no-any-return]
+        if how.is_doubtful:
+            check.verify(field.node, value, content, how)
+        elif not (field.is_table or field.is_tracked):
+            field.last = content, value
+        if len(content) + len(key) > LARGE_ROW_BYTES:
+            field.check_size(len(content) + len(key))
+        return content
 
-    def commit(self, changes: list[tuple[Field, bytes, Any, bytes | None]]) -> list[Write]:
+    def _content(self, field: Field, row: Row, how: Dumping) -> bytes:
+        if type(row.value) is field.node.exact:
+            return check.packed(row.value)
+        old = None
+        if field.lacks_fields:
+            how.unknown = self._unknown = self._unknown or UnknownFields()
+            how.unknown.place = field.place
+            old = row.plain or (None if row.stored is MISSING else unpack(row.stored))
+        elif self._unknown is not None:
+            # A record that was moved here has left its unknown fields on purpose.
+            how.unknown = self._unknown
+        return check.packed(check.dumped(field.node, row.value, how, old))
+
+    def commit(self, changes: list[Changed]) -> list[Write]:
         """End the command, and store its changes."""
-        writes = [(field.table, key, content) for field, key, _, content in changes]
-        self.store.put(writes)
-        self.rows, self._journal, self._notes = None, [], READING
+        try:
+            writes = [(field.table, key, content) for field, key, _, content in changes]
+            self.store.put(writes)
+        except BaseException:
+            self.roll_back()
+            raise
+        self._end()
         return writes
 
     def roll_back(self) -> None:
         """End the command, and drop its changes."""
-        self._undo(0)
-        self.commit([])
+        for (field, key), row in (self.rows or {}).items():
+            self._put_back(field, key, row.stored)
+        if self.guard is not None:
+            self.guard.undo()
+        self._end()
 
-    def _undo(self, count: int) -> None:
-        while len(self._journal) > count and self.rows is not None:
-            field, key, row, before = self._journal.pop()
-            self.store[field.table].exchange(key, before)
-            if row is None:
-                del self.rows[field, key]
-            else:
-                self.rows[field, key] = row
+    def _put_back(self, field: Field, key: bytes, content: Any) -> None:
+        if (table := self.store[field.table]).get(key) is not content:
+            table.exchange(key, content)
 
-    def savepoint(self) -> Callable[[], None]:
-        """Begin an inner command, and return a function that undoes it.
+    def _end(self) -> None:
+        self.rows = self._unknown = None
+        if self._scope:
+            self._scope, self._savepoints, self._journal = 0, [], []
 
-        A change to an object that the outer command holds cannot be undone, so that command fails.
+    # Inner commands.
+
+    def savepoint(self, arguments: Iterable[Any] = ()) -> Callable[[], None]:
+        """Begin an inner command with these arguments, and return a function that undoes it.
+
+        Objects are restored in place, because the outer command may refer to them.
         """
+        if not self._live_savepoints():
+            self._journal = []
         self._scope += 1
-        count, watched = len(self._journal), len(self._watched)
-        own = self._scope
+        savepoint = Savepoint(self._scope, len(self._journal))
+        savepoint.images.take(arguments)
+        self._savepoints.append(ref(savepoint))
+        return lambda: self._undo(savepoint)
 
-        def undo() -> None:
-            self._undo(count)
-            kept = (
-                {id(row) for row in (self.rows or {}).values()} if self._watched[watched:] else ()
-            )
-            for field, row, before in self._watched[watched:]:
-                if (
-                    id(row) in kept
-                    and row.scope >= own
-                    and _fingerprint(field, row.value) != before
-                ):
-                    text = (
-                        f"an inner command changed a row of {field.name} in place, and then raised"
-                    )
-                    self.failure = CommandError("not-undone", text)
+    def _live_savepoints(self) -> list[Savepoint]:
+        found = [each for reference in self._savepoints if (each := reference()) is not None]
+        if len(found) < len(self._savepoints):
+            self._savepoints = [ref(each) for each in found]
+        return found
 
-        return undo
+    def _undo(self, savepoint: Savepoint) -> None:
+        rows = self.rows or {}
+        while len(self._journal) > savepoint.writes:
+            place, before = self._journal[-1]
+            # Each step can be repeated, in case a RecursionError interrupts this one.
+            if place[0].is_table and (row := rows.get(place)) is not None:
+                is_assigned = before is not None and before.is_assigned
+                pending = MISSING if before and before.value is MISSING else _PENDING
+                self._put_back(*place, pending if is_assigned else row.stored)
+            if before is None:
+                rows.pop(place, None)
+            else:
+                rows[place] = before
+            self._journal.pop()
+        while rows and rows[place := next(reversed(rows))].scope >= savepoint.scope:
+            self._drop(rows, place)
+        savepoint.images.restore()
+        self._savepoints = [ref(it) for it in self._live_savepoints() if it.scope < savepoint.scope]
 
 
-def _fingerprint(field: Field, value: Any) -> bytes | None:
-    try:
-        return pack(field.node.dump(value, READING, None))
-    except Exception:
-        return None
-
-
-class ServedTable(Table[Any, Any]):
-    """A `Table` whose rows are in the store."""
-
-    def __init__(self, unit: Unit, field: Field) -> None:
-        self._unit, self._field = unit, field
-
-    @property
-    def _rows(self) -> Any:
-        if self._field.problem:
-            raise CommandError("stored-types", self._field.problem)
-        return self._unit.store[self._field.table]
-
-    def _key(self, key: Any) -> bytes:
-        try:
-            return self._field.encode_key(key)
-        except Misfit as error:
-            raise bad_value(self._field.name, error) from None
-
-    def __reduce__(self) -> Any:
-        return Table, (list(self.range()),)
-
-    def __len__(self) -> int:
-        return self._rows.count  # type: ignore[no-any-return]
-
-    def __contains__(self, key: object) -> bool:
-        return self._rows.get(self._key(key)) is not MISSING
-
-    def get(self, key: Any, /, default: Any = None) -> Any:
-        """See `Table`."""
-        content = self._rows.get(at := self._key(key))
-        return default if content is MISSING else self._unit.read(self._field, at, content)
-
-    def __getitem__(self, key: Any) -> Any:
-        if (value := self.get(key, MISSING)) is MISSING:
-            raise KeyError(key)
-        return value
-
-    def __setitem__(self, key: Any, value: Any) -> None:
-        field, at = self._field, self._key(key)
-        if type(key) is not field.key_node.exact:
-            try:
-                field.key_node.load(keys.decode(at), READING)
-            except Misfit as error:
-                raise bad_value(f"a key of {field.name}", error) from None
-        self._unit.write(field, at, value)
-
-    def __delitem__(self, key: Any) -> None:
-        if key not in self:
-            raise KeyError(key)
-        self._unit.write(self._field, self._key(key), MISSING)
-
-    def __iter__(self) -> Iterator[Any]:
-        return (self._field.key_of(key) for key, _ in self._rows.forwards(MISSING))
-
-    def __reversed__(self) -> Iterator[Any]:
-        return (self._field.key_of(key) for key, _ in self._rows.backwards(MISSING))
-
-    def clear(self) -> None:
-        """See `Table`."""
-        for key, _ in self._rows.forwards(MISSING):
-            self._unit.write(self._field, key, MISSING)
-
-    def range(self, start: Any = None, end: Any = None, *, reverse: bool = False) -> Iterator[Any]:
-        """See `Table`."""
-        field, read = self._field, self._unit.read
-        low, high = (MISSING if each is None else self._key(each) for each in (start, end))
-        for key, row in self._rows.backwards(high) if reverse else self._rows.forwards(low):
-            if (start is not None and key < low) if reverse else (end is not None and key >= high):
-                return
-            yield field.key_of(key), read(field, key, row)
-
-    def starting_with(self, prefix: Any) -> Iterator[Any]:
-        """See `Table`."""
-        field, begin = self._field, keys.prefix_of(self._key(prefix))
-        for key, row in self._rows.forwards(begin):
-            if not key.startswith(begin):
-                return
-            yield field.key_of(key), self._unit.read(field, key, row)
+def _is_unchanged(field: Field, row: Row, content: bytes) -> bool:
+    """Return whether a row differs from its bytes at most because another release wrote them."""
+    if content == row.stored:
+        return True
+    before, after = unpack(row.stored), unpack(content)
+    if type(before) is type(after) is dict and not field.lacks_fields:
+        # This decides for most changed rows, without decoding them again.
+        for name, each in before.items():
+            if type(each) is type(other := after.get(name)) in _SIMPLE and each != other:
+                return False
+    values = field.decode(row.stored), row.value
+    first, second = (pack(field.node.dump(each, Dumping(), None)) for each in values)
+    return first == second

@@ -1,0 +1,178 @@
+"""A field of a `Durable` class: the encoding of its keys and rows."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from twisted.logger import Logger
+
+from raft.errors import CommandError
+from raft.objects.durable import keys
+from raft.objects.durable.shapes import Misfit, Release, Shape
+from raft.objects.durable.store import FIELDS, Write
+from raft.objects.durable.values import check, unpack
+from raft.objects.durable.values.annotations import node_of
+from raft.objects.durable.values.nodes import READING, Loading, Node
+from raft.objects.durable.values.records import Record
+from raft.objects.durable.values.scalars import Choice
+from raft.objects.table import MISSING, SortedRows
+
+_log = Logger()
+
+ROW_BYTES: Final = 4 << 20
+LARGE_ROW_BYTES: Final = 256 << 10
+"""A larger row is reported, since each change of it decodes, encodes and logs all of it."""
+
+
+def bad_value(place: str, error: Exception) -> CommandError:
+    """Return the error for a value that cannot be stored or sent. Only txraft's texts are shown."""
+    text = error.at(place) if isinstance(error, Misfit) else f"{place}: {type(error).__name__}"
+    return CommandError("bad-value", text)
+
+
+class Field:
+    """A field of the class. If it is no table, it is the row `key` of the table `FIELDS`.
+
+    Attributes:
+        types: the annotations of a table's keys and rows, or the one of any other field.
+        node: the converter of its rows, and `key_node` that of a table's keys.
+        place: how a message names one of its rows.
+        problem: why this code cannot read what is stored, or an empty string.
+        initial: its rows in a new cluster, which count until it `is_recorded`.
+        is_tracked: whether a command must remember the rows that it has only read.
+        last: the latest bytes of an immutable field that is no table, with their value.
+    """
+
+    def __init__(
+        self, name: str, stored_name: str, types: tuple[Any, ...], renamed: Mapping[str, str]
+    ) -> None:
+        """Raise `Misfit` if values of these types cannot be stored."""
+        self.name, self.stored_name, self.types = name, stored_name, types
+        self.is_table, self.node = len(types) == 2, node_of(types[-1], renamed)
+        self.table = stored_name if self.is_table else FIELDS
+        self.key = b"" if self.is_table else stored_name.encode()
+        self.place = f"{name}[...]" if self.is_table else name
+        self.shape = self.node.shape()
+        if self.is_table:
+            self.key_node = node_of(types[0], renamed)
+            self.key_shape = _key_shape(self.key_node)
+            self.shape = Shape("table", (self.key_shape, self.shape))
+            self.encode_key = keys.encoder(self.key_shape)
+            self._typed_key = _key_converter(self.key_node)
+        self.problem, self.initial, self.is_recorded = "", SortedRows(), True
+        self.is_tracked, self.lacks_fields = self.node.is_mutable, False
+        self.last: tuple[bytes | None, Any] = None, None
+        self._decode_flat: Callable[[bytes], Any] | None = None
+        self._is_reported = False
+
+    def learn(self, recorded: Shape, release: Release) -> None:
+        """Prepare to read all that the `recorded` shape of this field covers."""
+        node = self.node
+        node.learn(recorded.items[1] if self.is_table else recorded, release)
+        self.lacks_fields, self.last = release.lacks_fields, (None, None)
+        self.is_tracked = node.is_mutable or release.lacks_fields
+        self._decode_flat = node.flat_decoder() if isinstance(node, Record) else None
+
+    def check_usable(self) -> None:
+        """Raise `CommandError` if this code cannot read what is stored."""
+        if self.problem:
+            raise CommandError("stored-types", self.problem)
+
+    def begin_with(self, value: Any) -> None:
+        """Take the field's default; raise `Misfit` if it cannot be stored."""
+        if self.is_table and not isinstance(value, Mapping):
+            raise Misfit(f"expected a Table, got {type(value).__name__}")
+        for key, row in value.items() if self.is_table else [(None, value)]:
+            at = self.checked_key(key) if self.is_table else self.key
+            self.initial.exchange(at, check.encoded(self.node, row))
+
+    def initial_writes(self) -> list[Write]:
+        """Return the writes that store the field's default."""
+        return [(self.table, key, row) for key, row in self.initial.forwards(MISSING)]
+
+    def checked_key(self, key: Any) -> bytes:
+        """Return the bytes of a key that comes back equal, or raise `Misfit`."""
+        content, kind = self.encode_key(key), type(key)
+        if kind is self.key_node.exact and (kind is not int or key in keys.INTS):
+            return content
+        check.encoded(self.key_node, key)
+        try:
+            found = self.key_of(content)
+        except (LookupError, OverflowError, ValueError):
+            raise Misfit(f"it is no valid key like {self.key_shape}") from None
+        check.compare(key, found)
+        return content
+
+    def key_of(self, content: bytes) -> Any:
+        """Return a key as the class annotates it; raise `Misfit` for an unknown member."""
+        key = keys.decode(content)
+        return key if self._typed_key is None else self._typed_key(key)
+
+    def decode(self, content: bytes, how: Loading = READING) -> Any:
+        """Return a new object for a stored row, or raise `CommandError`."""
+        if self._decode_flat is not None and (found := self._decode_flat(content)) is not None:
+            return found
+        return self.load(unpack(content), how)
+
+    def load(self, plain: Any, how: Loading) -> Any:
+        """Return a new object for the plain form of a stored row, or raise `CommandError`."""
+        try:
+            return plain if type(plain) is self.node.exact else self.node.load(plain, how)
+        except Misfit as error:
+            raise self.unreadable(error) from None
+
+    def unreadable(self, error: Misfit) -> CommandError:
+        """Return the error for a stored key or row that this code does not know."""
+        text = f"{error.at(self.place)}. A newer release has stored this row; run that release"
+        return CommandError("unreadable-row", text)
+
+    def check_size(self, size_bytes: int) -> None:
+        """Report a row above `LARGE_ROW_BYTES` once; raise `Misfit` if it is too large."""
+        remedy = "keep a large collection in a Table, with a row for each item"
+        if size_bytes > ROW_BYTES:
+            raise Misfit(f"a row has at most {ROW_BYTES >> 20} MiB", remedy)
+        if not self._is_reported:
+            self._is_reported = True
+            _log.warn(
+                "A row of {field} has {size} KiB. Each change logs all of it, and commands will "
+                "fail at {limit} KiB; {remedy}",
+                field=self.name,
+                size=size_bytes >> 10,
+                limit=ROW_BYTES >> 10,
+                remedy=remedy,
+            )
+
+
+def _key_parts(node: Node) -> list[Node] | None:
+    """Return the converters of the parts of a key that is a tuple of a fixed length, or None."""
+    if isinstance(node, Record) and node.described.style == "tuple" and not node.is_recursive:
+        return [each.node for each in node.slots]
+    return [*node.items] if node.kind == "tuple" else None
+
+
+def _key_shape(node: Node) -> Shape:
+    if (parts := _key_parts(node)) is not None:
+        names = [each.stored_name for each in node.slots] if isinstance(node, Record) else []
+        positions = {name: at for at, name in enumerate(names)}
+        return Shape("tuple", tuple(map(_key_shape, parts)), members=positions)
+    if node.kind == "list" and node.classes[0] is tuple:
+        return Shape("list", (_key_shape(node.items[0]),))
+    return Shape("mutable list") if node.kind == "list" else node.head()
+
+
+def _key_converter(node: Node) -> Callable[[Any], Any] | None:
+    """Return a function that restores the enums and NamedTuples of a decoded key, if it has any."""
+    if isinstance(node, Choice):
+        return lambda key: node.load(key, READING)
+    parts = _key_parts(node)
+    inner = [_key_converter(each) for each in (node.items if parts is None else parts)]
+    if not any(inner) and not isinstance(node, Record):
+        return None
+    cls = node.cls if isinstance(node, Record) else tuple
+
+    def convert(key: tuple[Any, ...]) -> Any:
+        pairs = zip(inner * len(key) if parts is None else inner, key, strict=True)
+        return tuple.__new__(cls, [each(part) if each else part for each, part in pairs])
+
+    return convert

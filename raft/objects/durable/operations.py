@@ -1,0 +1,220 @@
+"""A command or query of a `Durable` class: the conversion of its arguments and its result."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from inspect import Parameter
+from typing import Any, Final
+
+from attrs import define
+
+from raft.errors import BadCommand, CommandError
+from raft.objects.base import BAD_ARGUMENT
+from raft.objects.durable.fields import bad_value
+from raft.objects.durable.shapes import Misfit
+from raft.objects.durable.unit import Changed
+from raft.objects.durable.values import check, json_forms
+from raft.objects.durable.values.annotations import first_name, node_of
+from raft.objects.durable.values.hints import hints_of_method
+from raft.objects.durable.values.nodes import INPUT, READING, Dumping, Node
+from raft.objects.durable.values.records import DEFAULTS
+from raft.objects.methods import Method
+
+_FORMER_REFUSAL: Final = "does not fit the schema"
+"""What `Replicated` and `Coordinated` say of an argument with `DEFAULTS`."""
+_BY_NAME: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
+_LAZY_TESTS: Final = (
+    inspect.iscoroutinefunction,
+    inspect.isgeneratorfunction,
+    inspect.isasyncgenfunction,
+)
+
+
+@define
+class Call:
+    """One call of a proxy; see `PlannedCall`."""
+
+    request: list[Any]
+    _may_repeat: bool
+
+    def try_another_form(self, error: CommandError) -> bool:
+        """See `PlannedCall`. Until the switch to `Durable`, the former engine gets the calls."""
+        is_former = error.reason == BAD_ARGUMENT and _FORMER_REFUSAL in error.detail
+        return is_former and self._may_repeat and self.suit_former_engine()
+
+    def suit_former_engine(self) -> bool:
+        """Take the form that `Replicated` accepts too; return whether that is another one."""
+        before, self.request = self.request, [self.request[0], _unmarked(self.request[1])]
+        return _has_marks(before[1])
+
+
+def _unmarked(plain: Any) -> Any:
+    if type(plain) is dict:
+        return {at: _unmarked(each) for at, each in plain.items() if at != DEFAULTS}
+    return type(plain)(map(_unmarked, plain)) if type(plain) in (list, tuple) else plain
+
+
+def _has_marks(plain: Any) -> bool:
+    if type(plain) is dict:
+        return DEFAULTS in plain or any(map(_has_marks, plain.values()))
+    return type(plain) in (list, tuple) and any(map(_has_marks, plain))
+
+
+class Operation:
+    """A command or a query. What has no annotation is a plain value.
+
+    Attributes:
+        hints: the annotation of each argument. `*args` is a list, and `**kwargs` a dict.
+        arguments: their converters.
+    """
+
+    def __init__(
+        self, kind: Any, name: str, method: Method[..., Any], present: Iterable[str]
+    ) -> None:
+        """Raise `Misfit` if the method `name` of `kind` cannot be called through a cluster."""
+        self.name, self.stored_name = name, first_name(name, kind._renamed, {*present})
+        self.function, self.is_command = method.function, method.is_command
+        if any(test(inspect.unwrap(self.function)) for test in _LAZY_TESTS):
+            raise Misfit("it must return its result", "it cannot be async, or yield")
+        written = hints_of_method(kind, name, self.function)
+        parameters = list(inspect.signature(self.function).parameters.values())
+        if not parameters or parameters[0].kind > Parameter.POSITIONAL_OR_KEYWORD:
+            raise Misfit("its first parameter must be self", "a decorator needs functools.wraps")
+        self.signature = inspect.Signature(parameters := parameters[1:])
+        self.hints = {it.name: _hint_for(it, written.get(it.name, Any)) for it in parameters}
+        self.arguments = {at: _node(at, it, kind._renamed) for at, it in self.hints.items()}
+        self.result_type = written.get("return", Any)
+        self.result = _node("its result", self.result_type, kind._renamed)
+        variadic = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
+        fixed = [each for each in parameters if each.kind not in variadic]
+        self.required = {each.name for each in fixed if each.default is each.empty}
+        self._is_by_name = all(each.kind in _BY_NAME for each in parameters)
+        self._is_positional = all(each.kind is each.POSITIONAL_OR_KEYWORD for each in parameters)
+
+    # What a proxy does.
+
+    def call(self, args: tuple[object, ...], named: Mapping[str, object], may_repeat: bool) -> Call:
+        """See `PlannedMethod`."""
+        return Call([self.stored_name, self.plain(args, named)], may_repeat or not self.is_command)
+
+    def plain(self, args: tuple[object, ...], named: Mapping[str, object]) -> dict[str, Any]:
+        """Return the given arguments as plain values; raise `BadCommand` for a bad one."""
+        if self._is_positional and not named and len(args) == len(self.arguments):
+            given = dict(zip(self.arguments, args, strict=True))
+        else:
+            try:
+                given = self.signature.bind(*args, **named).arguments
+            except TypeError as error:
+                raise BadCommand(f"{self.name}(): {error}") from None
+        for name, value in given.items():
+            try:
+                given[name] = _plain_argument(self.arguments[name], value)
+            except Misfit as error:
+                raise BadCommand(error.at(f"{self.name}(): {name}")) from error
+        return given
+
+    def decode_result(self, plain: object) -> Any:
+        """See `PlannedMethod`."""
+        try:
+            return plain if type(plain) is self.result.exact else self.result.load(plain, READING)
+        except Misfit as error:
+            raise ValueError(error.at("result")) from None
+
+    # What a node does.
+
+    def typed(self, given: Any) -> dict[str, Any]:
+        """Return plain arguments as their annotated types, which runs their validators."""
+        nodes, found, name = self.arguments, {}, ""
+        try:
+            if type(given) is not dict or given.keys() != nodes.keys():
+                self._check_names(given)
+            for name, plain in given.items():
+                node = nodes[name]
+                found[name] = plain if type(plain) is node.exact else node.load(plain, INPUT)
+        except Misfit as error:
+            raise CommandError(BAD_ARGUMENT, error.at(f"{self.name}(): {name}")) from None
+        return found
+
+    def _check_names(self, given: Any) -> None:
+        if type(given) is not dict:
+            raise CommandError(BAD_ARGUMENT, f"{self.name}(): give the arguments as a dict")
+        for name in sorted(map(str, given.keys() - self.arguments.keys())):
+            text = f"{self.name}() has no argument {name[:100]} in this release"
+            raise CommandError(BAD_ARGUMENT, text)
+        for name in sorted(self.required - given.keys()):
+            raise CommandError(BAD_ARGUMENT, f"{self.name}() needs the argument {name}")
+
+    def invoke(self, instance: Any, given: Any) -> Any:
+        """Call the method with plain arguments, and return its result."""
+        if self._is_by_name:
+            return self.function(instance, **self.typed(given))
+        bound = self.signature.bind_partial()
+        bound.arguments.update(self.typed(given))
+        bound.apply_defaults()
+        return self.function(instance, *bound.args, **bound.kwargs)
+
+    def encoded_result(self, result: Any, changed: list[Changed]) -> bytes:
+        """Return the bytes of a command's result. One that is a changed row shares that row's."""
+        if type(result) is not self.result.exact:
+            for field, _, value, content in changed:
+                if value is result and content and field.types[-1] == self.result_type:
+                    return content
+        try:
+            return check.encoded(self.result, result)
+        except Exception as error:
+            raise bad_value(f"the result of {self.name}()", error) from error
+
+    def plain_result(self, result: Any) -> Any:
+        """Return the plain form of a query's result, which must come back equal too."""
+        try:
+            return check.plain_of(self.result, result, Dumping())
+        except Exception as error:
+            raise bad_value(f"the result of {self.name}()", error) from error
+
+    # What the HTTP server does.
+
+    def request_from_json(self, given: Any) -> list[Any]:
+        """Return the request for arguments in decoded JSON; raise `BadCommand` for a bad one."""
+        found, name = {}, ""
+        try:
+            self._check_names(given)
+            for name, each in given.items():
+                node = self.arguments[name]
+                found[name] = _plain_argument(node, json_forms.from_json(node, each))
+        except CommandError as error:
+            raise BadCommand(error.detail) from None
+        except Misfit as error:
+            raise BadCommand(error.at(f"{self.name}(): {name}")) from None
+        return [self.stored_name, found]
+
+    def result_to_json(self, plain: Any) -> Any:
+        """Return a plain result for a JSON encoder; raise ValueError if it is unreadable."""
+        return json_forms.to_json(self.result, self.decode_result(plain))
+
+
+def _hint_for(parameter: Parameter, hint: Any) -> Any:
+    if parameter.kind is parameter.VAR_POSITIONAL:
+        return tuple[hint, ...]
+    return dict[str, hint] if parameter.kind is parameter.VAR_KEYWORD else hint
+
+
+def _node(name: str, hint: Any, renamed: Mapping[str, str]) -> Node:
+    try:
+        return node_of(hint, renamed)
+    except Misfit as error:
+        raise error.within(name) from None
+
+
+def _plain_argument(node: Node, value: Any) -> Any:
+    """Return the plain form of an argument. The caller may also give that form itself."""
+    if type(value) is node.exact:
+        return value if type(value) is not int else check.plain_of(node, value, Dumping())
+    (how := Dumping()).is_argument = True
+    try:
+        return check.plain_of(node, value, how)
+    except Misfit:
+        with suppress(Misfit):
+            return check.plain_of(node, node.load(value, INPUT), how)
+        raise

@@ -1,0 +1,119 @@
+"""Stored rows as plain values, guided by their recorded shape, for code that lacks their class."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from raft.objects.durable.shapes import Shape
+from raft.objects.durable.values import unpack
+from raft.objects.durable.values.nodes import TAG, VALUE, is_wrapper
+
+Around = tuple[Shape, ...]
+"""The records and recursive unions that contain a place, the outermost first."""
+
+
+class _FormerRecord(dict[str, Any]):
+    """A record by the latest names of its fields, which also answers to their earlier names."""
+
+    __slots__ = ("latest",)
+    latest: dict[str, str]
+
+    def __missing__(self, name: str) -> Any:
+        if (latest := self.latest.get(name, name)) not in self:
+            raise KeyError(name)
+        return self[latest]
+
+
+def as_last_read(shape: Shape, plain: Any) -> Any:
+    """Return a row as the former release saw it: with its names, and with the fields' defaults."""
+    return _Rewriting(_with_defaults, keeps_tags=False).of(shape, plain, ())
+
+
+def without_unrecorded(shape: Shape, plain: Any) -> Any:
+    """Return a row without the fields of records that `shape` lacks."""
+    return _Rewriting(_recorded_only, keeps_tags=True).of(shape, plain, ())
+
+
+Inner = Callable[[Shape, Any], Any]
+
+
+def _with_defaults(shape: Shape, plain: dict[str, Any], inner: Inner) -> dict[str, Any]:
+    found = _FormerRecord({TAG: plain[TAG]} if TAG in plain else {})
+    found.latest = {}
+    for name, part in sorted(shape.fields.items(), key=lambda pair: not pair[1].gone):
+        latest = (name, *part.names)[-1]
+        found.latest |= dict.fromkeys((name, *part.names), latest)
+        if name in plain or (part.default and not part.gone):
+            found[latest] = inner(
+                part.shape, plain[name] if name in plain else unpack(part.default)
+            )
+    return found
+
+
+def _recorded_only(shape: Shape, plain: dict[str, Any], inner: Inner) -> dict[str, Any]:
+    return {
+        name: each if name == TAG else inner(shape.fields[name].shape, each)
+        for name, each in plain.items()
+        if name in shape.fields or name == TAG
+    }
+
+
+class _Rewriting:
+    """Copies a plain value, and lets `of_record` make each record in it."""
+
+    def __init__(self, of_record: Callable[[Shape, Any, Inner], Any], keeps_tags: bool) -> None:
+        self._of_record, self._keeps_tags = of_record, keeps_tags
+
+    def of(self, shape: Shape, plain: Any, around: Around) -> Any:
+        if type(plain) not in (list, dict) or shape.kind == "any":
+            return plain
+        if shape.back:
+            shape, around = _definition(shape, around)
+        if shape.kind != "union":
+            return self._of_member(shape, plain, around)
+        around = (*around, shape) if shape.recursive else around
+        if not is_wrapper(plain):
+            return self.of(_owner(shape, plain), plain, around)
+        member = next(each for each in shape.items if each.tag == plain[TAG])
+        found = self.of(member, plain[VALUE], around)
+        return {**plain, VALUE: found} if self._keeps_tags else found
+
+    def _of_member(self, shape: Shape, plain: Any, around: Around) -> Any:
+        around = (*around, shape) if shape.kind == "record" else around
+
+        def inner(item: Shape, each: Any) -> Any:
+            return self.of(item, each, around)
+
+        match shape.kind, shape.items:
+            case "record", _:
+                return self._of_record(shape, plain, inner)
+            case "dict", (_, item):
+                return {key: inner(item, each) for key, each in plain.items()}
+            case "pairs", (key, item):
+                return [[inner(key, at), inner(item, each)] for at, each in plain]
+            case "tuple", items:
+                return list(map(inner, items, plain))
+            case "deque", (item,):
+                found = [inner(item, each) for each in plain[1]]
+                return [plain[0], found] if self._keeps_tags else found
+        return [inner(shape.items[0], each) for each in plain]
+
+
+def _owner(union: Shape, plain: Any) -> Shape:
+    """Return the member of a union that has stored a list or a map which is no wrapper."""
+    untagged = (each for each in union.items if each.bare or not each.tagged)
+    owner = next((each for each in untagged if type(plain).__name__ in each.plain_types), None)
+    if owner is not None and (owner.kind != "record" or TAG not in plain):
+        return owner
+    return next(each for each in union.items if each.tag == plain[TAG])
+
+
+def _definition(reference: Shape, around: Around) -> tuple[Shape, Around]:
+    """Return the shape to which `reference` points back, and what is around that."""
+    level, found = 1, 0
+    for at, each in enumerate(around):
+        if level == reference.back and each.kind == reference.kind:
+            found = at
+        level += each.kind == "record"
+    return around[found], around[:found]

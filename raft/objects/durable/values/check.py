@@ -1,0 +1,188 @@
+"""The one rule for values: a value comes back equal, or it is refused with its place.
+
+Values are compared by their content, because `==` ignores some fields of some classes, and denies
+that NaN or a time in the repeated hour of daylight saving time equals its copy.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping
+from datetime import datetime
+from decimal import Decimal
+from typing import Any, Final
+
+from raft.codec import ENCODE_ERRORS, nests_deeper
+from raft.objects.durable.shapes import Misfit
+from raft.objects.durable.values.nodes import (
+    INPUT,
+    VERIFYING,
+    Dumping,
+    Node,
+    pack,
+    unpack,
+)
+from raft.objects.durable.values.record_classes import record_class
+
+DEPTH_LIMIT: Final = 128
+"""The deepest nesting. A value must stay readable in a command that has used much of the stack."""
+
+_SEQUENCES: Final = (list, tuple, deque)
+_TOO_DEEP: Final = f"it contains itself, or nests deeper than {DEPTH_LIMIT} levels"
+
+
+def dumped(node: Node, value: Any, how: Dumping, old: Any = None) -> Any:
+    """Return the plain form of a value, which may still fail `verify`; or raise `Misfit`."""
+    try:
+        return node.dump(value, how, old)
+    except RecursionError:
+        raise Misfit(_TOO_DEEP, "refer to other rows by their keys") from None
+
+
+def packed(plain: Any) -> bytes:
+    """Encode a plain form; raise `Misfit` for a part that MessagePack cannot hold."""
+    try:
+        return pack(plain)
+    except RecursionError:
+        raise Misfit(_TOO_DEEP, "refer to other rows by their keys") from None
+    except ENCODE_ERRORS as error:
+        raise _blamed(plain, error) from None
+
+
+def verify(node: Node, value: Any, content: bytes, how: Dumping) -> None:
+    """Raise `Misfit` unless `content`, which was made with `how`, gives `value` back."""
+    if nests_deeper(content, DEPTH_LIMIT):
+        raise Misfit(_TOO_DEEP, "refer to other rows by their keys")
+    try:
+        plain = unpack(content)
+    except (TypeError, ValueError):
+        raise Misfit("a key of a dict in it is no plain value", "annotate its type") from None
+    compare(value, node.load(plain, INPUT if how.is_argument else VERIFYING))
+
+
+def encoded(node: Node, value: Any) -> bytes:
+    """Return the bytes of a value that comes back equal, or raise `Misfit`."""
+    content = packed(dumped(node, value, how := Dumping()))
+    if how.is_doubtful:
+        verify(node, value, content, how)
+    return content
+
+
+def plain_of(node: Node, value: Any, how: Dumping) -> Any:
+    """Return the plain form of a value that comes back equal, or raise `Misfit`."""
+    plain = dumped(node, value, how)
+    content = packed(plain)
+    if how.is_doubtful:
+        verify(node, value, content, how)
+    return plain
+
+
+def _blamed(plain: Any, error: Exception) -> Misfit:
+    """Return the error for the innermost part of `plain` that cannot be encoded."""
+    parts: Any = ()
+    if isinstance(plain, dict):
+        # The keys of a record cannot be told from those of a dict here.
+        parts = ((f".{at}" if _is_name(at) else "[...]", (at, it)) for at, it in plain.items())
+    elif isinstance(plain, list | tuple):
+        parts = ((f"[{at}]", (each,)) for at, each in enumerate(plain))
+    for place, values in parts:
+        for each in values:
+            try:
+                pack(each)
+            except ENCODE_ERRORS as cause:
+                return _blamed(each, cause).within(place)
+    if isinstance(error, OverflowError):
+        return Misfit("an int has at most 64 bits", "use a Decimal or a string")
+    if isinstance(error, UnicodeError):
+        return Misfit("a string has a lone surrogate", "use bytes")
+    return Misfit(f"a {type(plain).__name__} is no plain value", "annotate its type, or convert it")
+
+
+def _is_name(key: object) -> bool:
+    """Return whether a key may be shown. It could be a secret, unless it looks like a name."""
+    return isinstance(key, str) and key.replace("_", "").isalpha() and len(key) <= 24
+
+
+def compare(given: Any, found: Any) -> None:
+    """Raise `Misfit`, with the place of the first difference, unless two values are the same."""
+    described = record_class(type(given))
+    if described is not None and described.style != "tuple":
+        if not isinstance(found, type(given)):
+            raise _differs(given, found)
+        for name in described.attributes:
+            _compare_at(f".{name}", getattr(given, name, None), getattr(found, name, None))
+        if described.style == "model":
+            _compare_hidden(given, found)
+    elif isinstance(given, _SEQUENCES) and isinstance(found, _SEQUENCES):
+        if len(given) != len(found) or isinstance(given, deque) != isinstance(found, deque):
+            raise _differs(given, found)
+        for at, (one, other) in enumerate(zip(given, found, strict=True)):
+            if one is not other:
+                _compare_at(f"[{at}]", one, other)
+    elif isinstance(given, Mapping) and isinstance(found, dict):
+        _compare_mappings(given, found)
+    elif isinstance(given, set | frozenset) and isinstance(found, set | frozenset):
+        others = found - given
+        is_matched = all(any(_is_same(one, it) for it in others) for one in given - found)
+        if len(given) != len(found) or not is_matched:
+            raise _differs(given, found)
+    elif not _is_same_scalar(given, found):
+        raise _differs(given, found)
+
+
+def _compare_at(place: str, given: Any, found: Any) -> None:
+    try:
+        compare(given, found)
+    except Misfit as error:
+        raise error.within(place) from None
+
+
+def _compare_mappings(given: Mapping[Any, Any], found: dict[Any, Any]) -> None:
+    if len(given) != len(found):
+        raise Misfit("two of its keys would come back as one", "use a list of pairs")
+    for (key, one), (other_key, other) in zip(given.items(), found.items(), strict=True):
+        place = f".{key}" if _is_name(key) else "[...]"
+        if type(key) is str and key in found:
+            # A TypedDict comes back in the order of its class.
+            other = found[key]
+        else:
+            _compare_at(place, key, other_key)
+        _compare_at(place, one, other)
+
+
+def _compare_hidden(given: Any, found: Any) -> None:
+    """Compare what a pydantic model has besides its fields."""
+    for part in "__pydantic_extra__", "__pydantic_private__":
+        own, other = getattr(given, part) or {}, getattr(found, part) or {}
+        for name in own:
+            if name not in other or not _is_same(own[name], other[name]):
+                remedy = "declare it, or keep such values in a dict field"
+                raise Misfit(f"{name[:100]} is no field of {type(given).__name__}", remedy)
+
+
+def _is_same(given: Any, found: Any) -> bool:
+    try:
+        compare(given, found)
+    except Misfit:
+        return False
+    return True
+
+
+def _is_same_scalar(given: Any, found: Any) -> bool:
+    if isinstance(given, Decimal) and isinstance(found, Decimal):
+        return given.compare_total(found) == 0 or (given.is_finite() and given == found)
+    if isinstance(given, datetime) and isinstance(found, datetime):
+        offsets = given.utcoffset(), found.utcoffset()
+        if offsets[0] is not None and offsets[1] is not None:
+            return (
+                given.replace(tzinfo=None) - found.replace(tzinfo=None) == offsets[0] - offsets[1]
+            )
+    return bool(given == found) or (given != given and found != found)
+
+
+def _differs(given: object, found: object) -> Misfit:
+    name, other = type(given).__name__, type(found).__name__
+    if name == other:
+        remedy = "give it in its normal form; a converter or validator must not change that again"
+        return Misfit(f"this {name} would come back with another value", remedy)
+    return Misfit(f"this {name} would come back as a {other}", "annotate its type, or convert it")

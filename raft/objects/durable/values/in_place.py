@@ -1,0 +1,113 @@
+"""What a command can change in place: copies for an undo, and the search for other references."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Container, Iterable
+from operator import is_
+from sys import getrefcount
+from typing import Any, Final
+
+from msgspec import UNSET
+
+from raft.objects.durable.values.record_classes import record_class
+from raft.objects.durable.values.scalars import NATIVE, TEXTS
+
+_SCALARS: Final = frozenset((*NATIVE, *TEXTS))
+_CONTAINERS: Final = (list, tuple, set, frozenset, deque, dict)
+
+
+def _content(value: Any) -> list[Any]:
+    """Return what a container or record holds directly. That of a dict is keys, then values."""
+    if isinstance(value, _CONTAINERS):
+        return [*value, *value.values()] if isinstance(value, dict) else [*value]
+    described = record_class(type(value))
+    return [getattr(value, name, UNSET) for name in described.attributes] if described else []
+
+
+def _with_parts(values: Iterable[Any]) -> list[Any]:
+    """Return the containers and records among `values`."""
+    return [
+        each
+        for each in values
+        if type(each) not in _SCALARS
+        and (isinstance(each, _CONTAINERS) or record_class(type(each)) is not None)
+    ]
+
+
+def can_change(value: Any) -> bool:
+    """Return whether a value is a container or a record that can itself change in place."""
+    # `isinstance` would evaluate a lazy object, such as Django's settings.
+    if issubclass(type(value), _CONTAINERS):
+        return not isinstance(value, tuple | frozenset)
+    described = record_class(type(value))
+    return described is not None and not described.is_frozen
+
+
+class Images:
+    """Shallow copies of containers and records, from which each can be restored in place."""
+
+    def __init__(self) -> None:
+        self._images: dict[int, tuple[Any, list[Any]]] = {}
+
+    def take(self, values: Iterable[Any]) -> None:
+        """Copy `values` and all their parts, except those that have a copy."""
+        waiting = _with_parts(values)
+        while waiting:
+            if id(value := waiting.pop()) not in self._images:
+                self._images[id(value)] = value, (content := _content(value))
+                waiting += _with_parts(content)
+
+    @property
+    def size(self) -> int:
+        """The number of items in all copies."""
+        return sum(len(content) for _, content in self._images.values())
+
+    def changed(self) -> list[tuple[Any, list[Any]]]:
+        """Return each object that differs from its copy, with that copy."""
+        return [
+            (value, content)
+            for value, content in self._images.values()
+            if len(now := _content(value)) != len(content) or not all(map(is_, now, content))
+        ]
+
+    def restore(self) -> None:
+        """Undo all changes since the copies were made."""
+        for value, content in self.changed():
+            if isinstance(value, dict):
+                half = len(content) // 2
+                value.clear()
+                value.update(dict(zip(content[:half], content[half:], strict=True)))
+            elif isinstance(value, list | deque | set):
+                value.clear()
+                (value.update if isinstance(value, set) else value.extend)(content)
+            elif (described := record_class(type(value))) is not None:
+                for name, each in zip(described.attributes, content, strict=True):
+                    described.assign(value, name, each)
+
+
+def _counts(values: list[Any]) -> list[int]:
+    return list(map(getrefcount, values))
+
+
+def _count_of_unshared() -> int:
+    holder: list[Any] = [[]]
+    return _counts(_with_parts(holder))[0]
+
+
+_UNSHARED: Final = _count_of_unshared()
+"""What `_counts` gives for an object that has one owner. It depends on the version of Python."""
+
+
+def is_shared(holder: Any, noted: Container[int]) -> bool:
+    """Return whether anything else refers to the attribute `value` of `holder`, or to a part of it.
+
+    `noted` has the `id` of each object to which the engine itself has one further reference.
+    """
+    level = _with_parts([holder.value])
+    while level:
+        for count, each in zip(_counts(level), level, strict=True):
+            if count > _UNSHARED + (id(each) in noted) and (type(each) is not tuple or each):
+                return True
+        level = _with_parts([part for value in level for part in _content(value)])
+    return False

@@ -1,0 +1,148 @@
+"""The base of all converters, and the state that one conversion passes through them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from raft.objects.durable.shapes import Misfit, Release, Shape
+
+if TYPE_CHECKING:
+    from raft.objects.durable.values.unknown_fields import UnknownFields
+
+TAG: Final = "$type"
+VALUE: Final = "$value"
+
+pack: Final = msgspec.msgpack.Encoder().encode
+unpack: Final = msgspec.msgpack.Decoder().decode
+
+
+class Loading:
+    """The options and findings of a conversion from plain values.
+
+    Attributes:
+        checks_limits: whether the constraints of a `msgspec.Meta` apply.
+        is_input: whether a caller gave the value. Then validators run, and unknown fields are
+            refused.
+        is_json: whether bytes and infinite floats are strings.
+        unknown: collects the stored fields that this code lacks.
+        is_exact: becomes false if a record lacks one of this code's fields, or has a further one.
+    """
+
+    __slots__ = ("checks_limits", "is_exact", "is_input", "is_json", "unknown")
+
+    def __init__(
+        self, checks_limits: bool = False, is_input: bool = False, is_json: bool = False
+    ) -> None:
+        self.checks_limits, self.is_input, self.is_json = checks_limits, is_input, is_json
+        self.unknown: UnknownFields | None = None
+        self.is_exact = True
+
+
+# All threads share these, so their `is_exact` has no meaning.
+READING: Final = Loading()
+VERIFYING: Final = Loading(checks_limits=True)
+INPUT: Final = Loading(checks_limits=True, is_input=True)
+
+
+class Dumping:
+    """The options and findings of a conversion to plain values.
+
+    Attributes:
+        is_doubtful: becomes true unless each part has exactly its annotated type, and a type that
+            is known to come back equal. Only then may the check be left out.
+        unknown: the stored fields that this code lacks, which records get back.
+        is_argument: whether the value is an argument. The node will run its validators, and its
+            records list the fields that have their defaults.
+        is_json: whether the value is for people, who know fields by their present names.
+    """
+
+    is_doubtful = is_argument = is_json = False
+    unknown: UnknownFields | None = None
+
+
+class Node:
+    """The converter for one place in an annotation.
+
+    Attributes:
+        kind: see `Shape`.
+        exact: a class whose instances are their own plain form. Callers test it to save a call.
+        classes: the classes of its values, by which a union chooses the member.
+        items: the converters inside it.
+        is_mutable: whether a value can change in place.
+        is_hashable: whether its plain form can be the key of a map.
+        reserved: the plain types that it could convert, but that hold other values in a newer
+            release's union, such as the int of an enum beside a float.
+        recorded_tag: its tag in the recorded types, under which a newer release may store it.
+    """
+
+    kind = ""
+    exact: type | None = None
+    classes: tuple[type, ...] = ()
+    items: tuple[Node, ...] = ()
+    is_mutable = False
+    is_hashable = True
+    reserved: frozenset[str] = frozenset()
+    recorded_tag = ""
+
+    def dump(self, value: Any, how: Dumping, old: Any) -> Any:
+        """Return the plain form, or raise `Misfit`. `old` is the plain value that it replaces."""
+        raise NotImplementedError
+
+    def load(self, plain: Any, how: Loading) -> Any:
+        """Return the value of a plain form, or raise `Misfit`."""
+        raise NotImplementedError
+
+    def head(self) -> Shape:
+        """Describe the annotation without the fields of records, which may contain it again."""
+        return Shape(self.kind, tuple(each.head() for each in self.items))
+
+    def shape(self, within: tuple[Node, ...] = ()) -> Shape:
+        """Describe the annotation as data. `within` has the records and unions around it."""
+        if not self.items:
+            return self.head()
+        return Shape(self.kind, tuple(each.shape(within) for each in self.items))
+
+    def learn(self, recorded: Shape, release: Release) -> None:
+        """Take from the recorded shape what other releases may have stored in this place."""
+        if (found := recorded.counterpart(self.head())) is not None:
+            self.reserved = recorded.reserved_beside(found)
+            self.adopt(found, release)
+
+    def adopt(self, recorded: Shape, release: Release) -> None:
+        """Learn from that member of the recorded shape which corresponds to this one."""
+        self.recorded_tag = recorded.tag
+        for item, shape in zip(self.items, recorded.items, strict=False):
+            item.learn(shape, release)
+
+    def load_other(self, plain: Any, how: Loading) -> Any:
+        """Load a value that a release with a wider union has tagged, or raise `Misfit`."""
+        if is_wrapper(plain) and plain[TAG] in (self.head().tag, self.recorded_tag):
+            return self.load(plain[VALUE], how)
+        raise self.misfit(plain)
+
+    def misfit(self, found: object) -> Misfit:
+        """Return the error for a value of another type."""
+        name = "None" if found is None else type(found).__name__
+        return Misfit(f"expected {self.head()}, got {name}", "convert it, or change the annotation")
+
+
+class Anything(Node):
+    """`Any`: a plain value, which the check tells from others."""
+
+    kind, classes, is_mutable = "any", (object,), True
+
+    def dump(self, value: Any, how: Dumping, old: Any) -> Any:
+        """See `Node`."""
+        how.is_doubtful = True
+        return value
+
+    def load(self, plain: Any, how: Loading) -> Any:
+        """See `Node`."""
+        return plain
+
+
+def is_wrapper(plain: object) -> bool:
+    """Return whether a plain value is a tag with its value."""
+    return type(plain) is dict and len(plain) == 2 and TAG in plain and VALUE in plain

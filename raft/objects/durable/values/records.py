@@ -1,0 +1,337 @@
+"""The converter for records, which are maps by the names of their fields."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from msgspec import UNSET
+
+from raft.objects.durable.shapes import Misfit, Part, Release, Shape
+from raft.objects.durable.values.nodes import (
+    TAG,
+    Dumping,
+    Loading,
+    Node,
+    is_wrapper,
+    pack,
+    unpack,
+)
+from raft.objects.durable.values.record_classes import Attribute, RecordClass, cached_names
+from raft.objects.durable.values.scalars import NATIVE, TEXTS, Native, Text
+
+DEFAULTS: Final = "$defaults"
+_BOOKKEEPING: Final = ("__orig_class__", "__pydantic_initialised__", "_attrs_cached_hash")
+"""Attributes that libraries put into a record."""
+_CONSTANT_MAKERS: Final = frozenset({"Decimal", "decimal", "timedelta", "frozenset"})
+
+
+class Slot(NamedTuple):
+    """A field of a record. If it `may_be_absent`, it is left out of a TypedDict, or is `UNSET`."""
+
+    name: str
+    stored_name: str
+    node: Node
+    may_be_absent: bool
+
+
+class Record(Node):
+    """A record. It exists before its fields do, because they may contain it.
+
+    Attributes:
+        cls: its class, and `tag` the first name of that class.
+        foreign: the recorded fields that this code lacks.
+        newer: the names of those that a later release has added.
+    """
+
+    kind, is_hashable = "record", False
+
+    def __init__(self, cls: Any, described: RecordClass, tag: str, level: int) -> None:
+        """Begin a record within `level` others."""
+        self.cls, self.described, self.tag, self._level = cls, described, tag, level
+        self._is_dict = described.style == "dict"
+        origin = getattr(cls, "__pydantic_generic_metadata__", {}).get("origin")
+        self.classes = (dict,) if self._is_dict else (cls, origin or cls)
+        self.is_mutable, self.is_recursive = not described.is_frozen, False
+        self.slots: list[Slot] = []
+        self.foreign: dict[str, Part] = {}
+        self.newer: set[str] = set()
+        self._first_defaults: dict[str, bytes] = {}
+        self._stored_names: set[str] = set()
+        self._present_names: dict[str, str] = {}
+        self._other_names: dict[str, str] = {}
+        self._is_doubtful = False
+        self._attributes: set[str] | None = None
+        if cls.__dictoffset__ and not self._is_dict:
+            self._attributes = {*described.attributes, *cached_names(cls), *_BOOKKEEPING}
+        self._has_hidden_state = described.style == "model" and bool(
+            cls.__pydantic_post_init__ or cls.model_config.get("extra") == "allow"
+        )
+
+    def fill(self, slots: list[Slot]) -> None:
+        """Take the fields; raise `Misfit` if two are stored under one name."""
+        self.slots, self._stored_names = slots, {each.stored_name for each in slots}
+        self.is_mutable |= any(each.node.is_mutable for each in slots)
+        self._is_doubtful = self.is_recursive or self._has_hidden_state
+        self._other_names = {
+            alias: each.stored_name
+            for each in slots
+            for alias in (*self.described.attributes[each.name].aliases, each.name)
+            if alias not in self._stored_names
+        }
+        self._present_names = {each.name: each.stored_name for each in slots}
+        stored = [each.stored_name for each in slots]
+        for each in slots:
+            if each.name == each.stored_name and stored.count(each.name) > 1:
+                raise duplicate(f"{self.cls.__name__}.{each.name}", each.name)
+        if len(self._stored_names) < len(slots):
+            raise Misfit(f"two fields of {self.tag} had the same name", "correct `renamed`")
+
+    # To plain values.
+
+    def dump(self, value: Any, how: Dumping, old: Any) -> Any:
+        """See `Node`."""
+        if type(value) is not self.classes[0]:
+            value, how.is_doubtful = self._converted(value), True
+        if self._is_doubtful or how.is_argument:
+            how.is_doubtful = True
+        if self._attributes is not None and not vars(value).keys() <= self._attributes:
+            raise self._no_field(vars(value).keys() - self._attributes)
+        if old is not None and (type(old) is not dict or not self._is_own(old)):
+            old = None
+        plain, get = {}, _item if self._is_dict else getattr
+        for name, stored_name, node, may_be_absent in self.slots:
+            if type(each := get(value, name, UNSET)) is node.exact:
+                plain[stored_name] = each
+            elif each is not UNSET:
+                try:
+                    plain[stored_name] = node.dump(each, how, old and old.get(stored_name))
+                except Misfit as error:
+                    raise error.within(f".{name}") from None
+            elif not may_be_absent:
+                raise Misfit("it is missing", "give it a value").within(f".{name}")
+        if self._is_dict and len(plain) < len(value):
+            raise self._no_field(value.keys() - {each.name for each in self.slots})
+        if how.unknown is not None:
+            how.unknown.complete(self, value, plain, old)
+        elif how.is_argument:
+            self._mark_defaults(value, plain)
+        elif how.is_json:
+            return {name: plain[at] for name, at in self._present_names.items() if at in plain}
+        return plain
+
+    def _is_own(self, plain: dict[str, Any]) -> bool:
+        return plain.get(TAG, self.tag) in (self.tag, self.recorded_tag)
+
+    def _converted(self, value: Any) -> Any:
+        """Return the record for a value of another class, or raise `Misfit`."""
+        is_tuple = self.described.style == "tuple" and type(value) is tuple
+        if is_tuple and len(value) == len(self.slots):
+            return self.cls._make(value)
+        if type(value) in self.classes or (self._is_dict and isinstance(value, dict)):
+            return value
+        if not isinstance(value, self.classes):
+            raise self.misfit(value)
+        name, base = type(value).__name__, self.cls.__name__
+        raise Misfit(f"a {name} would come back as a {base}", f"annotate it as {base} | {name}")
+
+    def _no_field(self, names: Any) -> Misfit:
+        name = min(map(str, names), default="UNSET")[:100]
+        return Misfit(f"{name} is no field of {self.cls.__name__}", "declare it, or use a property")
+
+    def _mark_defaults(self, value: Any, plain: dict[str, Any]) -> None:
+        for name, stored_name, _, _ in self.slots:
+            default = self.described.attributes[name].default
+            if default is None or stored_name not in plain or getattr(value, name) != default():
+                continue
+            is_unset = self.described.style == "model" and name not in value.model_fields_set
+            if is_unset and _is_constant(self.described.attributes[name]):
+                # A command may ask which fields the caller has set.
+                del plain[stored_name]
+            else:
+                plain.setdefault(DEFAULTS, []).append(stored_name)
+
+    # From plain values.
+
+    def load(self, plain: Any, how: Loading) -> Any:
+        """See `Node`."""
+        if how.is_input or how.is_json:
+            plain = self._with_stored_names(plain, how)
+        if type(plain) is not dict or (TAG in plain and is_wrapper(plain)):
+            return self.load_other(plain, how)
+        if TAG in plain and not self._is_own(plain):
+            raise Misfit(f"expected {self.tag}, got another record")
+        values, count = {}, len(plain)
+        try:
+            for name, stored_name, node, may_be_absent in self.slots:
+                if stored_name in plain:
+                    each, count = plain[stored_name], count - 1
+                    values[name] = each if type(each) is node.exact else node.load(each, how)
+                elif not (may_be_absent and self._is_dict):
+                    how.is_exact = False
+                    self._fill_in(values, Slot(name, stored_name, node, may_be_absent), how)
+        except Misfit as error:
+            raise error.within(f".{name}") from None
+        if how.is_input:
+            return self._constructed(values, plain)
+        made = self.described.restore(values)
+        if count:
+            how.is_exact = False
+        if self.foreign and how.unknown is not None:
+            how.unknown.note(self, made, plain)
+        return made
+
+    def _with_stored_names(self, plain: Any, how: Loading) -> Any:
+        if type(plain) in (list, tuple) and self.described.style == "tuple":
+            if len(plain) <= len(self.slots):
+                return dict(zip((each.stored_name for each in self.slots), plain, strict=False))
+        elif type(plain) is dict and (how.is_json or not plain.keys() <= self._stored_names):
+            names = self._other_names | self._present_names if how.is_json else self._other_names
+            if len(found := {names.get(at, at): each for at, each in plain.items()}) < len(plain):
+                raise Misfit("a field is given under two names")
+            return found
+        return plain
+
+    def _fill_in(self, values: dict[str, Any], slot: Slot, how: Loading) -> None:
+        """Add the value of a field that the plain form lacks."""
+        attribute = self.described.attributes[slot.name]
+        if how.is_input and not attribute.is_required:
+            return
+        if slot.may_be_absent:
+            values[slot.name] = UNSET
+        elif not how.is_input and (content := self._first_defaults.get(slot.stored_name)):
+            values[slot.name] = slot.node.load(unpack(content), how)
+        elif attribute.default is not None:
+            values[slot.name] = attribute.default()
+        else:
+            raise Misfit("it is missing")
+
+    def _constructed(self, values: dict[str, Any], plain: dict[str, Any]) -> Any:
+        listed, own_tag = plain.get(DEFAULTS), self.described.discriminator
+        for name in plain.keys() - self._stored_names - {TAG, DEFAULTS}:
+            is_default = isinstance(listed, list | tuple) and name in listed
+            if not is_default and own_tag.get(name, UNSET) != plain[name]:
+                raise Misfit(f"{self.cls.__name__} has no field {str(name)[:100]}")
+        try:
+            return self.described.construct(values)
+        except Exception as error:
+            # The text may quote values, but only those that its reader has given.
+            text = " ".join(str(error.args[0] if error.args else error).split())[:500]
+            raise Misfit(f"{type(error).__name__}: {text}") from error
+
+    def flat_decoder(self) -> Callable[[bytes], Any] | None:
+        """Return a faster way to read a row whose fields are all scalars, or None.
+
+        It returns None for a row that needs `load`, such as one that another release has written.
+        """
+        hints = [_scalar_hint(each.node) for each in self.slots]
+        if None in hints or self.foreign or any(each.may_be_absent for each in self.slots):
+            return None
+        fields: list[Any] = [
+            (f"f{at}", hint, msgspec.field(name=each.stored_name))
+            for at, (each, hint) in enumerate(zip(self.slots, hints, strict=True))
+        ]
+        decode = msgspec.msgpack.Decoder(msgspec.defstruct("Row", fields, gc=False)).decode
+        names, restore = [each.name for each in self.slots], self.described.restore
+        has_floats = any("float" in each.node.head().plain_types for each in self.slots)
+        astuple = msgspec.structs.astuple
+
+        def decoded(content: bytes) -> Any:
+            try:
+                values = astuple(decode(content))
+            except msgspec.ValidationError:
+                return None
+            if has_floats and any(type(it) is float and abs(it) >= 2**53 for it in values):
+                # This may have been an int with more digits.
+                return None
+            return restore(dict(zip(names, values, strict=True)))
+
+        return decoded
+
+    # Recorded types.
+
+    def head(self) -> Shape:
+        """See `Node`."""
+        bases = (each for each in self.cls.__mro__ if each.__module__ != "builtins")
+        return Shape("record", name=self.tag, classes=tuple(dict.fromkeys(map(name_of, bases))))
+
+    def shape(self, within: tuple[Node, ...] = ()) -> Shape:
+        """See `Node`."""
+        if self in within:
+            return msgspec.structs.replace(self.head(), back=self._level + 1)
+        fields = {}
+        for name, stored_name, node, may_be_absent in self.slots:
+            attribute = self.described.attributes[name]
+            default = b"" if may_be_absent else _constant_default(attribute, node)
+            shape = node.shape((*within, self))
+            names = tuple(dict.fromkeys((attribute.encoded_name or name, name)))
+            fields[stored_name] = Part(shape, may_be_absent or bool(default), default, names)
+        return msgspec.structs.replace(self.head(), fields=fields)
+
+    def adopt(self, recorded: Shape, release: Release) -> None:
+        """See `Node`."""
+        if recorded.back:
+            return
+        fields, self.recorded_tag = recorded.fields, recorded.tag
+        self._first_defaults = {name: each.default for name, each in fields.items()}
+        self.foreign = {name: it for name, it in fields.items() if name not in self._stored_names}
+        classes = self.head().classes
+        self.newer = {
+            at for at, it in self.foreign.items() if not release.has_deleted(it, at, classes)
+        }
+        release.lacks_fields |= bool(self.foreign)
+        for each in self.slots:
+            if each.stored_name in fields:
+                each.node.learn(fields[each.stored_name].shape, release)
+
+
+def name_of(cls: type) -> str:
+    """Return the name of a class, without the type arguments that pydantic adds to it."""
+    return cls.__name__.partition("[")[0]
+
+
+def duplicate(path: str, name: str) -> Misfit:
+    """Return the error for a new field with the name under which a renamed one is stored."""
+    return Misfit(
+        f"another field is stored under the name {name}",
+        f"give this one a stored name of its own, with renamed={{'{path}': '{name}_2'}}",
+    )
+
+
+def _item(value: dict[str, Any], name: str, default: object) -> Any:
+    return value.get(name, default)
+
+
+def _scalar_hint(node: Node) -> Any:
+    """Return the annotation of a scalar or an optional scalar, or else None."""
+    members = node.items if node.kind == "union" else (node,)
+    kinds = [each.classes[0] for each in members if isinstance(each, Native | Text)]
+    if any(each.reserved - {"NoneType"} for each in members if each.kind != "None"):
+        return None
+    if len(kinds) < len(members) or len(kinds) - (type(None) in kinds) > 1:
+        return None
+    return kinds[0] | kinds[-1]
+
+
+def _is_constant(attribute: Attribute) -> bool:
+    """Return whether a default may be the same at each call.
+
+    Two calls of a clock can agree, so a function that makes a scalar must be known as constant.
+    """
+    if (factory := attribute.factory) is None or isinstance(factory, type):
+        return True
+    if not isinstance(factory(), NATIVE + TEXTS):
+        return True
+    code = getattr(factory, "__code__", None)
+    return code is not None and not code.co_freevars and {*code.co_names} <= _CONSTANT_MAKERS
+
+
+def _constant_default(attribute: Attribute, node: Node) -> bytes:
+    """Return the encoded default of a field, or nothing if that varies or cannot be stored."""
+    with suppress(Exception):
+        if (default := attribute.default) is not None and _is_constant(attribute):
+            first, second = (pack(node.dump(default(), Dumping(), None)) for _ in range(2))
+            return first if first == second else b""
+    return b""

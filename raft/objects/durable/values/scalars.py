@@ -1,0 +1,255 @@
+"""Converters for values without parts: numbers, strings, dates, enums and the like."""
+
+from __future__ import annotations
+
+import enum
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from datetime import UTC, date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from types import NoneType
+from typing import Annotated, Any, Final
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import msgspec
+
+from raft.objects.durable.shapes import Misfit, Shape
+from raft.objects.durable.values.nodes import Dumping, Loading, Node
+
+NATIVE: Final = (NoneType, bool, int, float, str, bytes)
+"""The scalars that MessagePack has."""
+
+_MINUTE: Final = timedelta(minutes=1)
+_NOT_FINITE: Final = ("inf", "-inf", "nan")
+_convert: Final = msgspec.convert
+_to_builtins: Final = msgspec.to_builtins
+
+_AS_BASE: Final[dict[type, Callable[[Any], Any]]] = {
+    Decimal: Decimal,
+    UUID: lambda it: UUID(int=it.int),
+    date: lambda it: date(it.year, it.month, it.day),
+    time: lambda it: time.fromisoformat(time.isoformat(it)),
+    datetime: lambda it: datetime.fromisoformat(datetime.isoformat(it)),
+    timedelta: lambda it: timedelta.__add__(timedelta(), it),
+}
+"""Each copies an instance of a subclass, which msgspec does not encode."""
+TEXTS: Final = tuple(_AS_BASE)
+"""The scalars that are stored as strings."""
+
+
+class Native(Node):
+    """None, a bool, a number, a string or bytes."""
+
+    def __init__(self, cls: type) -> None:
+        self.kind, self.exact, self.classes = cls.__name__.removesuffix("Type"), cls, (cls,)
+        self._class = cls
+
+    def dump(self, value: Any, how: Dumping, old: Any) -> Any:
+        """See `Node`."""
+        if type(value) is (cls := self._class):
+            return value
+        how.is_doubtful = True
+        if cls is str and isinstance(value, str):
+            return str.__str__(value)
+        if cls is bytes and isinstance(value, bytes | bytearray | memoryview):
+            return bytes(value)
+        if cls in (bool, int, float) and isinstance(value, int | float):
+            with suppress(OverflowError, ValueError):
+                if (number := cls(value)) == value or value != value:
+                    return number
+            if cls is float and isinstance(value, int):
+                return int(value)
+        raise self.misfit(value)
+
+    def load(self, plain: Any, how: Loading) -> Any:
+        """See `Node`."""
+        if (found := type(plain)) is (cls := self._class):
+            return plain
+        if found.__name__ in self.reserved:
+            return self.load_other(plain, how)
+        if cls is float and found is int:
+            # An int from before a widening keeps the digits that a float would lose.
+            return float(plain) if abs(plain) < 1 << 64 and float(plain) == plain else plain
+        if cls is int and found is float and plain.is_integer() and not how.is_input:
+            # A release that has widened this type rewrites the ints that it reads as floats.
+            return int(plain)
+        if how.is_json and found is str:
+            if cls is float and plain in _NOT_FINITE:
+                return float(plain)
+            if cls is bytes:
+                try:
+                    return _convert(plain, bytes)
+                except msgspec.ValidationError:
+                    raise Misfit("expected bytes in base64") from None
+        return self.load_other(plain, how)
+
+
+class Text(Node):
+    """A Decimal, a UUID, a date, a time, a datetime or a timedelta."""
+
+    def __init__(self, cls: type) -> None:
+        self.kind, self.classes, self._class = cls.__name__, (cls,), cls
+        self._has_zone = cls in (time, datetime)
+
+    def dump(self, value: Any, how: Dumping, old: Any) -> Any:
+        """See `Node`."""
+        if type(value) is not (cls := self._class):
+            is_number = cls is Decimal and isinstance(value, int)
+            if not (is_number or isinstance(value, cls)):
+                raise self.misfit(value)
+            value, how.is_doubtful = _AS_BASE[cls](value), True
+        if self._has_zone and (zone := value.tzinfo) is not UTC and zone is not None:
+            how.is_doubtful = True
+            if cls is datetime and (offset := value.utcoffset()) and offset % _MINUTE:
+                value = _with_whole_minutes(value, offset)
+        return _to_builtins(value)
+
+    def load(self, plain: Any, how: Loading) -> Any:
+        """See `Node`."""
+        if self.reserved and type(plain).__name__ in self.reserved:
+            return self.load_other(plain, how)
+        try:
+            return _convert(plain, self._class)
+        except msgspec.ValidationError:
+            if type(plain) is str:
+                raise Misfit(f"this string is no valid {self.kind}") from None
+            return self.load_other(plain, how)
+
+
+def _with_whole_minutes(value: datetime, offset: timedelta) -> datetime:
+    """Return the same instant, since an offset's text has no seconds. Old dates have those."""
+    rest = -offset % _MINUTE
+    return (value + rest).replace(tzinfo=timezone(offset + rest))
+
+
+class Zone(Node):
+    """A `ZoneInfo`, which is stored as its key."""
+
+    kind, classes = "ZoneInfo", (ZoneInfo,)
+
+    def dump(self, value: Any, how: Dumping, old: Any) -> Any:
+        """See `Node`."""
+        if not isinstance(value, ZoneInfo):
+            raise self.misfit(value)
+        how.is_doubtful = True
+        return value.key
+
+    def load(self, plain: Any, how: Loading) -> Any:
+        """See `Node`."""
+        if type(plain) is not str:
+            return self.load_other(plain, how)
+        try:
+            return ZoneInfo(plain)
+        except (KeyError, OSError, ValueError):
+            raise Misfit("this host does not know the time zone", "upgrade tzdata") from None
+
+
+class Choice(Node):
+    """An enum, a flag, or the values of a Literal."""
+
+    def __init__(self, choices: Sequence[Any], cls: Any = None, name: str = "") -> None:
+        """Convert `choices`. `cls` is their enum, and `name` the first name that it had."""
+        self._class, self._name = cls, name
+        self._is_flag = cls is not None and issubclass(cls, enum.Flag)
+        self.kind = "flag" if self._is_flag else "enum"
+        values = [each.value if isinstance(each, enum.Enum) else each for each in choices]
+        self._is_by_name = any(type(each) not in NATIVE for each in values)
+        self._by_plain = {(type(at := self._plain(each)), at): each for each in choices}
+        self.classes = (cls,) if cls else tuple(dict.fromkeys(map(type, choices)))
+
+    def _plain(self, choice: Any) -> Any:
+        if not isinstance(choice, enum.Enum):
+            return choice
+        return choice.name if self._is_by_name else choice.value
+
+    def dump(self, value: Any, how: Dumping, old: Any) -> Any:
+        """See `Node`."""
+        plain = self._plain(value)
+        if type(value) is self._class and self._is_flag:
+            return plain
+        if type(plain) not in NATIVE or (type(plain), plain) not in self._by_plain:
+            raise self._no_member()
+        how.is_doubtful |= type(self._by_plain[type(plain), plain]) is not type(value)
+        return plain
+
+    def load(self, plain: Any, how: Loading) -> Any:
+        """See `Node`."""
+        if type(plain) not in NATIVE:
+            return self.load_other(plain, how)
+        if (type(plain), plain) in self._by_plain:
+            return self._by_plain[type(plain), plain]
+        if self._class is not None and (self._is_flag or how.is_input):
+            with suppress(TypeError, ValueError):
+                found = self._class(plain)
+                # A hook or a boundary that replaces a stored value would make a rewrite lose it.
+                if how.is_input or getattr(found, "value", None) == plain:
+                    return found
+        raise self._no_member()
+
+    def _no_member(self) -> Misfit:
+        return Misfit(f"it is no member of {self.head()}")
+
+    def head(self) -> Shape:
+        """See `Node`."""
+        named = self._class.__members__ if self._class else {}
+        return Shape(
+            self.kind,
+            values=tuple(plain for _, plain in self._by_plain),
+            members={name: self._plain(each) for name, each in named.items()},
+            name=self._name,
+            classes=(self._class.__name__,) if self._class else (),
+        )
+
+
+class Adapted(Node):
+    """A type that pydantic converts to a string, such as a URL or a path."""
+
+    def __init__(self, cls: type) -> None:
+        self._adapter = sys.modules["pydantic"].TypeAdapter(cls)
+        self.kind, self.classes = cls.__name__, (cls,)
+
+    def dump(self, value: Any, how: Dumping, old: Any) -> Any:
+        """See `Node`."""
+        how.is_doubtful = True
+        if hasattr(value, "get_secret_value"):
+            return value.get_secret_value()
+        if type(plain := self._adapter.dump_python(value, mode="json", warnings=False)) is not str:
+            raise self.misfit(value)
+        return plain
+
+    def load(self, plain: Any, how: Loading) -> Any:
+        """See `Node`."""
+        if type(plain) not in NATIVE or plain is None:
+            return self.load_other(plain, how)
+        try:
+            return self._adapter.validate_python(plain)
+        except ValueError:
+            raise Misfit(f"it is no valid {self.kind}") from None
+
+
+def restrict(node: Node, limits: Sequence[msgspec.Meta]) -> None:
+    """Make `node` check constraints when a value is given or written, but not when it is read."""
+    is_scalar = isinstance(node, Native | Text)
+    base = node.classes[0] if is_scalar else dict if node.kind in ("dict", "pairs") else list
+    hint, dump, load = Annotated[(base, *limits)], node.dump, node.load
+    try:
+        msgspec.msgpack.Decoder(hint)
+    except TypeError as error:
+        raise Misfit(f"its msgspec.Meta does not suit {node.head()}", "remove it") from error
+
+    def doubtful_dump(value: Any, how: Dumping, old: Any) -> Any:
+        how.is_doubtful = True
+        return dump(value, how, old)
+
+    def checked_load(plain: Any, how: Loading) -> Any:
+        value = load(plain, how)
+        try:
+            if how.checks_limits:
+                _convert(value if is_scalar else base(value), hint)
+        except msgspec.ValidationError as error:
+            raise Misfit(str(error)) from None
+        return value
+
+    vars(node).update(exact=None, dump=doubtful_dump, load=checked_load)

@@ -1,0 +1,161 @@
+"""The converter for unions, which tags the members that have the same plain type."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any
+
+from msgspec.structs import replace
+
+from raft.objects.durable.shapes import Misfit, Release, Shape
+from raft.objects.durable.values.nodes import (
+    TAG,
+    VALUE,
+    Dumping,
+    Loading,
+    Node,
+    is_wrapper,
+)
+
+
+class Union(Node):
+    """A union, or a type alias that may contain itself. It exists before its members do.
+
+    How a value is written depends only on this code. Which member owns the values without a tag
+    depends on the earlier releases, which had fewer members.
+    """
+
+    kind = "union"
+
+    def __init__(self, level: int) -> None:
+        """Begin a union within `level` records."""
+        self.is_recursive, self.is_hashable, self._level = False, False, level
+        self._tags: dict[Node, str] = {}
+        self._by_tag: dict[str, Node] = {}
+        self._by_class: dict[type, list[Node]] = {}
+        self._by_plain: dict[str, Node] = {}
+        self._is_describing = self._has_dict = False
+
+    def fill(self, members: Iterable[Node]) -> None:
+        """Take the members; raise `Misfit` if two cannot be told apart."""
+        self.items = tuple(members)
+        heads = {each: each.head() for each in self.items}
+        counts = Counter(name for head in heads.values() for name in head.plain_types)
+        for each, head in heads.items():
+            if self._by_tag.setdefault(head.tag, each) is not each:
+                raise Misfit(f"two members of a union have the name {head.tag}", "rename one")
+            if any(counts[name] > 1 for name in head.plain_types):
+                self._tags[each] = head.tag
+            else:
+                self._by_plain |= dict.fromkeys(head.plain_types, each)
+            self._by_class.setdefault(each.classes[0], []).append(each)
+        self._has_dict = any(each.kind == "dict" for each in self.items)
+        self.is_mutable = any(each.is_mutable for each in self.items)
+        self.is_hashable = not self._tags and all(each.is_hashable for each in self.items)
+        untagged = (each.exact for each in self.items if each not in self._tags)
+        self.exact = next(filter(None, untagged), None)
+
+    def dump(self, value: Any, how: Dumping, old: Any) -> Any:
+        """See `Node`."""
+        how.is_doubtful |= self.is_recursive
+        fitting = self._by_class.get(type(value), ())
+        if len(fitting) == 1 and not self._tags:
+            return fitting[0].dump(value, how, old)
+        fitting = fitting or [each for each in self.items if isinstance(value, each.classes)]
+        if len(fitting) == 1 and fitting[0].kind in ("record", "dict"):
+            return self._dump_as(fitting[0], value, how, old)
+        for each in (*fitting, *self.items):
+            with suppress(Misfit):
+                return self._dump_as(each, value, how, old)
+        if len(fitting) == 1:
+            return self._dump_as(fitting[0], value, how, old)
+        raise self.misfit(value)
+
+    def _dump_as(self, member: Node, value: Any, how: Dumping, old: Any) -> Any:
+        if (tag := self._tags.get(member)) is None:
+            plain = member.dump(value, how, old)
+            is_text = how.is_json and member.kind == "bytes" and len(self.items) > 1
+            return {TAG: "bytes", VALUE: plain} if is_text and self._has_texts() else plain
+        if old is not None:
+            former, old = self._member_of(old)
+            old = old if former is member else None
+        plain = member.dump(value, how, old)
+        if member.kind == "record" and not self._has_dict:
+            return {**plain, TAG: tag}
+        # JSON is always read as input, in which a plain string is a `str`.
+        return plain if how.is_json and member.exact is str else {TAG: tag, VALUE: plain}
+
+    def _has_texts(self) -> bool:
+        return any("str" in each.head().plain_types for each in self.items)
+
+    def _member_of(self, plain: Any) -> tuple[Node | None, Any]:
+        """Return the member that owns a plain value, if one does, and the value without its tag."""
+        kind = type(plain)
+        owner = self._by_plain.get("list" if kind is tuple else kind.__name__)
+        if kind is not dict or type(tag := plain.get(TAG)) is not str:
+            return owner, plain
+        if is_wrapper(plain):
+            return self._by_tag.get(tag), plain[VALUE]
+        return owner if owner and owner.kind == "dict" else self._by_tag.get(tag), plain
+
+    def load(self, plain: Any, how: Loading) -> Any:
+        """See `Node`."""
+        member, inner = self._member_of(plain)
+        if member is not None:
+            return member.load(inner, how)
+        if type(plain) is dict and TAG in plain and (is_wrapper(plain) or not self._has_dict):
+            raise Misfit(f"its {TAG} is no member of {self.head()}")
+        return self._load_untagged(plain, how)
+
+    def _load_untagged(self, plain: Any, how: Loading) -> Any:
+        """Load a value that no member owns, such as an int for a float, or a caller's JSON."""
+        found = []
+        for each in sorted(self.items, key=lambda it: it.exact is None):
+            with suppress(Misfit):
+                found.append(each.load(plain, how))
+                if each.kind != "record" and type(plain) is not dict:
+                    break
+        if len(found) == 1:
+            return found[0]
+        if type(plain) is dict and self._tags:
+            count, names = "several" if found else "none", ", ".join(self._tags.values())
+            raise Misfit(f"it fits {count} of {names}", f'name its class under the key "{TAG}"')
+        raise self.misfit(plain)
+
+    def head(self) -> Shape:
+        """See `Node`."""
+        if self._is_describing:
+            return Shape("union", back=self._level + 1)
+        self._is_describing = True
+        try:
+            return Shape("union", tuple(self._marked(each, each.head()) for each in self.items))
+        finally:
+            self._is_describing = False
+
+    def shape(self, within: tuple[Node, ...] = ()) -> Shape:
+        """See `Node`."""
+        if self in within:
+            return Shape("union", back=self._level + 1)
+        shapes = (self._marked(each, each.shape((*within, self))) for each in self.items)
+        return Shape("union", tuple(shapes), recursive=self.is_recursive)
+
+    def _marked(self, member: Node, shape: Shape) -> Shape:
+        return replace(shape, tagged=member in self._tags)
+
+    def learn(self, recorded: Shape, release: Release) -> None:
+        """See `Node`."""
+        if recorded.back and recorded.kind == "union":
+            return
+        for member in self.items:
+            own = self._marked(member, member.head())
+            if (found := recorded.counterpart(own)) is None:
+                continue
+            self._by_tag[found.tag] = member
+            member.reserved = recorded.reserved_beside(found)
+            member.adopt(found, release)
+            if own.tagged:
+                self._by_plain = {at: it for at, it in self._by_plain.items() if it is not member}
+            if found.bare or not found.tagged:
+                self._by_plain |= dict.fromkeys(own.plain_types, member)

@@ -1,0 +1,145 @@
+"""Keeps the stored fields that this release lacks, or fails the command that would drop them.
+
+A record that was read gets its own back, wherever it is stored. A new record gets those of the one
+that it replaces under the same key, field or dict key. Elsewhere, as inside a list, a copy cannot
+be told from a new record for certain. So a command fails if it stores a new record, and
+
+- drops a record of that class that has a value in a newer release's field, or
+- took at least half of the new record's values from such a record.
+
+A field that has its first default needs no protection, because a row without it reads the same.
+Nor does one that this release has deleted, or it could never be used again.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from raft.objects.durable.shapes import Misfit
+from raft.objects.durable.values.nodes import pack
+
+if TYPE_CHECKING:
+    from raft.objects.durable.values.records import Record
+
+
+class Origin(NamedTuple):
+    """A record that was read, with its unknown fields.
+
+    Attributes:
+        newer: the name of a field that must not be dropped, or an empty string.
+        plain: the map from which it was read, if there is such a field.
+    """
+
+    node: Record
+    record: Any
+    fields: dict[str, Any]
+    newer: str
+    plain: Any
+
+
+class New(NamedTuple):
+    """A record that the command has made. `kept` counts the values that its predecessor had too."""
+
+    node: Record
+    record: Any
+    old: Any
+    kept: int
+    place: str
+
+
+class UnknownFields:
+    """The records of one command whose classes lack stored fields.
+
+    Attributes:
+        origins: those that it has read, by their `id`.
+        recent: those that were read since the caller last emptied this list.
+        place: the name of the field whose row is being encoded.
+    """
+
+    def __init__(self) -> None:
+        self.origins: dict[int, Origin] = {}
+        self.recent: list[Origin] = []
+        self.place = ""
+        self._stored: set[int] = set()
+        """The `id` of each map whose unknown fields are in an encoded row."""
+        self._new: list[New] = []
+
+    def note(self, node: Record, record: Any, plain: dict[str, Any]) -> None:
+        """Remember a record that was read from `plain`."""
+        fields = {name: plain[name] for name in node.foreign if name in plain}
+        newer = (it for it in node.newer if it in fields)
+        name = next((it for it in newer if pack(fields[it]) != node.foreign[it].default), "")
+        origin = self.origins[id(record)] = Origin(node, record, fields, name, name and plain)
+        self.recent.append(origin)
+
+    def forget(self, origins: list[Origin]) -> None:
+        """Forget records of a row that the command no longer has."""
+        for each in origins:
+            del self.origins[id(each.record)]
+
+    def begin_encoding(self) -> None:
+        """Forget the findings of earlier encodings."""
+        self._stored, self._new = set(), []
+
+    def complete(self, node: Record, record: Any, plain: dict[str, Any], old: Any) -> None:
+        """Add unknown fields to the `plain` form of `record`, which replaces the map `old`."""
+        if (origin := self.origins.get(id(record))) is not None:
+            # Another place may have another class in the newer release.
+            source, fields = origin.node, origin.fields
+            plain |= {at: fields[at] for at in fields if _has_field(node, source, at)}
+            self._stored.add(id(origin.plain))
+        elif node.foreign:
+            kept = sum(old.get(name) == each for name, each in plain.items()) if old else 0
+            self._new.append(New(node, record, old, kept, self.place))
+            if old:
+                plain |= {name: old[name] for name in node.foreign if name in old}
+                self._stored.add(id(old))
+
+    def check(self) -> None:
+        """Raise `Misfit`, with the field's name as its path, if a newer field would be dropped."""
+        precious = [each for each in self.origins.values() if each.newer] if self._new else []
+        dropped = {it.node.cls: it for it in precious if id(it.plain) not in self._stored}
+        sources = {id(it): each for each in precious for it in _values(each) if _is_unique(it)}
+        for new in self._new if precious else ():
+            found = (sources[id(each)] for each in _values(new) if id(each) in sources)
+            lost = dropped.get(new.node.cls) or next(
+                (it for it in found if _is_copy(new, it)), None
+            )
+            if lost is not None:
+                name = f"{lost.node.cls.__name__}.{lost.node.foreign[lost.newer].names[-1]}"
+                raise Misfit(
+                    f"this command would drop {name}, which a newer release has stored",
+                    "run that release, or change the record in place instead of copying it. If the "
+                    f"field is deleted for good, write retired=['{name}'] in the class statement",
+                ).within(new.place)
+
+
+def _has_field(node: Record, source: Record, name: str) -> bool:
+    if node is source:
+        return True
+    found = node.foreign.get(name)
+    return found is not None and found.shape.outline() == source.foreign[name].shape.outline()
+
+
+def _values(of: Origin | New) -> list[Any]:
+    record = of.record
+    names = (each.name for each in of.node.slots)
+    return [record.get(it) if isinstance(record, dict) else getattr(record, it) for it in names]
+
+
+def _is_unique(value: object) -> bool:
+    """Return whether a decoded value is an object of its own, which Python does not share."""
+    if value is None or isinstance(value, bool | Enum):
+        return False
+    if isinstance(value, str | bytes | tuple | frozenset):
+        return len(value) > isinstance(value, str | bytes)
+    return not (type(value) is int and -5 <= value <= 256)
+
+
+def _is_copy(new: New, origin: Origin) -> bool:
+    """Return whether `new` looks like a copy of `origin`, and less like one of its predecessor."""
+    if new.node.cls is not origin.node.cls or new.old is origin.plain:
+        return False
+    shared = sum(one is other for one, other in zip(_values(new), _values(origin), strict=True))
+    return 2 * shared >= len(new.node.slots) and shared > new.kept
