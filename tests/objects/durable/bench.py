@@ -13,10 +13,11 @@ from raft.replica.machine import CommandContext, LeaderContext, adapted
 class Bench:
     """Starts a release of a class, on the state of an `earlier` bench if one is given.
 
-    It raises `BadConfiguration` where a node would refuse to start. `proxy` calls it.
+    It raises `BadConfiguration` where a node would refuse to start. `proxy` calls it. Unless it
+    `follows`, it records its types as a new leader does.
     """
 
-    def __init__(self, kind, earlier=None):
+    def __init__(self, kind, earlier=None, follows=False):
         self.instance = kind()
         self.machine = machine = adapted(self.instance)
         self.context = CommandContext(b"", index=earlier.context.index if earlier else 1)
@@ -28,7 +29,8 @@ class Bench:
             machine.restore(earlier.machine.snapshot())
             machine.check_types(None, machine.active_schema)
         self.proxy = type("Remote", (BlockingProxy, kind), {})(self)
-        self._put(self._on_fork(machine.commands.record_types))
+        if not follows:
+            self._put(self._on_fork(machine.commands.record_types))
 
     def _on_fork(self, function, *arguments):
         self.context.index += 1

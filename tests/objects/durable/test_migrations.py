@@ -1,0 +1,199 @@
+"""Migrations convert what has changed its type, lose nothing, and erase what is retired."""
+
+import pytest
+
+from raft.errors import CommandFailed
+from raft.internal_interfaces import MigrationFailed
+from tests.objects.durable.releases import Release, with_keywords
+
+FIRST = """
+@dataclass
+class Line:
+    price: str
+    secret: str = ""
+@dataclass
+class Order:
+    lines: list[Line | date | str]
+class App(Durable):
+    prices: Table[str, str]
+    orders: Table[int, Order]
+    total: str = "0"
+"""
+FILL = """
+self.prices.update({"1": "1.5", "2": "2.5"})
+self.orders[1] = Order([Line("3", "hidden"), date.min])
+self.total = "4"
+"""
+INT_KEYS = FIRST.replace("Table[str, str]", "Table[int, Decimal]")
+CONVERT = "self.prices.update((int(k), Decimal(v)) for k, v in self.former('prices'))"
+
+
+def migrating(source, *bodies, **keywords):
+    for version, body in enumerate(bodies, 2):
+        source += f"    @migration({version})\n    def to_{version}(self):\n        {body}\n"
+    return with_keywords(source, version=len(bodies) + 1, **keywords)
+
+
+@pytest.fixture
+def first():
+    return Release(FIRST).do(FILL)
+
+
+def migrated(earlier, source):
+    (release := earlier.then(source)).migrate()
+    return release.then(source)
+
+
+def failure(earlier, source):
+    """Return why the migration fails. The earlier release must still find its data."""
+    release = earlier.then(source)
+    before = release.state()
+    with pytest.raises(MigrationFailed) as caught:
+        release.migrate()
+    assert release.state() == before
+    assert release.then(earlier.source).see("len(self.prices), self.total") == (2, "4")
+    return str(caught.value)
+
+
+def test_a_field_whose_type_has_changed_is_unusable_until_its_migration(first):
+    source = migrating(INT_KEYS, CONVERT)
+    assert first.then(source).failure("len(self.prices)").startswith("stored-types: the keys of")
+    second = migrated(first, source)
+    assert second.see("dict(self.prices)") == {1: 1.5, 2: 2.5}
+
+
+@pytest.mark.parametrize(
+    ("pairs", "body", "seen", "expected"),
+    [
+        (
+            ('total: str = "0"', "total: int = 0"),
+            "self.total = int(next(self.former('total'))[1])",
+            "self.total",
+            4,
+        ),
+        (
+            ('total: str = "0"', "total: Table[str, int]"),
+            "self.total.update((text, 1) for _, text in self.former('total'))",
+            "dict(self.total)",
+            {"4": 1},
+        ),
+        (
+            ("prices: Table[str, str]", "prices: list[str] = []"),
+            "self.prices += [key for key, _ in self.former('prices')]",
+            "self.prices",
+            ["1", "2"],
+        ),
+        (
+            ("total:", "count: int = 0\n    total:"),
+            "self.count = len(list(self.former('prices')))",
+            "self.count, len(self.prices)",
+            (2, 2),
+        ),
+    ],
+)
+def test_a_migration_reads_any_field(first, pairs, body, seen, expected):
+    assert migrated(first, migrating(FIRST.replace(*pairs), body)).see(seen) == expected
+
+
+def test_former_rows_have_the_names_and_defaults_of_the_former_release(first):
+    source = FIRST.replace("price:", "cost:").replace(
+        'secret: str = ""', "secret: str\n    n: int = 5"
+    )
+    second = first.then(with_keywords(source, renamed={"Line.cost": "price"}))
+    third = migrated(
+        second,
+        migrating(
+            source.replace("Table[int, Order]", "Table[str, int]"),
+            "self.total = repr([(row, row['lines'][0]['price']) for _, row in self.former('orders')])",
+        ),
+    )
+    line = {"cost": "3", "secret": "hidden", "n": 5}
+    assert third.see("eval(self.total)") == [({"lines": [line, "0001-01-01"]}, "3")]
+
+
+@pytest.mark.parametrize(
+    ("body", "text"),
+    [
+        ("pass", "it must read self.former('prices') to the end"),
+        ("self.former('prices')", "it must read self.former('prices') to the end"),
+        ("next(self.former('prices'))", "it must read self.former('prices') to the end"),
+        ("self.former('prises')", "names no stored field; there are orders, prices, total"),
+        ("self.prices.update(self.former('prices'))", "a key of prices: expected a key like int"),
+    ],
+)
+def test_a_migration_that_would_lose_rows_fails(first, body, text):
+    assert text in failure(first, migrating(INT_KEYS, body))
+
+
+def test_former_works_only_in_a_migration(first):
+    with pytest.raises(CommandFailed):
+        first.do("self.former('prices')")
+
+
+DOUBLE = "for key in self.prices: self.prices[key] *= 2"
+
+
+@pytest.mark.parametrize(
+    ("bodies", "price"),
+    [((CONVERT, DOUBLE), 3), (("self.total = '5'", CONVERT), 1.5), ((CONVERT, DOUBLE, DOUBLE), 6)],
+)
+def test_several_migrations_run_in_a_row(first, bodies, price):
+    assert migrated(first, migrating(INT_KEYS, *bodies)).see("self.prices[1]") == price
+
+
+@pytest.mark.parametrize("bodies", [(DOUBLE, CONVERT), (CONVERT, CONVERT)])
+def test_a_migration_never_works_on_rows_of_another_version_than_it_expects(first, bodies):
+    assert "first upgrade to a release that has only" in failure(
+        first, migrating(INT_KEYS, *bodies)
+    )
+
+
+def test_a_later_migration_sees_the_rows_of_an_earlier_one_as_former(first):
+    bodies = "self.total += 'a'", "self.total = dict(self.former('total'))[None] + 'b'"
+    assert migrated(first, migrating(FIRST, *bodies)).see("self.total") == "4ab"
+
+
+@pytest.mark.parametrize(
+    ("source", "rows"),
+    [
+        (FIRST, "self.prices.items()"),
+        (FIRST.replace("prices: Table[str, str]", ""), "self.former('prices')"),
+    ],
+    ids=["declared", "deleted"],
+)
+def test_a_migration_reads_a_retired_table_and_erases_it(first, source, rows):
+    source += "    costs: Table[str, str]\n"
+    second = migrated(first, migrating(source, f"self.costs.update({rows})", retired=["prices"]))
+    assert second.see("dict(self.costs)") == {"1": "1.5", "2": "2.5"}
+    assert second.state().count(b"1.5") == 1
+
+
+def test_a_migration_erases_retired_fields_of_rows_and_nothing_else(first):
+    source = FIRST.replace('    secret: str = ""\n', "").replace('    total: str = "0"\n', "")
+    assert b"hidden" in migrated(first, migrating(source, "pass")).state()
+    second = migrated(first, migrating(source, "pass", retired=["Line.secret"]))
+    assert b"hidden" not in second.state()
+    third = second.then(migrating(FIRST.replace('secret: str = ""', "secret: int = 1"), "pass"))
+    assert third.see("self.orders[1], self.total") == third.value(
+        "Order([Line('3'), date.min]), '4'"
+    )
+
+
+def test_retired_fields_are_erased_within_recursive_types():
+    source = """
+@dataclass
+class Leaf:
+    secret: str = ""
+@dataclass
+class Node:
+    parts: "dict[str, tuple[int, deque[Node | Leaf]]]"
+    next: "Node | None" = None
+class App(Durable):
+    root: Node | Leaf = Leaf()
+"""
+    tree = "Node({}, Node({'a': (1, deque([Node({'b': (2, deque([Leaf('hidden')]))})], 5))}))"
+    first = Release(source).do(f"self.root = {tree}")
+    source = migrating(source.replace('secret: str = ""', "pass"), "pass", retired=["Leaf.secret"])
+    second = migrated(first, source)
+    assert b"hidden" not in second.state()
+    assert repr(second.see("self.root")) == repr(second.value(tree.replace("'hidden'", "")))

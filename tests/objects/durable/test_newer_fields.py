@@ -1,0 +1,102 @@
+"""An older release keeps a newer field, or fails the command that would drop it."""
+
+import pytest
+
+from tests.objects.durable.releases import Release, advised, with_keywords
+
+OLD = """
+@dataclass
+class Item:
+    name: str
+    count: int = 1
+    # new
+@frozen
+class Order:
+    items: list[Item]
+    by_name: dict[str, Item]
+    # new
+class App(Durable):
+    items: Table[int, Item]
+    archive: Table[int, Item]
+    orders: Table[int, Order]
+"""
+NEW = OLD.replace("# new", "note: str = ''")
+FILL = """
+self.items.update({1: Item('one', 1, 'A'), 2: Item('two', 2, 'B'), 3: Item('three')})
+self.orders[1] = Order([Item('tea', 1, 'C'), Item('ink')], {'k': Item('pen', 1, 'D')}, 'E')
+"""
+NOTES = """{
+    **{key: each.note for key, each in self.items.items()},
+    **{-key: each.note for key, each in self.archive.items()},
+    "order": [it.note for o in [self.orders[1]] for it in (o, *o.items, *o.by_name.values())],
+}"""
+BEFORE = {1: "A", 2: "B", 3: "", "order": ["E", "C", "", "D"]}
+
+
+@pytest.fixture
+def old():
+    return Release(OLD).then(NEW).do(FILL).then(OLD)
+
+
+@pytest.mark.parametrize(
+    ("code", "changes"),
+    [
+        ("self.items[1].count += 1", {}),
+        ("self.items[1] = replace(self.items[1], count=5)", {}),
+        ("self.items[1] = Item('other')", {}),
+        ("self.items[1], self.items[2] = self.items[2], self.items[1]", {1: "B", 2: "A"}),
+        ("self.items[1] = self.items[3]", {1: ""}),
+        ("self.archive[1] = self.items.pop(1)", {1: None, -1: "A"}),
+        ("self.items.pop(1)", {1: None}),
+        ("del self.items[1]; self.items[4] = Item('four')", {1: None, 4: ""}),
+        ("[*self.items.values()]; self.items[4] = Item('four')", {4: ""}),
+        ("self.items[4] = replace(self.items.pop(3))", {3: None, 4: ""}),
+        ("self.orders[1] = evolve(self.orders[1])", {}),
+        ("self.orders[1].by_name['k'] = replace(self.orders[1].by_name['k'], count=2)", {}),
+        ("self.orders[1].items.reverse()", {"order": ["E", "", "C", "D"]}),
+        ("self.orders[1].items.append(Item('new'))", {"order": ["E", "C", "", "", "D"]}),
+        ("del self.orders[1].items[0]", {"order": ["E", "", "D"]}),
+        ("self.orders[1].items[1] = self.items[1]", {"order": ["E", "C", "A", "D"]}),
+    ],
+)
+def test_ordinary_changes_moves_and_deletes_keep_newer_fields(old, code, changes):
+    expected = {key: each for key, each in (BEFORE | changes).items() if each is not None}
+    assert old.do(code).then(NEW).see(NOTES) == expected
+
+
+COPIES = [
+    "items = self.orders[1].items; items[0] = replace(items[0], count=2)",
+    "items = self.orders[1].items; items[0] = Item('all', 9)",
+    "self.orders[1] = copy.deepcopy(self.orders[1])",
+    "self.items[4] = replace(self.items.pop(1), count=5)",
+    "self.items[2] = replace(self.items.pop(1))",
+    "self.items[4] = copy.copy(self.items[1])",
+    "self.archive[1] = replace(self.items[1], count=5)",
+    "self.items[1], self.items[2] = replace(self.items[2]), replace(self.items[1])",
+]
+
+
+@pytest.mark.parametrize("code", COPIES)
+def test_a_copy_that_would_lose_a_newer_field_fails_unless_that_is_retired(old, code):
+    text = old.failure(code)
+    assert text.startswith("newer-field: ")
+    assert "[...]: this command would drop Item.note" in text
+    old.then(with_keywords(OLD, retired=advised(text, "retired"))).do(code)
+
+
+@pytest.mark.parametrize("code", COPIES)
+def test_a_release_that_has_deleted_the_field_may_copy(code):
+    Release(NEW).do(FILL).then(OLD).do(code)
+
+
+def test_reading_rewrites_no_row(old):
+    assert old.do("[*self.items.values(), *self.orders.values()]").last_writes == []
+    assert (
+        Release(OLD).do("self.items[1] = Item('a')").then(NEW).do("self.items[1]").last_writes == []
+    )
+
+
+def test_a_long_scan_remembers_the_rows_with_newer_fields(old, monkeypatch):
+    monkeypatch.setattr("raft.objects.durable.unit.KEPT_ROWS", 1)
+    code = "copies = [Item('x') for each in self.items.values()]; self.items.clear()"
+    assert old.failure(f"{code}; self.archive.update(enumerate(copies))").startswith("newer-field")
