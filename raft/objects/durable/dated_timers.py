@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from itertools import islice, takewhile
 from typing import Any, Final
 
+from raft.objects.durable.values import pack
 from raft.objects.table import Table
 from raft.objects.timers import Timers
 
@@ -29,6 +30,10 @@ class DatedTimers(Timers):
     def first_date(self) -> float | None:
         """The earliest date of a timer, or None."""
         return next(iter(self._calendar))[0] if self._calendar else None
+
+    def start(self, name: str, due: float, command: list[Any]) -> None:
+        """See `Timers`. Only the leader encodes the arguments, so their dicts keep their order."""
+        self._store(name, due, pack(command))
 
     def start_at(self, name: str, date: float, command: list[Any]) -> None:
         """Add or replace a timer that runs the plain `command` at `date`."""

@@ -13,7 +13,7 @@ from raft.objects.durable.shapes import Misfit, Release, Shape
 from raft.objects.durable.store import FIELDS, Write
 from raft.objects.durable.values import check, unpack
 from raft.objects.durable.values.annotations import node_of
-from raft.objects.durable.values.nodes import READING, Loading, Node
+from raft.objects.durable.values.nodes import READING, Dumping, Loading, Node
 from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.scalars import Choice
 from raft.objects.table import MISSING, SortedRows
@@ -96,12 +96,15 @@ class Field:
         content, kind = self.encode_key(key), type(key)
         if kind is self.key_node.exact and (kind is not int or key in keys.INTS):
             return content
-        check.encoded(self.key_node, key)
+        check.packed(self.key_node.dump(key, how := Dumping(), None))
+        if not how.is_doubtful:
+            return content
         try:
             found = self.key_of(content)
         except (LookupError, OverflowError, ValueError):
             raise Misfit(f"it is no valid key like {self.key_shape}") from None
         check.compare(key, found)
+        check.encoded(self.key_node, key)
         return content
 
     def key_of(self, content: bytes) -> Any:

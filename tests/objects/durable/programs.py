@@ -284,7 +284,7 @@ class Team:
             place.members.insert(self.rng.randrange(len(kinds) + 1), new)
 
     def edit(self, program, name):
-        """Return a copy of `program` after the edit `name`; raise IndexError if it has no subject."""
+        """Return a copy of `program` after an edit; raise IndexError if that has no subject."""
         getattr(self, name)(program := copy.deepcopy(program))
         return program
 

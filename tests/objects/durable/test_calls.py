@@ -52,6 +52,13 @@ def test_a_command_sees_which_fields_of_a_model_its_caller_has_set():
     assert release.module.SEEN[-1].model_fields_set == {"days", "id"}
 
 
+def test_the_arguments_of_a_timer_keep_the_order_of_a_dict():
+    release = Release("Order = OrderedDict[str, int]" + APP)
+    release.do("self.start_timer('t', 0, self.echo, OrderedDict(b=1, a=2))")
+    release.do("SEEN.append(self._machine.timers.due_command('t', inf))")
+    assert list(release.module.SEEN[-1][1]["order"]) == ["b", "a"]
+
+
 REFUSALS = """
 @define
 class WithAttrs(Refusal):
@@ -83,7 +90,7 @@ class App(Durable):
     ],
 )
 def test_a_refusal_arrives_with_its_class_and_values(code):
-    release, expected = Release(REFUSALS), None
+    release = Release(REFUSALS)
     # A later class of the same name must not take its place.
     module_of(REFUSALS)
     expected = release.value(code)

@@ -102,7 +102,8 @@ class Trial:
                 assert self.release.state() == before
                 retired = advised(str(error), "retired") if name == "add_field" else []
                 if not retired:
-                    assert name in HARMFUL or self.has_branched, (name, error)
+                    if name not in HARMFUL and not self.has_branched:
+                        raise
                     self.counts["refused"] += 1
                     return
                 assert not set(retired) & set(program.retired)
@@ -162,7 +163,8 @@ class Trial:
                 self.release.do(f"{place_of(field, other)} = {read}")
                 rows[other] = rows.pop(key)
             except CommandError as error:
-                assert error.reason == "unreadable-row"  # noqa: PT017
+                if error.reason != "unreadable-row":
+                    raise
         self.check()
 
 

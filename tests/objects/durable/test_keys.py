@@ -29,7 +29,7 @@ IN_ORDER = {
     "time(23, 30, tzinfo=timezone(-HOUR))",
     "Level": "Level.LOW, Level.HIGH",
     "Seat": "Seat(Level.LOW, 2), Seat(Level.HIGH, 1)",
-    "tuple[str, Decimal, int]": "('a', Decimal(-1), 5), ('a', Decimal(1), 0), ('ab', Decimal(0), 0)",
+    "tuple[str, Decimal, int]": "('a', Decimal(-1), 5), ('a', Decimal(1), 0), ('ab', 0, 0)",
     "tuple[Level, ...]": "(), (Level.LOW,), (Level.LOW, Level.LOW), (Level.HIGH,)",
 }
 

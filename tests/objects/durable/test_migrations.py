@@ -104,7 +104,7 @@ def test_former_rows_have_the_names_and_defaults_of_the_former_release(first):
         second,
         migrating(
             source.replace("Table[int, Order]", "Table[str, int]"),
-            "self.total = repr([(row, row['lines'][0]['price']) for _, row in self.former('orders')])",
+            "self.total = repr([(r, r['lines'][0]['price']) for _, r in self.former('orders')])",
         ),
     )
     line = {"cost": "3", "secret": "hidden", "n": 5}

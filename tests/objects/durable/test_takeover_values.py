@@ -73,7 +73,7 @@ def compare_takeover(seed):
     program.more = (
         "    @command\n    def again(self, name: str) -> None:\n"
         "        it = getattr(self, name)\n"
-        "        it.update(list(it.items())) if isinstance(it, Table) else setattr(self, name, it)\n"
+        "        it.update([*it.items()]) if isinstance(it, Table) else setattr(self, name, it)\n"
     )
     bench = Bench(program.load().App, bench)
     for name in names:

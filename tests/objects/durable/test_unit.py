@@ -119,7 +119,8 @@ def test_random_nested_commands_with_failures_equal_a_model(seeds, monkeypatch):
 def rows_after(release, code):
     """Run a command that fails, and return the leader's copy of the state, which would go on."""
     machine = release.machine
-    machine.fork = lambda fork=machine.fork(): fork
+    fork = machine.fork()
+    machine.fork = lambda: fork
     with pytest.raises(CommandFailed):
         release.do(code)
     return {

@@ -346,7 +346,7 @@ class App(Durable):
 def test_pydantic_is_not_imported_for_a_class_without_it():
     code = (
         "import sys; from tests.objects.durable.releases import Release\n"
-        "Release('class App(Durable):\\n    rows: Table[int, list[int]]').do('self.rows[1] = [1]')\n"
+        "Release('class App(Durable):\\n    rows: Table[int, list]').do('self.rows[1] = [1]')\n"
         "sys.exit('pydantic' in sys.modules)"
     )
     root = __file__.rpartition("/tests/")[0]
