@@ -142,6 +142,12 @@ class RunContext(Context, Protocol):
     entry: int
 
 
+DATA: Final = "$data"
+"""The first word of the commands of `raft data`."""
+CORRECTION: Final = "$data-change"
+"""The name of those among them that change rows."""
+
+
 class CommandRunner(Protocol):
     """Runs the code of a `Durable` class on the leader. All but `is_for_all` need `begin`."""
 
@@ -161,6 +167,9 @@ class CommandRunner(Protocol):
 
     def name_of(self, words: Any) -> str:
         """Return the name of the code that a command runs, or "" if it is known to be at risk."""
+
+    def change_in(self, words: Any) -> str:
+        """Describe a command with the name `CORRECTION`, without its values."""
 
     def run(self, words: Any) -> Ran:
         """Run a command on the fork. One that fails has no writes."""

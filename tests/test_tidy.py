@@ -97,7 +97,7 @@ api                 codec core errors formats interfaces machines node.service n
 api                 numbering runtime security transport
 client              batching codec core errors formats interfaces numbering runtime security
 client              transport
-coordination        client errors interfaces internal_interfaces machines runtime
+coordination        client errors interfaces internal_interfaces machines objects runtime
 bridge              client codec coordination errors numbering runtime security
 aio                 batching bridge client codec config coordination errors formats interfaces
 aio                 machines node.service numbering runtime security tap

@@ -7,7 +7,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import datetime
 from types import CoroutineType
-from typing import Any, ParamSpec, Self, TypeVar, overload
+from typing import Any, Generic, ParamSpec, Self, TypeVar, overload
 from zoneinfo import ZoneInfo
 
 from raft.aio.client import AsyncClient
@@ -28,6 +28,7 @@ from raft.coordination.blocks import (
 )
 from raft.coordination.client import Clauses
 from raft.coordination.elections import Succession
+from raft.coordination.queues import V, job_type
 from raft.errors import BadConfiguration, LeaseInDoubt
 from raft.interfaces import Value
 from raft.machines.coordination.queues import ATTEMPTS
@@ -98,9 +99,36 @@ class AsyncCoordination:
         """Return an election, in which to stand as a candidate or to observe the leader."""
         return AsyncElection(self._remote, name, _of(lease))
 
-    def queue(self, name: str, *, lease: AsyncLease | None = None) -> AsyncQueue:
-        """Return a work queue, for putting or getting items."""
-        return AsyncQueue(self._remote, name, _of(lease))
+    @overload
+    def queue(
+        self,
+        name: str,
+        item_type: type[V],
+        *,
+        lease: AsyncLease | None = None,
+        backoff: bool = False,
+    ) -> AsyncQueue[V]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str,
+        item_type: object = None,
+        *,
+        lease: AsyncLease | None = None,
+        backoff: bool = False,
+    ) -> AsyncQueue[Any]: ...
+
+    def queue(
+        self,
+        name: str,
+        item_type: object = None,
+        *,
+        lease: AsyncLease | None = None,
+        backoff: bool = False,
+    ) -> AsyncQueue[Any]:
+        """Return a work queue, for putting or getting items; see `Coordination.queue`."""
+        return AsyncQueue(self._remote, name, _of(lease), job_type(item_type), backoff)
 
     def counter(self, key: str) -> AsyncCounter:
         """Return the counter that is stored under `key`."""
@@ -456,30 +484,37 @@ class AsyncCounter:
         return await self._remote.call(lambda c: c.counter(self.key).get()).wait_async()
 
 
-class AsyncQueue:
+class AsyncQueue(Generic[V]):
     """A durable queue that delivers its oldest item first. `async for` gets item after item.
 
     Attributes:
         name: the name of the queue.
     """
 
-    def __init__(self, coordination: RemoteCoordination, name: str, lease: LeaseOf) -> None:
+    def __init__(
+        self,
+        coordination: RemoteCoordination,
+        name: str,
+        lease: LeaseOf,
+        kind: Any = None,
+        backoff: bool = False,
+    ) -> None:
         """For internal use. Call `AsyncCoordination.queue` instead."""
-        self.name = name
+        self.name, self._type, self._has_backoff = name, kind, backoff
         self._remote, self._lease = coordination, lease
 
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> AsyncItem:
+    async def __anext__(self) -> AsyncItem[V]:
         return await self.get()
 
-    async def put(self, value: object, *, delay: float = 0, attempts: int = ATTEMPTS) -> int:
+    async def put(self, value: V, *, delay: float = 0, attempts: int = ATTEMPTS) -> int:
         """Add an item that becomes available after `delay` seconds; return its id."""
-        plain = self._remote.client.plain(value)
-        return await self._ask(lambda queue: queue.put(plain, delay=delay, attempts=attempts))
+        plain = (self._type or self._remote.client).plain(value)
+        return await self._ask(lambda queue: queue._put(plain, delay, attempts))
 
-    async def get(self, *, seconds: float = 300, timeout: float | None = None) -> AsyncItem:
+    async def get(self, *, seconds: float = 300, timeout: float | None = None) -> AsyncItem[V]:
         """Wait for an item, and reserve it for `seconds` or until the lease ends.
 
         Cancelling does not use up an item's attempt. The errors are those of `AsyncLock.acquire`.
@@ -516,11 +551,11 @@ class AsyncQueue:
     ) -> Awaitable[T]:
         lease = inner(self._lease)
         return self._remote.call(
-            lambda c: method(c.queue(self.name, lease=lease)), undo
+            lambda c: method(c._queue(self.name, self._type, lease, self._has_backoff)), undo
         ).wait_async()
 
 
-class AsyncItem:
+class AsyncItem(Generic[V]):
     """One delivery of an item. `async with` ends with `done`, or `back` after an exception.
 
     Attributes:
@@ -532,7 +567,7 @@ class AsyncItem:
         due: the scheduled date if a timer added the item, or else None.
     """
 
-    def __init__(self, item: Bound[Item]) -> None:
+    def __init__(self, item: Bound[Item[V]]) -> None:
         """For internal use. Call `AsyncQueue.get` instead."""
         self._item, given = item, item.value
         self.queue, self.id, self.value = given.queue, given.id, given.value

@@ -213,10 +213,10 @@ class BlockingClient:
         payload, state = self._codec.encode(query), self._state
         deadline = self._time(timeout)
         is_plain = consistency == "" and type(min_index) is int and not min_index
+        may_share = is_plain and max_age is None and not self._is_monotonic
         with deadline as remaining:
-            if is_plain and max_age is None and not self._is_monotonic:
-                if (result := state.reads.read(payload, deadline.at)) is not ALONE:
-                    return self._codec.read(result) if self._codec.is_typed else result
+            if may_share and (result := state.reads.read(payload, deadline.at)) is not ALONE:
+                return self._codec.read(result) if self._codec.is_typed else result
             return self._read(payload, ReadTerms(consistency, min_index, max_age), remaining).value
 
     def read_indexed(

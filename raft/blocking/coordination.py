@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from concurrent.futures import Future
 from datetime import datetime
 from functools import partial
-from typing import Any, ParamSpec, Self, TypeVar, Unpack
+from typing import Any, Generic, ParamSpec, Self, TypeVar, Unpack, overload
 from zoneinfo import ZoneInfo
 
 from raft.blocking.futures import as_future, done_future
@@ -38,6 +38,7 @@ from raft.coordination.blocks import (
 from raft.coordination.client import Clauses
 from raft.coordination.deferreds import shielded
 from raft.coordination.elections import Succession
+from raft.coordination.queues import V, job_type
 from raft.errors import BadConfiguration
 from raft.interfaces import Value
 from raft.machines.coordination.queues import ATTEMPTS
@@ -132,9 +133,36 @@ class BlockingCoordination:
         """Return an election, in which to stand as a candidate or to observe the leader."""
         return BlockingElection(self._remote, name, _of(lease))
 
-    def queue(self, name: str, *, lease: BlockingLease | None = None) -> BlockingQueue:
-        """Return a work queue, for putting or getting items."""
-        return BlockingQueue(self._remote, name, _of(lease))
+    @overload
+    def queue(
+        self,
+        name: str,
+        item_type: type[V],
+        *,
+        lease: BlockingLease | None = None,
+        backoff: bool = False,
+    ) -> BlockingQueue[V]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str,
+        item_type: object = None,
+        *,
+        lease: BlockingLease | None = None,
+        backoff: bool = False,
+    ) -> BlockingQueue[Any]: ...
+
+    def queue(
+        self,
+        name: str,
+        item_type: object = None,
+        *,
+        lease: BlockingLease | None = None,
+        backoff: bool = False,
+    ) -> BlockingQueue[Any]:
+        """Return a work queue, for putting or getting items; see `Coordination.queue`."""
+        return BlockingQueue(self._remote, name, _of(lease), job_type(item_type), backoff)
 
     def counter(self, key: str) -> BlockingCounter:
         """Return the counter that is stored under `key`."""
@@ -508,30 +536,37 @@ class BlockingCounter:
         return self._remote.call(lambda c: c.counter(self.key).get()).wait()
 
 
-class BlockingQueue:
+class BlockingQueue(Generic[V]):
     """A durable queue that delivers its oldest item first. `for` gets item after item.
 
     Attributes:
         name: the name of the queue.
     """
 
-    def __init__(self, coordination: RemoteCoordination, name: str, lease: LeaseOf) -> None:
+    def __init__(
+        self,
+        coordination: RemoteCoordination,
+        name: str,
+        lease: LeaseOf,
+        kind: Any = None,
+        backoff: bool = False,
+    ) -> None:
         """For internal use. Call `BlockingCoordination.queue` instead."""
-        self.name = name
+        self.name, self._type, self._has_backoff = name, kind, backoff
         self._remote, self._lease = coordination, lease
 
     def __iter__(self) -> Self:
         return self
 
-    def __next__(self) -> BlockingItem:
+    def __next__(self) -> BlockingItem[V]:
         return self.get()
 
-    def put(self, value: object, *, delay: float = 0, attempts: int = ATTEMPTS) -> int:
+    def put(self, value: V, *, delay: float = 0, attempts: int = ATTEMPTS) -> int:
         """Add an item that becomes available after `delay` seconds; return its id."""
-        plain = self._remote.client.plain(value)
-        return self._ask(lambda queue: queue.put(plain, delay=delay, attempts=attempts))
+        plain = (self._type or self._remote.client).plain(value)
+        return self._ask(lambda queue: queue._put(plain, delay, attempts))
 
-    def get(self, *, seconds: float = 300, timeout: float | None = None) -> BlockingItem:
+    def get(self, *, seconds: float = 300, timeout: float | None = None) -> BlockingItem[V]:
         """Wait for an item, and reserve it for `seconds` or until the lease ends.
 
         An interrupt does not use up an item's attempt. The errors are those of
@@ -566,10 +601,12 @@ class BlockingQueue:
         undo: Callable[[T], object] | None = None,
     ) -> T:
         lease = inner(self._lease)
-        return self._remote.call(lambda c: method(c.queue(self.name, lease=lease)), undo).wait()
+        return self._remote.call(
+            lambda c: method(c._queue(self.name, self._type, lease, self._has_backoff)), undo
+        ).wait()
 
 
-class BlockingItem:
+class BlockingItem(Generic[V]):
     """One delivery of an item. `with` ends with `done`, or `back` after an exception.
 
     Attributes:
@@ -581,7 +618,7 @@ class BlockingItem:
         due: the scheduled date if a timer added the item, or else None.
     """
 
-    def __init__(self, item: Bound[Item]) -> None:
+    def __init__(self, item: Bound[Item[V]]) -> None:
         """For internal use. Call `BlockingQueue.get` instead."""
         self._item, given = item, item.value
         self.queue, self.id, self.value = given.queue, given.id, given.value

@@ -63,7 +63,7 @@ class SharedReads:
     _busy_until: float = 0.0
 
     def read(self, payload: bytes, deadline: float) -> Any:
-        """Return the result of a query, or `ALONE`. Raise the state machine's error, or `Timeout`."""
+        """Return a query's result, or `ALONE`; raise the state machine's error, or `Timeout`."""
         channel = self.channels.kept
         if channel is None or not channel.leads or not channel.usable:
             return ALONE
@@ -112,9 +112,9 @@ class SharedReads:
             results = run(batches.read_plainly(self.channels, channel, payloads, seconds))
         except RaftError as error:
             pass_on(error)
-            if len(reads) == 1 and type(error) is Timeout:
-                if elapsed_seconds() - began >= ANSWER_SHARE * seconds - JOIN_SECONDS:
-                    return [Timeout.because(error)]
+            is_over = elapsed_seconds() - began >= ANSWER_SHARE * seconds - JOIN_SECONDS
+            if is_over and len(reads) == 1 and type(error) is Timeout:
+                return [Timeout.because(error)]
             return [ALONE] * len(reads)
         return [
             ALONE if isinstance(each, RaftError) and not isinstance(each, _FINAL) else each

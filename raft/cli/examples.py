@@ -63,6 +63,13 @@ raft restore monday.backup --replace --yes --cluster orders
 raft recover --survey node1-data node2-data
 raft recover --dry-run node1-data
 raft skip 57 --dry-run
+raft data tables
+raft data get seats A1
+raft data scan seats --prefix A
+raft data set seats A1 '{"name": "Ada", "price": "12.50"}'
+raft data delete seats A1
+raft data export seats seats.jsonl
+raft data import seats seats.jsonl
 raft timers list --failing
 raft timers cancel A1
 raft timers resume A1

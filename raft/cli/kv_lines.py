@@ -8,29 +8,20 @@ with a single tag. History files use the first three of these tags too:
 
 from __future__ import annotations
 
-import codecs
-import io
 import json
 import math
-import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any, Final
 
+from raft.cli.json_lines import escaped, row_of
 from raft.cli.json_output import finite_float, refuse_constant, without_doubles
-
-FORM: Final = 'write {"key": KEY, "value": VALUE}'
-
-_UNSAFE: Final = re.compile("[\x7f-\x9f\u2028\u2029]")
-"""Characters that JSON allows, but that control a terminal or may be read as line ends."""
-
-_NOT_TEXT: Final = re.compile("[\ud800-\udfff]")
 
 
 def line_of(key: str | bytes, value: Any) -> bytes:
     """Encode a key and its value as one line, including the newline."""
     text = _to_json({"key": _tagged(key), "value": _tagged(value)})
-    return _UNSAFE.sub(lambda found: f"\\u{ord(found[0]):04x}", text).encode() + b"\n"
+    return escaped(text).encode() + b"\n"
 
 
 def _tagged(value: Any) -> Any:
@@ -49,43 +40,13 @@ def _tagged(value: Any) -> Any:
     return {"$time": value.isoformat()} if kind is datetime else value
 
 
-def numbered_lines(file: io.BufferedReader) -> Iterator[tuple[int, str]]:
-    """Yield the number and text of each non-blank line of UTF-8, or of UTF-16 with a BOM."""
-    is_wide = file.peek(2).startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    errors = "surrogatepass" if is_wide else "surrogateescape"
-    text = io.TextIOWrapper(file, "utf-16" if is_wide else "utf-8", errors)
-    try:
-        for number, line in enumerate(text, 1):
-            # In concatenated files, each part may start with a byte order mark.
-            if stripped := line.lstrip("\ufeff").strip():
-                yield number, stripped
-    finally:
-        if not file.closed:
-            text.detach()
-
-
 def pair_of(line: str) -> tuple[str | bytes, Any]:
     """Decode a line into its key and value.
 
     Raises:
         ValueError: the line is invalid; the message says why.
     """
-    if not line.isascii() and _NOT_TEXT.search(line):
-        raise ValueError("the line is not UTF-8; convert the file")
-    try:
-        found = _from_json(line)
-    except json.JSONDecodeError as error:
-        what = error.msg.removesuffix(" at")
-        raise ValueError(
-            f"invalid JSON: {what} at column {error.colno}; {FORM} on one line"
-        ) from None
-    except RecursionError:
-        raise ValueError("the value is nested too deeply") from None
-    if type(found) is not dict:
-        raise ValueError(f"the line is not a JSON object; {FORM}")
-    if found.keys() != {"key", "value"}:
-        names = ", ".join(repr(name)[:40] for name in list(found)[:5]) or "nothing"
-        raise ValueError(f"the object has {names}; {FORM}")
+    found = row_of(line, _from_json)
     if type(found["key"]) not in (str, bytes):
         raise ValueError(
             f'the key {str(found["key"])[:40]} is neither a string nor {{"$bytes": HEX}}'

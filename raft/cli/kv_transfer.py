@@ -9,7 +9,7 @@ import sys
 import tempfile
 from collections import deque
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import nullcontext
 from pathlib import Path
 from typing import IO, Any, Final, cast
 
@@ -20,8 +20,9 @@ from msgspec import Raw
 from raft.blocking import BlockingClient
 from raft.cli.cluster_options import Cluster, cluster_options
 from raft.cli.coordination import usage_of
+from raft.cli.json_lines import numbered_lines, output_file
 from raft.cli.json_output import print_result
-from raft.cli.kv_lines import line_of, numbered_lines, pair_of
+from raft.cli.kv_lines import line_of, pair_of
 from raft.cli.progress import progress
 from raft.cli.tables import printable
 from raft.codec import COMMAND_LIMIT_BYTES, PLAIN, Codec
@@ -33,7 +34,6 @@ from raft.errors import (
     RaftError,
     cause_of,
 )
-from raft.formats.partial_files import open_partial, publish
 
 PAGE: Final = 1000
 """The number of keys per read, and between two updates of the progress bar."""
@@ -188,7 +188,7 @@ def export(cluster: Cluster, as_json: bool, prefix: str, file: str) -> int:
     `raft backup`.
     """
     keys, is_on_screen = 0, file == "-" and sys.stdout.isatty()
-    with cluster.connect() as client, _output(file) as output:
+    with cluster.connect() as client, output_file(file) as output:
         prefixes: list[str | bytes] = [prefix]
         if Store.of(client).value_bytes is None:
             prefixes.append(os.fsencode(prefix))
@@ -210,26 +210,6 @@ def _pages(client: BlockingClient, prefix: str | bytes) -> Iterator[list[Any]]:
     while page := client.read(["scan", prefix, PAGE, *after]):
         yield page
         after = [page[-1][0]]
-
-
-@contextmanager
-def _output(file: str) -> Iterator[IO[bytes]]:
-    """Yield the output stream. A file gets its final name only once it is complete and synced."""
-    if file == "-":
-        yield sys.stdout.buffer
-        sys.stdout.buffer.flush()
-        return
-    path = os.path.abspath(file)
-    try:
-        temporary, descriptor = open_partial(path)
-    except OSError as error:
-        raise click.ClickException(f"{file} cannot be written: {error.strerror}") from error
-    try:
-        with open(descriptor, "wb") as output:
-            yield output
-            publish(output, temporary, path)
-    finally:
-        Path(temporary).unlink(missing_ok=True)
 
 
 def _counted(keys: int) -> str:

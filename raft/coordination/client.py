@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from datetime import datetime
-from typing import Any
+from typing import Any, overload
 from weakref import WeakValueDictionary
 from zoneinfo import ZoneInfo
 
@@ -19,7 +19,7 @@ from raft.coordination.elections import Election
 from raft.coordination.keys import KeyEntry, SharedCounter
 from raft.coordination.leases import Lease, checked_ttl
 from raft.coordination.locks import READERS, Lock
-from raft.coordination.queues import Item, WorkQueue
+from raft.coordination.queues import Item, V, WorkQueue, job_type
 from raft.coordination.watches import Watch
 from raft.errors import BadConfiguration
 from raft.runtime.monotonic_reactor import monotonic_reactor
@@ -124,9 +124,47 @@ class Coordination:
         """Return an election, in which to run for leader or to follow the leader."""
         return Election(self._access, self._owner(lease), name)
 
-    def queue(self, name: str, *, lease: Lease | None = None) -> WorkQueue:
-        """Return a work queue, for putting or getting items."""
-        return WorkQueue(self._access, self._owner(lease), self._given, name)
+    @overload
+    def queue(
+        self, name: str, item_type: type[V], *, lease: Lease | None = None, backoff: bool = False
+    ) -> WorkQueue[V]: ...
+
+    @overload
+    def queue(
+        self,
+        name: str,
+        item_type: object = None,
+        *,
+        lease: Lease | None = None,
+        backoff: bool = False,
+    ) -> WorkQueue[Any]: ...
+
+    def queue(
+        self,
+        name: str,
+        item_type: object = None,
+        *,
+        lease: Lease | None = None,
+        backoff: bool = False,
+    ) -> WorkQueue[Any]:
+        """Return a work queue, for putting or getting items.
+
+        Args:
+            name: the name of the queue.
+            item_type: the type of its values, such as a dataclass or a union of them. By default
+                they are plain. An item of another type is put back, as after a failed attempt.
+            lease: the lease with which deliveries end.
+            backoff: whether this worker's failed attempts are retried after a growing delay: 8 s,
+                32 s, about 2, 9 and 34 minutes, and then an hour. Jobs of a `Durable` class always
+                are.
+
+        Raises:
+            BadConfiguration: values of `item_type` cannot be stored.
+        """
+        return self._queue(name, job_type(item_type), lease, backoff)
+
+    def _queue(self, name: str, kind: Any, lease: Lease | None, backoff: bool) -> WorkQueue[Any]:
+        return WorkQueue(self._access, self._owner(lease), self._given, name, kind, backoff)
 
     def counter(self, key: str) -> SharedCounter:
         """Return the counter under a key."""

@@ -4,23 +4,47 @@ from __future__ import annotations
 
 from collections.abc import Callable, MutableMapping
 from datetime import UTC, datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any, Generic, Self
 
 from attrs import define, field
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
+from twisted.logger import Logger
 
 from raft.coordination.access import Access
 from raft.coordination.blocks import ErrorType
 from raft.coordination.deferreds import shielded
 from raft.coordination.leases import Lease
 from raft.coordination.waiters import AT_QUEUE, WaitingRequest
-from raft.errors import CommandError, LeaseLost
+from raft.errors import BadCommand, CommandError, LeaseLost
 from raft.interfaces import Value
-from raft.machines.coordination.queues import ATTEMPTS
+from raft.machines.coordination.queues import ATTEMPTS, backoff_seconds
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    from raft.objects.durable.job_values import JobType
+
+    V = TypeVar("V", default=Any)
+else:
+    from typing import TypeVar
+
+    V = TypeVar("V")
+
+_log = Logger()
+
+
+def job_type(hint: object) -> JobType | None:
+    """Return the converter for the type of a queue's items, or None if they are plain values."""
+    if hint is None:
+        return None
+    # A program without typed queues need not import this at its start.
+    from raft.objects.durable.job_values import JobType
+
+    return JobType(hint)
 
 
 @define(eq=False)
-class Item:
+class Item(Generic[V]):
     """One delivery of an item. `async with` calls `done` on exit, or `back` after an exception.
 
     If the delivery has already ended by then, the exit raises `LeaseLost`.
@@ -38,12 +62,13 @@ class Item:
 
     queue: str
     id: int
-    value: Any
+    value: V
     token: int
     attempt: int
     due: datetime | None
     _place: WaitingRequest = field(repr=False)
     is_settled: bool = False
+    _delay: float = field(default=0, repr=False)
 
     @property
     def proof(self) -> list[Value]:
@@ -62,10 +87,10 @@ class Item:
     def back(self, delay: float = 0) -> Deferred[bool]:
         """Count a failed attempt, and offer the item again after `delay` seconds.
 
-        An item with no attempts left becomes `failed` instead. Fires with False if this delivery
-        has already ended.
+        Without a delay, the queue's backoff applies if it has one. An item with no attempts left
+        becomes `failed` instead. Fires with False if this delivery has already ended.
         """
-        return self._end("back", delay)
+        return self._end("back", delay or self._delay)
 
     def leave(self) -> Deferred[None]:
         """Return the item to the queue unprocessed. Unlike `back`, this uses up no attempt."""
@@ -101,7 +126,7 @@ class Item:
         self.is_settled = True
         return answer
 
-    async def __aenter__(self) -> Item:
+    async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, kind: ErrorType, error: BaseException | None, where: object) -> None:
@@ -117,22 +142,31 @@ class Item:
 
 
 @define(eq=False)
-class WorkQueue:
+class WorkQueue(Generic[V]):
     """A durable FIFO queue. `async for` takes one item after another."""
 
     _access: Access = field(repr=False)
     _lease: Callable[[], Lease] = field(repr=False)
     _given: MutableMapping[tuple[int, int], Item] = field(repr=False)
     name: str
+    _type: JobType | None = field(default=None, repr=False)
+    _has_backoff: bool = field(default=False, repr=False)
 
-    def put(self, value: object, *, delay: float = 0, attempts: int = ATTEMPTS) -> Deferred[int]:
+    def put(self, value: V, *, delay: float = 0, attempts: int = ATTEMPTS) -> Deferred[int]:
         """Add an item that is offered after `delay` seconds; fire with its id.
 
         After `attempts` failed deliveries it is no longer offered, and is listed by `failed`.
         """
-        return self._access.write("put", self.name, value, {"delay": delay, "attempts": attempts})
+        try:
+            plain = value if self._type is None else self._type.plain(value)
+        except BadCommand as error:
+            return fail(error)
+        return self._put(plain, delay, attempts)
 
-    def get(self, *, seconds: float = 300, timeout: float | None = None) -> Deferred[Item]:
+    def _put(self, plain: object, delay: float, attempts: int) -> Deferred[int]:
+        return self._access.write("put", self.name, plain, {"delay": delay, "attempts": attempts})
+
+    def get(self, *, seconds: float = 300, timeout: float | None = None) -> Deferred[Item[V]]:
         """Wait for an `Item`, which the worker keeps for `seconds` or until the lease ends.
 
         An item that is not finished by then is taken back. `timeout` limits the wait for an item.
@@ -142,7 +176,20 @@ class WorkQueue:
         """
         return self._access.run(self._get(seconds), timeout)
 
-    async def _get(self, seconds: float) -> Item:
+    async def _get(self, seconds: float) -> Item[V]:
+        while True:
+            item = await self._get_plain(seconds)
+            try:
+                item.value = item.value if self._type is None else self._type.typed(item.value)
+            except ValueError as error:
+                # A worker of a newer release may know its type. If none does, it ends as failed.
+                text = "Item {id} of the queue {queue} has another type, and is put back: {error}"
+                _log.warn(text, id=item.id, queue=self.name, error=error)
+                await item.back(backoff_seconds(item.attempt))
+            else:
+                return item
+
+    async def _get_plain(self, seconds: float) -> Item[Any]:
         lease = self._lease()
         given: Any = None
         while given is None:
@@ -150,13 +197,15 @@ class WorkQueue:
             given = await _confirmed(place, seconds)
         id, value, token, attempt, date = given
         due = None if date is None else datetime.fromtimestamp(date, UTC)
-        item = self._given[id, token] = Item(self.name, id, value, token, attempt, due, place)
+        delay = backoff_seconds(attempt) if self._has_backoff else 0
+        item = Item(self.name, id, value, token, attempt, due, place, delay=delay)
+        self._given[id, token] = item
         return item
 
-    def __aiter__(self) -> WorkQueue:
+    def __aiter__(self) -> Self:
         return self
 
-    def __anext__(self) -> Deferred[Item]:
+    def __anext__(self) -> Deferred[Item[V]]:
         return self.get()
 
     def counts(self) -> Deferred[dict[str, int]]:
@@ -169,7 +218,7 @@ class WorkQueue:
     def failed(self, limit: int = 1000, after: int = 0) -> Deferred[list[list[Any]]]:
         """Fire with `[id, value]` for the items with no attempts left and an id above `after`.
 
-        The list has at most `limit` such pairs, in ascending order of id.
+        The list has at most `limit` such pairs, in ascending order of id. The values are plain.
         """
         return self._access.read("failed", self.name, limit, after)
 

@@ -21,6 +21,7 @@ import msgspec
 
 from raft.codec import PLAIN, Codec, codec_of
 from raft.errors import BadConfiguration
+from raft.internal_interfaces import IOutcomeMachine
 from raft.replica.machine import adapted
 from raft.replica.outcomes import is_refusal
 from raft.replica.versions import Versions
@@ -82,7 +83,8 @@ def check_determinism(
 
     Raises:
         MachineFault: names the first command whose result or state differs, and shows both values.
-        BadConfiguration: a fresh process could not import something, or timed out.
+        BadConfiguration: a fresh process could not import something, or timed out; or the state
+            machine is a `Durable` class, which need not be deterministic.
         BadCommand: a command cannot be encoded.
     """
     if is_importing():
@@ -110,7 +112,12 @@ def _histories(
 
     A switch is a pair of the number of commands before it and the new version.
     """
-    versions = Versions.of(adapted(factory()))
+    if IOutcomeMachine.providedBy(machine := adapted(factory())):
+        raise BadConfiguration(
+            "a Durable class need not be deterministic, since only the leader runs a command; "
+            "remove this check, and test the class with SimCluster or the fixture raft_cluster"
+        )
+    versions = Versions.of(machine)
     if version is not None:
         if not versions.oldest <= version <= versions.newest:
             can = f"{versions.oldest} to {versions.newest}"

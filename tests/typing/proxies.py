@@ -119,3 +119,18 @@ async def async_terms(desk: AsyncDesk, cluster: AsyncCoordination) -> None:
 def blocking_terms(desk: BlockingDesk, cluster: BlockingCoordination) -> None:
     with cluster.lock("a") as hold, cluster.queue("b").get() as item:
         desk.using(holding=hold, finishing=item).remind("A1")
+
+
+@define
+class Mail:
+    address: str
+
+
+async def typed_jobs(one: Coordination, two: AsyncCoordination, three: BlockingCoordination) -> str:
+    first, second = await one.queue("a", Mail).get(), await two.queue("a", Mail).get()
+    print(first.value.adress)  # rejected
+    print(second.value.adress)  # rejected
+    three.queue("a", Mail).put("text")  # rejected
+    for third in three.queue("a", Mail, backoff=True):
+        print(third.value.adress)  # rejected
+    return first.value.address + str(three.queue("plain").get().value.anything)

@@ -155,7 +155,7 @@ class ClientRequests:
                 ranges = ranges_of([[]], len(commands), refused, session)
                 self._write_in_session([Batch([], deadline, nobody)], ranges)
         else:
-            self._append(commands, accepted, refused, deadline, answer, with_index, session)
+            self._append(commands, accepted, refused, deadline, answer, with_index, session, caller)
 
     def _append(
         self,
@@ -166,6 +166,7 @@ class ClientRequests:
         answer: StatedAnswer,
         with_index: bool,
         session: SessionCall | None,
+        caller: NamedCaller | None,
     ) -> None:
         """Write the accepted commands of a box, in parts that share one answer."""
         batches: list[Batch] = []
@@ -178,6 +179,9 @@ class ClientRequests:
         parts = list(parts_of(accepted))
         # Register all parts before queueing any, because a part may be answered immediately.
         batches += map(Batch, parts, repeat(deadline), gathered(notify, refused, parts))
+        if caller is not None:
+            for batch in batches:
+                batch.caller = caller.name
         if session is None:
             for batch in batches:
                 self.pending.write(batch)

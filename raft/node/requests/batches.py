@@ -96,6 +96,8 @@ class Batch:
     """Whether it only reports the time, and so need not wait behind the commands of a class."""
     shares_entries: bool = False
     """Whether its commands may share entries. `start` is then an upper bound of their indexes."""
+    caller: object = None
+    """The name in the certificate of the client that has sent it, if that is known."""
     taken: bool = False
     """Whether the step that appends the batch has begun, so that its commands are fixed."""
     start: int = 0

@@ -87,7 +87,8 @@ class Ticks:
             return
         now, index = context.clock(), context.replica.last_applied
         is_same = index == self._checked_index and self.turn.took_fast_path
-        if is_same and now < self._checked_at + POLL_SECONDS and not (self.timers and self.timers.is_woken):
+        is_woken = self.timers is not None and self.timers.is_woken
+        if is_same and not is_woken and now < self._checked_at + POLL_SECONDS:
             return
         self._checked_index = index
         is_new, has_stalled = server.current_term != self._term, self._has_stalled(leader, now)

@@ -115,7 +115,7 @@ class Durable(ClusterObject):
 
         Args:
             queue: the name under which workers ask for it.
-            value: the job, a plain value.
+            value: the job: a record, whose type the worker names, or a plain value.
             delay: the time until the job is offered, in seconds or as a `timedelta`.
             attempts: how often it is offered before it counts as failed. The pauses between them
                 grow: 8 s, 32 s, about 2, 9 and 34 minutes, and then an hour each.

@@ -7,27 +7,34 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from attrs import define
 from twisted.logger import Logger
 
-from raft.codec import DEPTH_LIMIT, nests_deeper
 from raft.errors import CommandError, CommandFailed
 from raft.interfaces import Context
-from raft.internal_interfaces import NO_CALL, MigrationFailed, Ran, RunContext, Write
+from raft.internal_interfaces import (
+    CORRECTION,
+    DATA,
+    NO_CALL,
+    MigrationFailed,
+    Ran,
+    RunContext,
+    Write,
+)
 from raft.objects.coordination import checked_name, checked_seconds, is_for_coordination
+from raft.objects.durable.data import Data, change_in
 from raft.objects.durable.dated_timers import REACH, DatedTimers
 from raft.objects.durable.fields import bad_value
+from raft.objects.durable.job_values import plain_job
 from raft.objects.durable.jobs import JOB_BYTES, MOST_JOBS, Jobs
 from raft.objects.durable.migrating import Migration
 from raft.objects.durable.operations import Operation
 from raft.objects.durable.served import Served
-from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.store import Store
 from raft.objects.durable.timer_claims import CLAIM, TimerClaims
-from raft.objects.durable.values import check, pack, unpack
-from raft.objects.durable.values.nodes import Anything
+from raft.objects.durable.values import pack
 from raft.objects.methods import Refusal
 from raft.objects.timer_batches import TimerBatches
 from raft.objects.timers import CANCEL, RESUME, TIMER
@@ -36,8 +43,6 @@ from raft.replica.outcomes import NOTHING, OWN_FILES, where
 from raft.runtime.rate_limited_log import RateLimitedLog
 
 _log = Logger()
-
-_ANY: Final = Anything()
 
 
 class Version(NamedTuple):
@@ -85,7 +90,7 @@ class Commands:
         self.claims = TimerClaims(self.timers, served.hidden)
         self.batches = TimerBatches(self.timers)
         self.clock: Callable[[], float] = float
-        self.outside = OutsideContext()
+        self.outside, self.data = OutsideContext(), Data(served)
         self._served, self._unit, self._coordination = served, served.unit, coordination
         used = [it for it in served.plan.operations.values() if it.name not in served.kind._retired]
         self._calls = {name: it for it in used for name in (it.stored_name, it.name)}
@@ -122,9 +127,15 @@ class Commands:
             return TIMER
         if verb in self._calls:
             return verb
+        if verb == DATA:
+            return CORRECTION if self.change_in(words) else DATA
         if verb != TIMER or not self.timers.due_command(name := words[-1], self._run.time):
             return TIMER
         return "" if self.claims.was_interrupted(name) else self.timers.command_name(name)
+
+    def change_in(self, words: Any) -> str:
+        """See `CommandRunner`."""
+        return change_in(words[1:])
 
     def run(self, words: Any) -> Ran:
         """See `CommandRunner`."""
@@ -154,6 +165,11 @@ class Commands:
                 return self._own(self.timers.reach, self._run.date.timestamp(), self._run.time)
             case [verb, list(names)] if verb == CLAIM:
                 return self._own(self.claims.claim, [*map(checked_name, names)], self._run)
+            case [verb, *rest] if verb == DATA:
+                direct: list[Write] = []
+                outcome, writes, guard = self._own(self.data.answer, rest, self._run.time, direct)
+                self._unit.store.put(direct)
+                return outcome, writes + direct, guard
         raise CommandError("bad-command", NO_CALL)
 
     def migrate(self) -> list[Write]:
@@ -308,11 +324,9 @@ class Commands:
     def enqueue(self, queue: str, value: object, delay: Any, attempts: int) -> None:
         """See `Durable.enqueue`."""
         try:
-            job = unpack(content := check.encoded(_ANY, value))
-            if nests_deeper(content, DEPTH_LIMIT - 1):
-                raise Misfit("it is nested too deeply")
+            job = plain_job(value)
         except Exception as error:
-            raise bad_value("a job must be a plain value", error) from None
+            raise bad_value("the job", error) from None
         options = {"delay": _seconds("delay", delay), "attempts": attempts}
         self._operations.append(["put", queue := checked_name(queue), job, options])
         if queue not in (names := self._served.hidden._raft_queues):

@@ -147,7 +147,7 @@ class Field:
             )
 
 
-def _key_parts(node: Node) -> list[Node] | None:
+def key_parts(node: Node) -> list[Node] | None:
     """Return the converters of the parts of a key that is a tuple of a fixed length, or None."""
     if isinstance(node, Record) and node.described.style == "tuple" and not node.is_recursive:
         return [each.node for each in node.slots]
@@ -155,7 +155,7 @@ def _key_parts(node: Node) -> list[Node] | None:
 
 
 def _key_shape(node: Node) -> Shape:
-    if (parts := _key_parts(node)) is not None:
+    if (parts := key_parts(node)) is not None:
         names = [each.stored_name for each in node.slots] if isinstance(node, Record) else []
         positions = {name: at for at, name in enumerate(names)}
         return Shape("tuple", tuple(map(_key_shape, parts)), members=positions)
@@ -168,7 +168,7 @@ def _key_converter(node: Node) -> Callable[[Any], Any] | None:
     """Return a function that restores the enums and NamedTuples of a decoded key, if it has any."""
     if isinstance(node, Choice):
         return lambda key: node.load(key, READING)
-    parts = _key_parts(node)
+    parts = key_parts(node)
     inner = [_key_converter(each) for each in (node.items if parts is None else parts)]
     if not any(inner) and not isinstance(node, Record):
         return None

@@ -14,7 +14,7 @@ import msgspec
 
 from raft.errors import CommandError
 from raft.interfaces import Context, Value
-from raft.internal_interfaces import NO_CALL, NewerState, Write
+from raft.internal_interfaces import DATA, NO_CALL, NewerState, Write
 from raft.machines.coordination import checks
 from raft.objects import changes
 from raft.objects.changes import Change, ChangeLog
@@ -101,6 +101,8 @@ class DurableMachine:
             conditions, operations = unpack(guard)
             self.coordination.carry_out(conditions, operations, context)
         self._last_time = context.time
+        if self.commands.data.transfers:
+            self.commands.data.expire(context.time)
         for writes in parts:
             self.store.put(writes)
             self.served.unit.progress += 1
@@ -127,7 +129,7 @@ class DurableMachine:
 
     def role_of(self, command: Any) -> str:
         """Return the role that a client with a certificate needs for `command`."""
-        if type(command) is list and command[:1] in ([CLAIM], [REACH]):
+        if type(command) is list and command[:1] in ([CLAIM], [REACH], [DATA]):
             return "admin"
         return self.coordination.role_in_class(command, self._role_of_call)
 

@@ -8,6 +8,7 @@ from contextlib import suppress
 from inspect import Parameter
 from typing import Any, Final
 
+import msgspec
 from attrs import define
 
 from raft.errors import BadCommand, CommandError
@@ -15,7 +16,7 @@ from raft.objects.base import BAD_ARGUMENT
 from raft.objects.durable.fields import bad_value
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.unit import Changed
-from raft.objects.durable.values import check, json_forms
+from raft.objects.durable.values import check, json_forms, unpack
 from raft.objects.durable.values.annotations import first_name, node_of
 from raft.objects.durable.values.hints import hints_of_method
 from raft.objects.durable.values.nodes import INPUT, READING, Dumping, Node
@@ -189,9 +190,10 @@ class Operation:
             raise BadCommand(error.at(f"{self.name}(): {name}")) from None
         return [self.stored_name, found]
 
-    def result_to_json(self, plain: Any) -> Any:
-        """Return a plain result for a JSON encoder; raise ValueError if it is unreadable."""
-        return json_forms.to_json(self.result, self.decode_result(plain))
+    def json_of_result(self, content: bytes) -> bytes:
+        """Return the JSON of an encoded result; raise ValueError if it is unreadable."""
+        value = self.decode_result(unpack(content))
+        return msgspec.json.encode(json_forms.to_json(self.result, value))
 
 
 def _hint_for(parameter: Parameter, hint: Any) -> Any:

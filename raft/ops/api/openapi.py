@@ -9,6 +9,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect as types
 
+from raft.objects.durable.values.json_schemas import Schemas, object_of
 from raft.ops.api.routes import STATUSES, Problem, Route
 from raft.ops.api.transcoding import require_finite
 
@@ -25,10 +26,13 @@ def document(routes: Mapping[str, Route], title: str, version: str) -> dict[str,
     for kind, schema in zip(kinds, schemas, strict=True):
         _name_formats(types.type_info(kind), schema, components)
     failures = {str(status): _content(text, problem) for status, text in STATUSES.items()}
-    paths = {}
+    paths, durable = {}, Schemas(components, _REFERENCE)
     for (path, route), body, result in zip(
         routes.items(), schemas[::2], schemas[1::2], strict=True
     ):
+        if (method := route.method) is not None:
+            arguments = {name: durable.of(each) for name, each in method.arguments.items()}
+            body, result = object_of(arguments, sorted(method.required)), durable.of(method.result)
         answer = {"type": "object", "properties": {"result": result}, "required": ["result"]}
         parameters = msgspec.json.schema(route.options)["$defs"][route.options.__name__]
         operation = {

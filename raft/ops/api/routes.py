@@ -13,6 +13,10 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 from raft import errors
 from raft.codec import PLAIN, UNREADABLE
 from raft.numbering import SEQUENCE_END, SessionCall
+from raft.objects.durable.operations import Call
+from raft.objects.durable.operations import Operation as DurableOperation
+from raft.objects.durable.plan import Plan as DurablePlan
+from raft.objects.durable.takeover import Takeover
 from raft.objects.frozen.machine import ObjectMachine
 from raft.objects.frozen.plan import Operation, Plan
 from raft.objects.frozen.shapes import strict_type
@@ -105,6 +109,7 @@ class Route:
     Attributes:
         request: checks a body against `body_type`, and returns the encoded command or query, or
             the id of a session. If it is None, the body itself is the command or query.
+        method: the method of a `Durable` class, which has the types in place of the two above.
     """
 
     kind: Literal["write", "read", "open", "close"]
@@ -112,6 +117,7 @@ class Route:
     body_type: Any = Any
     result_type: Any = Any
     request: Callable[[bytes], bytes] | None = None
+    method: DurableOperation | None = None
 
     @property
     def options(self) -> type[Options]:
@@ -142,16 +148,35 @@ def routes_of(machine: object) -> dict[str, Route]:
         "/v1/sessions": Route("open", "Open a session.", _Nothing, OpenedSession, _no_arguments),
         "/v1/sessions/close": Route("close", "Close a session.", SessionName, bool, _session_id),
     }
-    for each in plan.operations.values() if (plan := plan_in(machine)) else ():
+    plan: Any = plan_in(machine)
+    for each in plan.operations.values() if plan else ():
+        route = _durable_method(each, machine) if isinstance(machine, Takeover) else _method(each)
         # A renamed method also stays reachable under its original path.
         for name in (each.name, each.stored_name):
-            routes.setdefault(f"/v1/methods/{name}", _method(each))
+            routes.setdefault(f"/v1/methods/{name}", route)
     return routes
 
 
-def plan_in(machine: object) -> Plan | None:
-    """Return the `Plan` that describes a replicated class; None for any other state machine."""
+def plan_in(machine: object) -> Plan | DurablePlan | None:
+    """Return the plan that describes a replicated class; None for any other state machine."""
+    if isinstance(machine, Takeover):
+        return machine.new.served.plan
     return machine.plan if isinstance(machine, ObjectMachine) else None
+
+
+def _summary(operation: Operation | DurableOperation) -> str:
+    return (operation.function.__doc__ or operation.name).strip().partition("\n")[0]
+
+
+def _durable_method(operation: DurableOperation, machine: Takeover) -> Route:
+    def request(body: bytes) -> bytes:
+        call = Call(operation.request_from_json(msgspec.json.decode(body)), False)
+        if machine.old is not None:
+            call.suit_former_engine()
+        return PLAIN.encode_result(call.request)
+
+    kind: Any = "write" if operation.is_command else "read"
+    return Route(kind, _summary(operation), request=request, method=operation)
 
 
 def _method(operation: Operation) -> Route:
@@ -170,7 +195,7 @@ def _method(operation: Operation) -> Route:
 
     return Route(
         "write" if operation.is_command else "read",
-        (operation.function.__doc__ or operation.name).strip().partition("\n")[0],
+        _summary(operation),
         operation.arguments.struct,
         operation.result_type,
         request,

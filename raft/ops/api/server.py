@@ -207,6 +207,8 @@ class Api:
 
     def _result(self, route: Route, result: bytes) -> Steps[bytes]:
         try:
+            if route.method is not None:
+                return self._calls.watched(route.method.json_of_result, result)
             return (yield from to_json(result))
         except UNREADABLE as error:
             kind = errors.ResultDropped if route.kind == "write" else errors.BadCommand

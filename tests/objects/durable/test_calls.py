@@ -2,6 +2,7 @@
 
 import json
 
+import msgspec
 import pytest
 
 from raft.errors import BadCommand, CommandError
@@ -148,7 +149,7 @@ BODY = {
 def through_http(release, body):
     operation = release.machine.served.plan.operations["echo"]
     result = release.write(operation.request_from_json(json.loads(json.dumps(body))))
-    return operation.result_to_json(result)
+    return msgspec.json.decode(operation.json_of_result(msgspec.msgpack.encode(result)))
 
 
 def test_arguments_and_results_have_a_form_in_json():

@@ -11,7 +11,7 @@ from attrs import Factory, define
 from raft.codec import DECODE_ERRORS, WIDE_BYTES
 from raft.errors import ResultDropped
 from raft.formats.records import SESSION_HEADER_BYTES
-from raft.internal_interfaces import CommandRunner, Write
+from raft.internal_interfaces import CORRECTION, CommandRunner, Write
 from raft.node.requests.answers import NO_FACTS, Outcome
 from raft.node.requests.evaluation.notices import Notices
 from raft.node.requests.evaluation.requests import Proposal, Request, Span
@@ -122,6 +122,8 @@ class Fork:
             has_notice = name not in notices.quick
             if (has_session and not outcomes and notices.may_retry(request.session)) or has_notice:
                 notices.give(name)
+                if name == CORRECTION:
+                    request.corrections += ((position, runner.change_in(words)),)
             outcome, writes, guard = runner.run(words)
             outcomes.append(outcome)
             size_bytes = self._size_bytes + len(outcome[1])

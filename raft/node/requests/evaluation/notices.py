@@ -11,6 +11,7 @@ from typing import Final
 
 from attrs import Factory, define
 
+from raft.internal_interfaces import CORRECTION
 from raft.node.context import NodeContext
 
 REMEMBERED_SECONDS: Final = 600.0
@@ -22,7 +23,7 @@ class Notices:
     """What this node has learnt about the duration of each command, by its name.
 
     Attributes:
-        quick: the commands that need no notice.
+        quick: the commands that need no notice. A correction of data always gets one.
         slow_seconds: the duration from which a run counts as slow.
     """
 
@@ -59,6 +60,6 @@ class Notices:
             longest = max(longest, now - began)
             self._slow[name] = longest, now + REMEMBERED_SECONDS + 10 * longest
             self.quick.discard(name)
-        elif name and now >= until:
+        elif name and name != CORRECTION and now >= until:
             self._slow.pop(name, None)
             self.quick.add(name)

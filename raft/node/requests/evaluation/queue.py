@@ -227,6 +227,8 @@ class Evaluation:
 
     def _finish(self, request: Request) -> None:
         self._forget(request)
+        if request.corrections:
+            request.log_corrections()
         self.writes.answers.put(request.batch, request.answer())
 
     # Running.

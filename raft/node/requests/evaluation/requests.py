@@ -5,11 +5,14 @@ from __future__ import annotations
 from typing import Final
 
 from attrs import Factory, define
+from twisted.logger import Logger
 
 from raft.errors import NotApplied, RaftError
 from raft.node.requests.answers import Outcome
 from raft.node.requests.batches import Batch
 from raft.node.requests.outcome_collector import outcome_of
+
+_log = Logger()
 
 NO_SESSION: Final = b""
 
@@ -25,6 +28,7 @@ class Request:
         flights: how many batches of entries with its commands are unanswered.
         outcomes: what is known of each command, from the first run on.
         refusal: the error for commands that get no outcome, once they will not be run again.
+        corrections: the position and description of each of its changes by `raft data`.
     """
 
     batch: Batch
@@ -38,11 +42,23 @@ class Request:
     outcomes: list[Outcome | RaftError | None] = Factory(list)
     has_errors: bool = False
     refusal: RaftError | None = None
+    corrections: tuple[tuple[int, str], ...] = ()
 
     @property
     def is_finished(self) -> bool:
         """Whether nothing more will become known."""
         return not self.flights and (self.sent == len(self.payloads) or self.refusal is not None)
+
+    def log_corrections(self) -> None:
+        """Say who has changed data, unless the change was certainly not made."""
+        caller = self.batch.caller or "A client without a certificate"
+        for position, change in dict(self.corrections).items():
+            outcome = self.outcomes[position]
+            if isinstance(outcome, RaftError) and not isinstance(outcome, NotApplied):
+                text = "{caller} has tried to {change}; the outcome is unknown"
+                _log.info(text, caller=caller, change=change)
+            elif type(outcome) is tuple and not outcome[0]:
+                _log.info("{caller} has used raft data to {change}", caller=caller, change=change)
 
     def answer(self) -> list[Outcome] | RaftError:
         """Return the outcomes of a finished batch, or the error that all its commands share."""

@@ -1,0 +1,269 @@
+"""raft data: see and correct the tables of a `Durable` class."""
+
+from __future__ import annotations
+
+import io
+import os
+import sys
+from collections.abc import Generator, Iterator
+from contextlib import closing, contextmanager, nullcontext, suppress
+from itertools import islice
+from pathlib import Path
+from typing import Any, Final, cast
+
+import click
+import msgspec
+from attrs import frozen
+from rich.filesize import decimal
+
+from raft.blocking import BlockingClient
+from raft.cli.cluster_options import Cluster, cluster_options
+from raft.cli.json_lines import escaped, numbered_lines, output_file, row_of
+from raft.cli.json_output import from_json, print_result, to_json
+from raft.cli.progress import progress
+from raft.cli.tables import print_table, printable
+from raft.errors import CommandError, CommandTooLarge, RaftError, cause_of
+from raft.internal_interfaces import DATA, NO_CALL
+
+LINES: Final = 500
+LINES_BYTES: Final = 256 << 10
+"""The limits of one request of an import, which the leader checks in a few milliseconds."""
+IMPORT_SECONDS: Final = 60.0
+ROW_SECONDS: Final = 0.0002
+"""The last request of an import may take the first of these, and the second for each row."""
+
+_NOT_DURABLE: Final = "this needs a cluster that runs a Durable class"
+
+
+@click.group()
+def data() -> None:
+    """See and correct the data of a Durable class.
+
+    Keys and values are JSON, and a string needs no quotes. A change is checked against the class's
+    types, is atomic, and is noted in the leader's log without its value. With TLS, all these
+    commands require the admin role.
+    """
+
+
+@frozen
+class _Requests:
+    """Sends the requests of one command; `id` names its export or import."""
+
+    client: BlockingClient
+    id: bytes
+
+    def ask(self, *words: object, timeout: float | None = None) -> Any:
+        try:
+            return self.client.write([DATA, *words], timeout)
+        except CommandError as error:
+            text = _NOT_DURABLE if error.detail == NO_CALL else printable(error.detail)
+            raise click.ClickException(text) from error
+
+
+@contextmanager
+def _connect(cluster: Cluster, sessions: bool) -> Iterator[_Requests]:
+    """Connect. Without a session, no result is written to the replicated log."""
+    with cluster.connect(sessions=sessions) as client:
+        # Another state machine might stop at these commands. A former base class refuses them.
+        status = client.leader_status()
+        if status.get("takeover") == "waiting":
+            raise click.ClickException("the class is not Durable yet; run `raft upgrade finalize`")
+        if status.get("class_version") is None:
+            raise click.ClickException(_NOT_DURABLE)
+        yield _Requests(client, os.urandom(16))
+
+
+@contextmanager
+def _transfer(cluster: Cluster, sessions: bool) -> Iterator[_Requests]:
+    """Connect, and let the leader free the memory of the export or import at the end."""
+    with _connect(cluster, sessions) as requests:
+        try:
+            yield requests
+        finally:
+            with suppress(RaftError):
+                requests.client.write([DATA, "end", requests.id], 1.0)
+
+
+@data.command()
+@cluster_options
+def tables(cluster: Cluster, as_json: bool) -> None:
+    """List the tables and the other fields, with their types and sizes."""
+    with _connect(cluster, False) as requests:
+        rows = requests.ask("tables")
+    if as_json:
+        heads = ("name", "type", "rows", "bytes")
+        click.echo(to_json([dict(zip(heads, row, strict=True)) for row in rows], indent=2))
+    else:
+        shown = [[*row[:2], "" if row[2] is None else row[2], decimal(row[3])] for row in rows]
+        print_table(("name", "type", "rows", "size"), shown)
+
+
+@data.command(context_settings={"ignore_unknown_options": True})
+@click.argument("name")
+@click.argument("key", required=False)
+@cluster_options
+def get(cluster: Cluster, as_json: bool, name: str, key: str | None) -> None:
+    """Print the row KEY of the table NAME, or the field NAME."""
+    with _connect(cluster, False) as requests:
+        text = requests.ask("get", name, key).decode()
+    click.echo(escaped(msgspec.json.format(text, indent=2 if as_json else 0)))
+
+
+@data.command("set", context_settings={"ignore_unknown_options": True})
+@click.argument("name")
+@click.argument("words", metavar="[KEY] VALUE", nargs=-1, required=True)
+@cluster_options
+def set_(cluster: Cluster, as_json: bool, name: str, words: tuple[str, ...]) -> None:
+    """Store VALUE as the row KEY of the table NAME, or as the field NAME.
+
+    It replaces the whole row. If VALUE is -, it is read from standard input.
+    """
+    if len(words) > 2:
+        raise click.UsageError("give a key and a value; put JSON in single quotes")
+    key, value = words[0] if len(words) == 2 else None, words[-1]
+    value = sys.stdin.read().strip() if value == "-" else value
+    try:
+        if value.startswith(("{", "[")):
+            from_json(value)
+    except (ValueError, RecursionError) as error:
+        raise click.ClickException(f"the value is not valid JSON: {error}") from None
+    with _connect(cluster, True) as requests:
+        requests.ask("set", name, key, value)
+    print_result(as_json, "", name=name, key=key)
+
+
+@data.command(context_settings={"ignore_unknown_options": True})
+@click.argument("name")
+@click.argument("key")
+@cluster_options
+def delete(cluster: Cluster, as_json: bool, name: str, key: str) -> None:
+    """Delete the row KEY of the table NAME."""
+    with _connect(cluster, True) as requests:
+        requests.ask("delete", name, key)
+    print_result(as_json, "", name=name, key=key)
+
+
+_prefix: Final = click.option(
+    "--prefix", help="Only the keys that begin with this string, or with these parts of a tuple."
+)
+
+
+def _pages(requests: _Requests, name: str, prefix: str | None) -> Iterator[tuple[list[bytes], int]]:
+    """Yield the lines of the table as it was at the first request, and its number of rows."""
+    lines, after, count = requests.ask("rows", name, prefix, None, requests.id)
+    yield lines, count
+    while after is not None:
+        lines, after, count = requests.ask("rows", name, prefix, after, requests.id)
+        yield lines, count
+
+
+@data.command()
+@click.argument("name")
+@_prefix
+@click.option(
+    "--limit",
+    type=click.IntRange(min=1),
+    default=100,
+    show_default=True,
+    help="Print at most this many rows.",
+)
+@cluster_options
+def scan(cluster: Cluster, as_json: bool, name: str, prefix: str | None, limit: int) -> None:
+    """Print the first rows of the table NAME, one on each line."""
+    with _transfer(cluster, False) as requests:
+        lines = (line for page, _ in _pages(requests, name, prefix) for line in page)
+        shown = (escaped(msgspec.json.format(it, indent=0).decode()) for it in islice(lines, limit))
+        for text in [msgspec.json.format(f"[{','.join(shown)}]")] if as_json else shown:
+            click.echo(text)
+        if next(lines, None) is not None:
+            click.echo("There are more: give --prefix or --limit.", err=True)
+
+
+@data.command()
+@click.argument("name")
+@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True), default="-")
+@_prefix
+@cluster_options
+def export(cluster: Cluster, as_json: bool, name: str, file: str, prefix: str | None) -> None:
+    """Export the table NAME as JSON Lines to the new file FILE, or to standard output.
+
+    The rows are those of one moment, while the cluster goes on serving.
+    """
+    rows, is_shown = 0, file != "-" or not sys.stdout.isatty()
+    with _transfer(cluster, False) as requests, output_file(file) as output:
+        pages = _pages(requests, name, prefix)
+        lines, count = next(pages)
+        with progress("Exporting", None if prefix else count, is_shown, "rows") as done:
+            while lines:
+                output.write(escaped(b"\n".join([*lines, b""]).decode()).encode())
+                done(rows := rows + len(lines))
+                lines, _ = next(pages, ([], 0))
+    if file != "-":
+        line = printable(f"Exported {_counted(rows)} to {file}.")
+        print_result(as_json, line, file=file, rows=rows)
+
+
+@data.command("import")
+@click.argument("name")
+@click.argument(
+    "file", type=click.Path(path_type=Path, dir_okay=False, exists=True, allow_dash=True)
+)
+@cluster_options
+def import_(cluster: Cluster, as_json: bool, name: str, file: Path) -> None:
+    """Store the rows of FILE in the table NAME: all of them at once, or none.
+
+    Each line is {"key": KEY, "value": VALUE}. Rows that are not in FILE are kept. If FILE is -, the
+    lines are read from standard input. Other calls wait while the rows are stored, for some seconds
+    if there are a million.
+    """
+    shown = "standard input" if str(file) == "-" else str(file)
+    with _transfer(cluster, True) as requests:
+        requests.ask("stage", name, requests.id, True, [])
+        try:
+            with nullcontext(sys.stdin.buffer) if str(file) == "-" else file.open("rb") as source:
+                rows = _stage(requests, name, cast("io.BufferedReader", source))
+        except (click.ClickException, ValueError, RaftError) as error:
+            reason = error.message if isinstance(error, click.ClickException) else cause_of(error)
+            raise click.ClickException(f"{shown}: {reason}; nothing was imported") from error
+        seconds = max(cluster.timeout_seconds, IMPORT_SECONDS + ROW_SECONDS * rows)
+        with progress("Storing"):
+            requests.ask("import", name, requests.id, rows, timeout=seconds)
+    line = printable(f"Imported {_counted(rows)} from {shown}.")
+    print_result(as_json, line, file=str(file), rows=rows)
+
+
+def _stage(requests: _Requests, name: str, source: io.BufferedReader) -> int:
+    """Let the leader check and keep all rows; return their number."""
+    rows, is_file = 0, source.seekable()
+    total = os.fstat(source.fileno()).st_size if is_file else None
+    bar = progress("Checking", total, unit="" if is_file else "rows")
+    with bar as done, closing(_batches(source)) as batches:
+        for lines in batches:
+            try:
+                requests.ask("stage", name, requests.id, False, lines)
+            except CommandTooLarge as error:
+                raise ValueError(f"line {lines[0][0]}: {cause_of(error)}") from error
+            rows += len(lines)
+            done(source.tell() if is_file else rows)
+    return rows
+
+
+def _batches(source: io.BufferedReader) -> Generator[list[tuple[int, str]], None, None]:
+    lines: list[tuple[int, str]] = []
+    size_bytes = 0
+    for number, line in numbered_lines(source):
+        try:
+            row_of(line, from_json)
+        except ValueError as error:
+            raise ValueError(f"line {number}: {error}") from None
+        if lines and (len(lines) == LINES or size_bytes + len(line) > LINES_BYTES):
+            yield lines
+            lines, size_bytes = [], 0
+        lines.append((number, line))
+        size_bytes += len(line)
+    if lines:
+        yield lines
+
+
+def _counted(rows: int) -> str:
+    return f"{rows:,} {'row' if rows == 1 else 'rows'}"

@@ -1,0 +1,244 @@
+"""The requests of `raft data`, which read and change the rows of a class as JSON.
+
+All are commands, `["$data", verb, ...]`, because only a command can require the admin role. An
+export or import has many requests. Between them the leader keeps its *transfer* in memory, under a
+name that the client has drawn. Like any command, each may run twice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+
+import msgspec
+from attrs import Factory, define
+
+from raft.errors import CommandError
+from raft.internal_interfaces import Write
+from raft.objects.durable import keys
+from raft.objects.durable.fields import LARGE_ROW_BYTES, Field, key_parts
+from raft.objects.durable.served import Served
+from raft.objects.durable.shapes import Misfit
+from raft.objects.durable.store import FIELDS
+from raft.objects.durable.values import check
+from raft.objects.durable.values.json_forms import from_json, to_json
+from raft.objects.durable.values.nodes import Node
+from raft.objects.table import MISSING, SortedRows
+
+T = TypeVar("T")
+
+PAGE_ROWS: Final = 500
+PAGE_BYTES: Final = 256 << 10
+MOST_TRANSFERS: Final = 4
+IDLE_SECONDS: Final = 600.0
+"""A transfer is dropped if its client sends no request for this long."""
+
+_encode: Final = msgspec.json.Encoder().encode
+
+
+@define(eq=False)
+class Transfer:
+    """The rows of an export, as they were at its start, or those that an import has read so far.
+
+    Attributes:
+        lines: for an import, the number of the line that has each key.
+    """
+
+    field: Field
+    used_at: float
+    rows: SortedRows = Factory(SortedRows)
+    lines: dict[bytes, int] = Factory(dict)
+    writes: dict[bytes, bytes] = Factory(dict)
+
+
+@define(eq=False)
+class Data:
+    """Answers the requests, within a unit of work on the leader's copy of the state."""
+
+    served: Served
+    transfers: dict[bytes, Transfer] = Factory(dict)
+    _time: float = 0.0
+
+    def expire(self, time: float) -> None:
+        """Drop the transfers whose clients have gone."""
+        recent = (pair for pair in self.transfers.items() if pair[1].used_at > time - IDLE_SECONDS)
+        self.transfers = dict(recent)
+
+    def answer(self, words: list[Any], time: float, writes: list[Write]) -> Any:
+        """Carry out a request. What it stores without the unit of work is added to `writes`."""
+        self._time = time
+        match words:
+            case ["tables"]:
+                return self._tables()
+            case ["get", str(name), str() | None as key]:
+                return self._get(self._field(name), key)
+            case ["rows", str(name), str() | None as prefix, bytes() | None as after, bytes(id)]:
+                return self._rows(self._table(name), prefix, after, id)
+            case ["set", str(name), str() | None as key, str(text)]:
+                field = self._field(name)
+                at, value = _place(field, key), _given(field.node, text, "the value")
+                return self.served.unit.write(field, at, value)
+            case ["delete", str(name), str(key)]:
+                self._stored(field := self._table(name), at := _place(field, key), key)
+                return self.served.unit.write(field, at, MISSING)
+            case ["stage", str(name), bytes(id), bool(is_first), list(lines)]:
+                return self._stage(self._transfer(self._table(name), id, is_first), lines)
+            case ["import", str(name), bytes(id), int(count)]:
+                return self._import(self._transfer(self._table(name), id, False), count, writes)
+            case ["end", bytes(id)]:
+                return self.transfers.pop(id, None) is not None
+        raise CommandError("bad-command", "this release does not know the request; upgrade it")
+
+    def _field(self, name: str) -> Field:
+        for field in self.served.fields:
+            if field.name == name:
+                field.check_usable()
+                return field
+        names = ", ".join(each.name for each in self.served.fields) or "none"
+        text = f"{self.served.plan.name} has no field {name[:100]}; its fields are {names}"
+        raise CommandError("not-found", text)
+
+    def _table(self, name: str) -> Field:
+        if not (field := self._field(name)).is_table:
+            raise CommandError("bad-command", f"{name} is no table; use get or set without a key")
+        return field
+
+    def _tables(self) -> list[list[Any]]:
+        store, found = self.served.unit.store, []
+        for field in self.served.fields:
+            if field.is_table:
+                rows = store[field.table]
+                size_bytes = sum(sum(map(len, leaf)) for part in rows.frozen() for leaf in part)
+                found.append([field.name, str(field.shape), rows.count, size_bytes])
+            else:
+                size_bytes = 0 if (row := store[FIELDS].get(field.key)) is MISSING else len(row)
+                found.append([field.name, str(field.shape), None, size_bytes])
+        return found
+
+    def _stored(self, field: Field, at: bytes, key: str | None) -> bytes:
+        if (content := self.served.unit.store[field.table].get(at)) is MISSING:
+            raise CommandError("not-found", f"{field.name} has no row {(key or '')[:200]}")
+        return content  # type: ignore[no-any-return]
+
+    def _get(self, field: Field, key: str | None) -> bytes:
+        content = self._stored(field, _place(field, key), key)
+        return _encode(to_json(field.node, field.decode(content)))
+
+    def _transfer(self, field: Field, id: bytes, is_first: bool) -> Transfer:
+        if is_first:
+            self.transfers[id] = Transfer(field, self._time)
+            while len(self.transfers) > MOST_TRANSFERS:
+                del self.transfers[min(self.transfers, key=lambda it: self.transfers[it].used_at)]
+        if (found := self.transfers.get(id)) is None or found.field is not field:
+            raise _interrupted()
+        found.used_at = self._time
+        return found
+
+    def _rows(self, field: Field, prefix: str | None, after: bytes | None, id: bytes) -> list[Any]:
+        """Return lines, the key after which more follow or None, and the size of the table."""
+        transfer, lines, size_bytes = self._transfer(field, id, after is None), list[bytes](), 0
+        if after is None:
+            transfer.rows = self.served.unit.store[field.table].fork()
+        begin, last = b"" if prefix is None else _prefix(field, prefix), after
+        for key, content in transfer.rows.forwards(begin if after is None else after + b"\0"):
+            if not key.startswith(begin):
+                break
+            if len(lines) == PAGE_ROWS or size_bytes > PAGE_BYTES:
+                return [lines, last, transfer.rows.count]
+            try:
+                shown = to_json(field.key_node, field.key_of(key))
+            except Misfit as error:
+                raise field.unreadable(error) from None
+            value = to_json(field.node, field.decode(content))
+            lines.append(_encode({"key": shown, "value": value}))
+            size_bytes, last = size_bytes + len(lines[-1]), key
+        return [lines, None, transfer.rows.count]
+
+    def _stage(self, transfer: Transfer, lines: list[Any]) -> None:
+        field = transfer.field
+        for number, text in lines:
+            part = "key"
+            try:
+                row = msgspec.json.decode(text)
+                key = field.checked_key(from_json(field.key_node, row["key"]))
+                if (first := transfer.lines.setdefault(key, number)) != number:
+                    raise Misfit(f"line {first} has the same one", "keep one of the two")
+                part = "value"
+                content = check.encoded(field.node, from_json(field.node, row["value"]))
+                if len(content) + len(key) > LARGE_ROW_BYTES:
+                    field.check_size(len(content) + len(key))
+            except Misfit as error:
+                raise CommandError("bad-value", error.at(f"line {number}: {part}")) from None
+            except msgspec.DecodeError as error:
+                raise CommandError("bad-value", f"line {number}: {error}") from None
+            transfer.writes[key] = content
+
+    def _import(self, transfer: Transfer, count: int, writes: list[Write]) -> None:
+        field, unit = transfer.field, self.served.unit
+        if len(transfer.writes) != count:
+            # Another leader has read some of the lines.
+            raise _interrupted()
+        if field.lacks_fields:
+            # The unit of work keeps the stored fields that this release does not know.
+            for key, content in transfer.writes.items():
+                unit.write(field, key, field.decode(content))
+        else:
+            writes += [(field.table, key, content) for key, content in transfer.writes.items()]
+
+
+def change_in(words: list[Any]) -> str:
+    """Describe the change that a request makes, without its values; or return an empty string."""
+    match words:
+        case ["set", str(name), None, _]:
+            return f"set {name[:100]!r}"
+        case ["set" | "delete" as verb, str(name), str(key), *_]:
+            return f"{verb} the row {key[:200]!r} of {name[:100]!r}"
+        case ["import", str(name), _, int(count)]:
+            return f"import {count} rows into {name[:100]!r}"
+    return ""
+
+
+def _interrupted() -> CommandError:
+    text = "the leader has changed, or has dropped this transfer; run the command again"
+    return CommandError("interrupted", text)
+
+
+def _place(field: Field, key: str | None) -> bytes:
+    """Return the stored key of a table's row, or of a field that is no table."""
+    if field.is_table == (key is None):
+        remedy = "is a table; give a key" if field.is_table else "is no table; give no key"
+        raise CommandError("bad-command", f"{field.name} {remedy}")
+    if key is None:
+        return field.key
+    return _parsed(key, "the key", lambda it: field.checked_key(from_json(field.key_node, it)))
+
+
+def _prefix(field: Field, text: str) -> bytes:
+    def encoded(given: Any) -> bytes:
+        if (parts := key_parts(field.key_node)) is None:
+            return keys.prefix_of(field.encode_key(from_json(field.key_node, given)))
+        if len(given := given if type(given) is list else [given]) > len(parts):
+            raise Misfit(f"a key has only {len(parts)} parts")
+        return keys.prefix_of(field.encode_key(tuple(map(from_json, parts, given))))
+
+    return _parsed(text, "the prefix", encoded)
+
+
+def _given(node: Node, text: str, place: str) -> Any:
+    return _parsed(text, place, lambda it: from_json(node, it))
+
+
+def _parsed(text: str, place: str, convert: Callable[[Any], T]) -> T:
+    """Convert a word of a command line: as JSON if that fits, and otherwise as a string."""
+    try:
+        return convert(msgspec.json.decode(text))
+    except (Misfit, msgspec.DecodeError) as error:
+        problem = error
+    try:
+        # A mistake in a list or an object must not be stored as a string.
+        if not text.lstrip().startswith(("{", "[", '"')):
+            return convert(text)
+    except Misfit as error:
+        problem = problem if isinstance(problem, Misfit) else error
+    reason = problem.at(place) if isinstance(problem, Misfit) else f"{place}: {problem}"
+    raise CommandError("bad-value", reason)

@@ -1,0 +1,121 @@
+"""A `Durable` class behind TLS and HTTP: its routes, its roles, and who has changed its data."""
+
+import enum
+from collections import deque
+from dataclasses import dataclass, field
+from datetime import datetime
+from decimal import Decimal
+
+import jsonschema_rs
+import pytest
+from pydantic import BaseModel
+
+from raft.errors import Unauthorized
+from raft.objects import Durable, Refusal, Table, command, query
+from tests.node.running import LOOPBACK
+from tests.ops.json_api import post
+
+pytestmark = [pytest.mark.integration, pytest.mark.deadline(60)]
+
+
+class Tier(enum.Enum):
+    BOX = "box"
+
+
+class Card(BaseModel):
+    number: str
+
+
+@dataclass
+class Voucher:
+    amount: Decimal
+
+
+@dataclass
+class Order:
+    at: datetime
+    paid: Card | Voucher
+    tier: Tier = Tier.BOX
+    blob: bytes = b""
+    lines: dict[int, tuple[str, float]] = field(default_factory=dict)
+    recent: deque[int] = field(default_factory=deque)
+    parent: "Order | None" = None
+
+
+@dataclass
+class Taken(Refusal):
+    seat: str
+
+
+class Hall(Durable):
+    orders: Table[str, Order]
+
+    @command
+    def book(self, seat: str, order: Order) -> Order:
+        """Book a seat."""
+        if seat in self.orders:
+            raise Taken(seat)
+        self.orders[seat] = order
+        return order
+
+    @command
+    def clear(self) -> None:
+        self.orders.clear()
+
+    @query
+    def find(self, seat: str) -> Order | None:
+        return self.orders.get(seat)
+
+    def role_of(self, command):
+        return "admin" if command[0] == "clear" else "writer"
+
+
+GIVEN = {
+    "at": "2030-01-02T03:04:05+01:00",
+    "paid": {"amount": "1.50", "$type": "Voucher"},
+    "blob": "/wA=",
+    "lines": {"1": ["tea", 0.5]},
+    "recent": [None, [1]],
+}
+STORED = {**GIVEN, "tier": "box", "parent": None}
+
+
+async def test_its_methods_are_routes_that_the_document_describes(nodes):
+    node = await nodes.alone(machine=Hall(), http_endpoint=LOOPBACK, http_api=True)
+
+    def call(name, body, who="writer/x"):
+        return post(node, f"/v1/methods/{name}", body, context=nodes.standard_context(who))
+
+    body = {"seat": "A1", "order": GIVEN}
+    assert await call("book", body) == (200, {"result": STORED})
+    assert await call("find", {"seat": "A1"}, "reader/x") == (200, {"result": STORED})
+    status, answer = await call("book", body)
+    assert (status, answer["reason"], answer["fields"]) == (409, "Taken", {"seat": "A1"})
+    status, answer = await call("book", {"seat": "A2", "order": {**GIVEN, "teir": "box"}})
+    assert (status, "has no field teir" in answer["message"]) == (400, True)
+    assert [(await call("clear", {}, who))[0] for who in ("writer/x", "admin/x")] == [403, 200]
+
+    context = nodes.standard_context("reader/x")
+    _, document = await post(node, "/v1/openapi.json", method="GET", context=context)
+    operation = document["paths"]["/v1/methods/book"]["post"]
+    assert operation["summary"] == "Book a seat."
+    for part, good, bad in (
+        (operation["requestBody"], body, {**body, "order": {**GIVEN, "paid": {"amount": "1"}}}),
+        (operation["responses"]["200"], {"result": STORED}, {"result": {**STORED, "tier": "x"}}),
+    ):
+        schema = part["content"]["application/json"]["schema"]
+        validator = jsonschema_rs.validator_for({**schema, "components": document["components"]})
+        assert (validator.is_valid(good), validator.is_valid(bad)) == (True, False)
+
+
+async def test_only_an_admin_sees_and_changes_data_and_is_named(nodes, logged_texts):
+    await nodes.alone(machine=Hall())
+    writer, admin = nodes.client("writer/x"), nodes.client("admin/ada")
+    order = '{"at": "2030-01-02T03:04:05Z", "paid": {"number": "4711"}}'
+    for words in (["tables"], ["set", "orders", "A1", order]):
+        with pytest.raises(Unauthorized):
+            await writer.write(["$data", *words])
+        await admin.write(["$data", *words])
+    assert "admin/ada has used raft data to set the row 'A1' of 'orders'" in logged_texts
+    await writer.close()
+    await admin.close()
