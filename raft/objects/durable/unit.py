@@ -236,7 +236,7 @@ class Unit:
         old = None
         if field.lacks_fields:
             how.unknown = self._unknown = self._unknown or UnknownFields()
-            how.unknown.place = field.place
+            self._unknown.place = field.place
             old = row.plain or (None if row.stored is MISSING else unpack(row.stored))
         elif self._unknown is not None:
             # A record that was moved here has left its unknown fields on purpose.

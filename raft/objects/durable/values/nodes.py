@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 import msgspec
 
 from raft.objects.durable.shapes import Misfit, Release, Shape
-
-if TYPE_CHECKING:
-    from raft.objects.durable.values.unknown_fields import UnknownFields
 
 TAG: Final = "$type"
 VALUE: Final = "$value"
 
 pack: Final = msgspec.msgpack.Encoder().encode
 unpack: Final = msgspec.msgpack.Decoder().decode
+
+
+class FieldKeeper(Protocol):
+    """What the converter of a record needs from `unknown_fields.UnknownFields`."""
+
+    def note(self, node: Any, record: Any, plain: dict[str, Any]) -> None:
+        """Remember a record that was read from `plain`."""
+
+    def complete(self, node: Any, record: Any, plain: dict[str, Any], old: Any) -> None:
+        """Add unknown fields to the `plain` form of `record`, which replaces the map `old`."""
 
 
 class Loading:
@@ -36,7 +43,7 @@ class Loading:
         self, checks_limits: bool = False, is_input: bool = False, is_json: bool = False
     ) -> None:
         self.checks_limits, self.is_input, self.is_json = checks_limits, is_input, is_json
-        self.unknown: UnknownFields | None = None
+        self.unknown: FieldKeeper | None = None
         self.is_exact = True
 
 
@@ -59,7 +66,7 @@ class Dumping:
     """
 
     is_doubtful = is_argument = is_json = False
-    unknown: UnknownFields | None = None
+    unknown: FieldKeeper | None = None
 
 
 class Node:
