@@ -21,7 +21,7 @@ from raft.objects.durable.served import Served
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.store import FIELDS
 from raft.objects.durable.values import check
-from raft.objects.durable.values.json_forms import from_json, to_json
+from raft.objects.durable.values.json_forms import JsonInput, to_json
 from raft.objects.durable.values.nodes import Node
 from raft.objects.table import MISSING, SortedRows
 
@@ -155,16 +155,16 @@ class Data:
         return [lines, None, transfer.rows.count]
 
     def _stage(self, transfer: Transfer, lines: list[Any]) -> None:
-        field = transfer.field
+        field, reader = transfer.field, JsonInput()
         for number, text in lines:
             part = "key"
             try:
-                row = msgspec.json.decode(text)
-                key = field.checked_key(from_json(field.key_node, row["key"]))
+                row = reader.decode_json(text)
+                key = field.checked_key(reader.value(field.key_node, row["key"]))
                 if (first := transfer.lines.setdefault(key, number)) != number:
                     raise Misfit(f"line {first} has the same one", "keep one of the two")
                 part = "value"
-                content = check.encoded(field.node, from_json(field.node, row["value"]))
+                content = check.encoded(field.node, reader.value(field.node, row["value"]))
                 if len(content) + len(key) > LARGE_ROW_BYTES:
                     field.check_size(len(content) + len(key))
             except Misfit as error:
@@ -210,34 +210,37 @@ def _place(field: Field, key: str | None) -> bytes:
         raise CommandError("bad-command", f"{field.name} {remedy}")
     if key is None:
         return field.key
-    return _parsed(key, "the key", lambda it: field.checked_key(from_json(field.key_node, it)))
+    return _parsed(
+        key, "the key", lambda reader, it: field.checked_key(reader.value(field.key_node, it))
+    )
 
 
 def _prefix(field: Field, text: str) -> bytes:
-    def encoded(given: Any) -> bytes:
+    def encoded(reader: JsonInput, given: Any) -> bytes:
         if (parts := key_parts(field.key_node)) is None:
-            return keys.prefix_of(field.encode_key(from_json(field.key_node, given)))
+            return keys.prefix_of(field.encode_key(reader.value(field.key_node, given)))
         if len(given := given if type(given) is list else [given]) > len(parts):
             raise Misfit(f"a key has only {len(parts)} parts")
-        return keys.prefix_of(field.encode_key(tuple(map(from_json, parts, given))))
+        return keys.prefix_of(field.encode_key(tuple(map(reader.value, parts, given))))
 
     return _parsed(text, "the prefix", encoded)
 
 
 def _given(node: Node, text: str, place: str) -> Any:
-    return _parsed(text, place, lambda it: from_json(node, it))
+    return _parsed(text, place, lambda reader, it: reader.value(node, it))
 
 
-def _parsed(text: str, place: str, convert: Callable[[Any], T]) -> T:
+def _parsed(text: str, place: str, convert: Callable[[JsonInput, Any], T]) -> T:
     """Convert a word of a command line: as JSON if that fits, and otherwise as a string."""
+    reader = JsonInput()
     try:
-        return convert(msgspec.json.decode(text))
+        return convert(reader, reader.decode_json(text))
     except (Misfit, msgspec.DecodeError) as error:
         problem = error
     try:
         # A mistake in a list or an object must not be stored as a string.
         if not text.lstrip().startswith(("{", "[", '"')):
-            return convert(text)
+            return convert(reader, text)
     except Misfit as error:
         problem = problem if isinstance(problem, Misfit) else error
     reason = problem.at(place) if isinstance(problem, Misfit) else f"{place}: {problem}"

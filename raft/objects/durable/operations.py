@@ -176,14 +176,14 @@ class Operation:
 
     # What the HTTP server does.
 
-    def request_from_json(self, given: Any) -> list[Any]:
-        """Return the request for arguments in decoded JSON; raise `BadCommand` for a bad one."""
-        found, name = {}, ""
+    def request_from_json(self, body: bytes) -> list[Any]:
+        """Return the request for arguments in JSON; raise `BadCommand` for a bad one."""
+        found, name, reader = {}, "", json_forms.JsonInput()
         try:
-            self._check_names(given)
+            self._check_names(given := reader.decode_json(body))
             for name, each in given.items():
                 node = self.arguments[name]
-                found[name] = _plain_argument(node, json_forms.from_json(node, each))
+                found[name] = _plain_argument(node, reader.value(node, each))
         except CommandError as error:
             raise BadCommand(error.detail) from None
         except Misfit as error:

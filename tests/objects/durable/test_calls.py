@@ -148,7 +148,7 @@ BODY = {
 
 def through_http(release, body):
     operation = release.machine.served.plan.operations["echo"]
-    result = release.write(operation.request_from_json(json.loads(json.dumps(body))))
+    result = release.write(operation.request_from_json(json.dumps(body).encode()))
     return msgspec.json.decode(operation.json_of_result(msgspec.msgpack.encode(result)))
 
 

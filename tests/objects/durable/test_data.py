@@ -8,6 +8,7 @@ import pytest
 from raft.cli import data as commands
 from raft.cli import main as cli
 from raft.cli.cluster_options import Cluster
+from raft.errors import CommandError
 from raft.objects import BlockingProxy
 from raft.objects.durable import data
 from tests.node.deployment import Deployment, roll_out
@@ -121,6 +122,22 @@ def test_a_mistake_is_named_and_changes_nothing(raft, words, said, logged_texts)
     assert said in raft(*words, code=1)
     assert raft("scan", "seats") == ""
     assert not any("raft data" in each for each in logged_texts)
+
+
+@pytest.mark.parametrize("number", ["12.50", "0.10000000000000000001", "1" * 30, "1E-400"])
+def test_a_json_number_keeps_every_digit_of_a_decimal(raft, cluster, tmp_path, number):
+    row = f'{{"name": "a", "price": {number}}}'
+    raft("set", "seats", "set", row)
+    (tmp_path / "given").write_text(f'{{"key": "imported", "value": {row}}}')
+    raft("import", "seats", "given")
+    book = cluster.code._raft_plan().operations["book"]
+    cluster.write(book.request_from_json(f'{{"seat": "http", "booking": {row}}}'.encode()))
+    assert raft("scan", "seats").count(f'"price": "{number}"') == 3
+
+
+def test_a_float_in_an_untyped_call_is_refused_for_a_decimal(cluster):
+    with pytest.raises(CommandError, match="give it as a string"):
+        cluster.write(["book", {"seat": "a", "booking": {"name": "a", "price": 12.5}}])
 
 
 def test_an_export_is_imported_again_and_a_scan_takes_a_prefix(raft, tmp_path):

@@ -8,7 +8,7 @@ import pytest
 from twisted.logger import capturedLogs
 
 from raft.errors import BadCommand, CommandError
-from raft.objects.durable.values.json_forms import from_json, to_json
+from raft.objects.durable.values.json_forms import JsonInput, to_json
 from tests.objects.durable.releases import Release, refusal
 
 CLASSES = """
@@ -166,7 +166,7 @@ def test_a_value_comes_back_the_same_as_argument_row_result_and_json(hint):
     for code in EXACT[hint]:
         value = release.value(code)
         as_json = json.loads(json.dumps(to_json(node, value), allow_nan=False))
-        found = [release.proxy.put(value), release.proxy.get(), from_json(node, as_json)]
+        found = [release.proxy.put(value), release.proxy.get(), JsonInput().value(node, as_json)]
         assert [repr(each) for each in found] == [repr(value)] * 3
         assert release.do("self.rows[1]").last_writes == []
 

@@ -215,7 +215,7 @@ class Dict(Node):
                 raise
             # The keys of a JSON object are strings, so any other key is given as its JSON text.
             with suppress(msgspec.DecodeError):
-                return self.items[0].load(msgspec.json.decode(plain), how)
+                return self.items[0].load(how.decode_json(plain), how)
             raise
 
 

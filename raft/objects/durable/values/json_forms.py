@@ -7,26 +7,51 @@ its own JSON text. Fields have their present names.
 from __future__ import annotations
 
 import math
-from typing import Any, Final
+from functools import partial
+from typing import Any
 
 import msgspec
 
 from raft.objects.durable.values.check import dumped, encoded
 from raft.objects.durable.values.nodes import Dumping, Loading, Node
 
-_INPUT: Final = Loading(checks_limits=True, is_input=True, is_json=True)
+
+class JsonInput(Loading):
+    """Reads the JSON of one request. It keeps the text of each number, which a Decimal needs."""
+
+    __slots__ = ("_decode", "_numbers")
+
+    def __init__(self) -> None:
+        super().__init__(checks_limits=True, is_input=True, is_json=True)
+        self._numbers: dict[int, tuple[float, str]] = {}
+        self._decode = msgspec.json.Decoder(float_hook=partial(_noted, self._numbers)).decode
+
+    def decode_json(self, text: str | bytes) -> Any:
+        """See `Loading`."""
+        return self._decode(text)
+
+    def text_of(self, number: float) -> str | None:
+        """See `Loading`."""
+        return self._numbers.get(id(number), (number, None))[1]
+
+    def value(self, node: Node, given: Any) -> Any:
+        """Return the validated value of JSON that this object has decoded, or raise `Misfit`."""
+        encoded(node, value := node.load(given, self))
+        return value
+
+
+def _noted(numbers: dict[int, tuple[float, str]], text: str) -> float:
+    if not math.isfinite(number := float(text)):
+        raise ValueError("a number is out of range; give it as a string")
+    # The entry keeps the float alive, so that no other one gets its id.
+    numbers[id(number)] = number, text
+    return number
 
 
 def to_json(node: Node, value: Any) -> Any:
     """Return a value as one that any JSON encoder accepts, or raise `Misfit`."""
     (how := Dumping()).is_json = True
     return _spelled_out(dumped(node, value, how))
-
-
-def from_json(node: Node, given: Any) -> Any:
-    """Return the validated value of decoded JSON, which can be stored; or raise `Misfit`."""
-    encoded(node, value := node.load(given, _INPUT))
-    return value
 
 
 def _spelled_out(plain: Any) -> Any:

@@ -46,6 +46,14 @@ class Loading:
         self.unknown: FieldKeeper | None = None
         self.is_exact = True
 
+    def decode_json(self, text: str | bytes) -> Any:
+        """Return the plain value of JSON, or raise `msgspec.DecodeError`."""
+        return msgspec.json.decode(text)
+
+    def text_of(self, number: float) -> str | None:
+        """Return a number as the caller has written it, if that is known."""
+        return None
+
 
 # All threads share these, so their `is_exact` has no meaning.
 READING: Final = Loading()

@@ -110,6 +110,9 @@ class Text(Node):
         """See `Node`."""
         if self.reserved and type(plain).__name__ in self.reserved:
             return self.load_other(plain, how)
+        is_float = type(plain) is float and self._class is Decimal and how.is_input
+        if is_float and (plain := how.text_of(plain)) is None:
+            raise Misfit("a float may have lost digits of this Decimal", "give it as a string")
         try:
             return _convert(plain, self._class)
         except msgspec.ValidationError:
