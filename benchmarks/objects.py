@@ -39,7 +39,7 @@ from raft.objects import DeferredProxy
 from raft.testing.processes import ProcessCluster
 
 HERE = Path(__file__).parent
-sys.path.insert(0, str(HERE.parent / "examples" / "booking"))
+sys.path.insert(0, str(HERE.parent / "tests" / "objects" / "frozen_examples"))
 
 from hall import Booking, Hall  # noqa: E402
 

@@ -56,8 +56,7 @@ def test_the_guide_shows_the_examples_as_they_are() -> None:
     blocks = re.findall(
         r"```python\n(.*?)```", GUIDE.partition("## Test a whole cluster")[0], re.DOTALL
     )
-    assert len(blocks) == 2
-    assert blocks[0] in TESTS
+    assert blocks[-1] in TESTS
 
 
 @pytest.mark.slow

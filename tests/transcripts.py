@@ -24,6 +24,7 @@ has to type:
 `twistd ... raft --config FILE &` starts a node that runs until the document ends, and `kill -9 %1`
 kills the first of these. `export NAME=VALUE` holds for all that follows. Documents use the ports of
 a plain `raft init`; the session's are others, mapped both ways.
+`raft dev` runs as in another terminal, until the document starts another node.
 What only looks (`raft status`, `raft kv get` ...) is repeated for a while until it prints what
 it should: an election takes its time.
 """
@@ -203,7 +204,10 @@ class Session:
             if isinstance(step, Directive):
                 await self.direct(step)
             elif NODE.match(step.text):
+                await self.stop_dev()
                 self.start_node(step.text)
+            elif step.text.startswith("raft dev "):
+                await self.start_dev(step)
             elif setting := SETTING.match(step.text):
                 self.variables[setting["name"]] = setting["value"]
             elif job := KILL.match(step.text):
@@ -359,6 +363,22 @@ class Session:
         command += shlex.split(found["options"])
         log_path = self.directory / f"{id}.log"
         self.nodes[id] = Running(command, log_path, start_process(command, log_path))
+
+    async def start_dev(self, typed: Command) -> None:
+        """Start `raft dev`, wait until it serves, and compare what it has printed."""
+        command = [str(self.shims() / "raft"), *shlex.split(typed.text)[1:]]
+        command += ["--base-port", str(self.base_port)]
+        log_path = self.directory / "dev.log"
+        self.nodes["dev"] = Running(command, log_path, start_process(command, log_path))
+        await self.lead("node1")
+        printed = self.from_ports(log_path.read_text())
+        assert fits(typed.shown, printed), f"line {typed.line}: it printed:\n{printed}"
+
+    async def stop_dev(self) -> None:
+        """Stop `raft dev`, if it runs, to free its ports."""
+        if "dev" in self.nodes:
+            await self.signal("stop", "dev")
+            del self.nodes["dev"]
 
     async def signal(self, verb: str, id: str) -> None:
         """Kill, stop or start a node, whoever started it first."""

@@ -1,4 +1,4 @@
-"""Book a seat: `python book.py A1`, while the nodes of `raft init --machine hall:Hall` run."""
+"""Book a seat: `python book.py A1`, while `raft dev hall:Hall` runs."""
 
 import sys
 from datetime import UTC, datetime

@@ -1,34 +1,32 @@
+from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
-from uuid import UUID
+from uuid import UUID, uuid4
 
-from attrs import Factory, define, frozen
-
-from raft.objects import Refusal, Replicated, Table, command, query
+from raft.objects import Durable, Refusal, Table, command, query
 
 
-@frozen
+@dataclass
 class Booking:
     id: UUID
     price: Decimal
     at: datetime
 
 
-@define
+@dataclass
 class SeatTaken(Refusal):
     seat: str
 
 
-@define
-class Hall(Replicated):
-    seats: Table[str, Booking] = Factory(Table)
+class Hall(Durable):
+    seats: Table[str, Booking]
     takings: Decimal = Decimal(0)
 
     @command
     def book(self, seat: str, price: Decimal, at: datetime) -> Booking:
         if seat in self.seats:
             raise SeatTaken(seat)
-        booking = self.seats[seat] = Booking(self.context.uuid(), price, at)
+        booking = self.seats[seat] = Booking(uuid4(), price, at)
         self.takings += price
         return booking
 

@@ -1,6 +1,6 @@
 """Each comment is PySyncObj, and below it the same here: python from_pysyncobj.py ADDRESS...
 
-A class of your own with @replicated methods becomes a `Replicated`: see ../booking/hall.py.
+A class of your own with @replicated methods becomes a `Durable`: see ../booking/hall.py.
 """
 
 import sys

@@ -1,19 +1,23 @@
-from attrs import Factory, define, frozen
+"""The first release of a shop, whose prices are strings."""
 
-from raft.objects import Replicated, Table, command
+from dataclasses import dataclass
+
+from raft.objects import Durable, Table, command, query
 
 
-@frozen
+@dataclass
 class Order:
-    name: str
+    customer: str
     price: str
-    items: tuple[str, ...]
 
 
-@define
-class Shop(Replicated):
-    orders: Table[int, Order] = Factory(Table)
+class Shop(Durable):
+    orders: Table[int, Order]
 
     @command
     def place(self, number: int, order: Order) -> None:
         self.orders[number] = order
+
+    @query
+    def find(self, number: int) -> Order | None:
+        return self.orders.get(number)

@@ -27,12 +27,8 @@ EXCERPTS = {
     "scheduled-jobs": ("coordination/scheduled_jobs.py",),
     "watched-keys": ("coordination/watched_keys.py",),
     "asyncio": ("coordination/with_asyncio.py",),
-    "fixture": ("tickets/test_tickets.py", "test_a_reservation_expires_with_one_mail"),
-    "tickets": ("tickets/tickets.py",),
-    "mailer": ("tickets/mailer.py", "RemoteTickets", "mail_one"),
     "shop-before": ("migrations/shop_1.py", "Order", "Shop"),
-    "shop-after": ("migrations/shop_2.py", "Purchase", "Shop"),
-    "hall": ("booking/hall.py",),
+    "shop-after": ("migrations/shop_2.py", "Order", "Shop"),
     "lockers-test": ("test_lockers.py", "LockersTest"),
     "upgrade": ("upgraded_counter.py", "UpgradedCounter"),
 }

@@ -26,6 +26,10 @@ from tests.ops.json_api import ask
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 BOOKING = Path(__file__).parents[2] / "examples" / "booking"
+HALLS = {
+    "Durable": BOOKING / "hall.py",
+    "Replicated": Path(__file__).with_name("frozen_examples") / "hall.py",
+}
 SETTINGS = {"http_api": True, "election_timeout": 1.0}
 UPGRADE = """
     @command
@@ -55,18 +59,20 @@ def start(node):
     assert until(lambda: answer_of(web_port(node), "/", method="GET")[0], 60), node.log
 
 
-@pytest.fixture(params=["klein", "fastapi"])
+@pytest.fixture(params=[("klein", "Replicated"), ("fastapi", "Durable")], ids="-".join)
 def applications(request, tmp_path):
-    pytest.importorskip(request.param)
+    framework, base = request.param
+    pytest.importorskip(framework)
     base_port = free_base_port(3, (*PORTS_ABOVE, 3000))
     cluster = ProcessCluster(tmp_path, settings=SETTINGS, base_port=base_port)
     for node in cluster.nodes.values():
         code = shutil.copytree(BOOKING, tmp_path / node.id, ignore=lambda *_: ["__pycache__"])
+        shutil.copy(HALLS[base], code)
         config, port = node.config_path, web_port(node)
         line = {
             "klein": f'"{code}/with_klein.py" "{config}" {port}',
             "fastapi": f'-m uvicorn --app-dir "{code}" --port {port} with_fastapi:app',
-        }[request.param]
+        }[framework]
         node.program = ["sh", "-c", f'RAFT_CONFIG="{config}" exec "{sys.executable}" {line}']
     try:
         cluster.start_processes()
@@ -113,7 +119,9 @@ def test_bookings_survive_a_killed_leader_and_a_rolling_upgrade(applications, tm
             go_on()
             start(killed)
             for node in nodes:
-                assert until(lambda: annotate()[0] == 409, 30)
+                # A Durable class has the new command as soon as its leader has.
+                if node is nodes[0] or "Replicated" in (tmp_path / node.id / "hall.py").read_text():
+                    assert until(lambda: annotate()[0] == 409, 30)
                 node.signal(signal.SIGTERM)
                 node.process.wait(30)
                 path = tmp_path / node.id / "hall.py"
@@ -137,11 +145,11 @@ def test_bookings_survive_a_killed_leader_and_a_rolling_upgrade(applications, tm
     assert not [node.log for node in nodes if "Traceback" in node.log]
 
 
-@pytest.fixture(scope="module")
-def url(tmp_path_factory):
+@pytest.fixture(scope="module", params=HALLS)
+def url(request, tmp_path_factory):
     """Give a node under twistd, which finds the class beside its file."""
     directory = tmp_path_factory.mktemp("api")
-    shutil.copy(BOOKING / "hall.py", directory)
+    shutil.copy(HALLS[request.param], directory)
     cluster = ProcessCluster(directory, 1, machine="hall:Hall", settings=SETTINGS)
     (node,) = cluster.nodes.values()
     try:

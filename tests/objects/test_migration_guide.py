@@ -1,4 +1,4 @@
-"""The guide to migrations: its tables of types, and its example through three releases."""
+"""The page about `Replicated`: its tables of types, and its example through three releases."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from raft.objects import Replicated, Table, command, migration
 from tests.node.deployment import Deployment, roll_out
 
 ROOT = Path(__file__).parents[2]
-EXAMPLES = ROOT / "examples" / "migrations"
-_, WIDER, OTHER = (ROOT / "docs/howto/migrations.md").read_text().split("| From | To |")
+EXAMPLES = Path(__file__).with_name("frozen_examples")
+_, WIDER, OTHER = (ROOT / "docs/reference/replicated.md").read_text().split("| From | To |")
 NAMES = {"Annotated": Annotated, "Decimal": Decimal, "Literal": Literal, "Meta": Meta}
 
 

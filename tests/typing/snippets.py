@@ -14,19 +14,23 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 BLOCK = re.compile(r"^```python\n(.*?)^```", re.M | re.S)
+SAVED = re.compile(r"<!-- transcript: file (\w+\.py) -->\s+```python\n(.*?)^```", re.M | re.S)
 GENERATED = re.compile(r"<!-- generated:.*?<!-- end -->", re.S)
 
 CONTEXT = """
+import logging
 import random
 from collections.abc import Iterable
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
 from typing import IO, Any
 
 import msgspec
-from attrs import define
+from attrs import Factory, define
+from club import Club, Invoice
 from hall import Booking, Hall
-from mailer import RemoteTickets
+from library import Library
 from twisted.application.service import IService
 from twisted.internet.defer import gatherResults
 from twisted.protocols import amp
@@ -36,9 +40,12 @@ from raft import Member, RaftClient, RaftService, Value
 from raft.blocking import BlockingClient, BlockingCoordination
 from raft.codec import Codec
 from raft.errors import BulkWriteStopped, NotApplied, RaftError
-from raft.objects import AsyncProxy, BlockingProxy, Refusal, Replicated, command
+from raft.objects import AsyncProxy, BlockingProxy, Durable, Refusal, Replicated, Table
+from raft.objects import command, migration
 
 class RemoteHall(AsyncProxy, Hall): ...
+class RemoteLibrary(AsyncProxy, Library): ...
+class RemoteClub(BlockingProxy, Club): ...
 class BadPrice(Refusal): ...
 class Journal:
     pending: bool
@@ -48,16 +55,18 @@ class Journal:
     def clear(self) -> None: ...
 
 client: RaftClient
+club: RemoteClub
 coordination: BlockingCoordination
 file: IO[str]
 follower: RaftService
 hall: RemoteHall
 jobs: IService
 leader: RaftService
+library: RemoteLibrary
 many: list[tuple[str, list[str]]]
 node: RaftService
-tickets: RemoteTickets
 
+def send(invoice: Invoice) -> None: ...
 def alert(text: str) -> None: ...
 async def load_everything() -> None: ...
 async def reload(keys: tuple[tuple[str, Any], ...]) -> None: ...
@@ -95,6 +104,10 @@ def write_blocks(page: Path, directory: Path) -> None:
         line, free = text.count("\n", 0, found.start(1)), free_names(found[1])
         head = f"from context import {', '.join(free)}" if free else ""
         (directory / f"{name}_{line}.py").write_text(head + "\n" * line + found[1])
+    # Other blocks import what the reader has saved.
+    for file, code in SAVED.findall(text):
+        if not (directory / file).exists():
+            (directory / file).write_text(code)
 
 
 def main() -> int:
