@@ -13,6 +13,7 @@ from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
 from raft.errors import BadBackup
+from raft.release import VERSION
 from raft.testing.processes import twistd
 from tests.integration.load import pause
 from tests.integration.releases import FORMER_COMMIT, MACHINES, restarted, unpacked
@@ -85,7 +86,7 @@ async def test_all_nodes_are_upgraded_restarted_and_taken_back(
         await deferLater(cluster._reactor, 1.5)
         statuses = await cluster.statuses()
         assert {(each["version"], *each["diverged"]) for each in statuses.values()} == {
-            ("0.2.0" if is_new else "0.1.0",)
+            (VERSION if is_new else "0.1.0",)
         }
 
     async def load():
