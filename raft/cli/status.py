@@ -273,7 +273,7 @@ def _switch_text(status: dict[str, Any]) -> str:
         if status.get("migration_error"):
             return (
                 "An upgrade is waiting: `raft upgrade finalize` tries the switch again. Before you "
-                "go back instead, read the limits in docs/howto/migrations.md."
+                "go back instead, read docs/howto/migrations.md."
             )
         return (
             "An upgrade is waiting: all members run the new code, but still behave as the "

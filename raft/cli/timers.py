@@ -22,7 +22,7 @@ HEADS: Final = ("name", "seconds", "command", "failures", "error")
 
 @click.group()
 def timers() -> None:
-    """List, cancel and resume the timers of a Coordinated class.
+    """List, cancel and resume the timers of a Durable or Coordinated class.
 
     For cron timers and others created with `schedule`, see `raft coordination timers`.
     """

@@ -2,9 +2,8 @@
 
 For example::
 
-    @define
-    class Hall(Replicated):
-        seats: Table[str, str] = Factory(Table)
+    class Hall(Durable):
+        seats: Table[str, str]
 
         @command
         def book(self, seat: str, name: str) -> bool:
@@ -14,8 +13,12 @@ For example::
 
     RemoteHall(BlockingClient(addresses)).book("A1", "Ada")
 
-A node runs it with `machine = "hall:Hall"`. Commands are atomic and applied exactly once, snapshots
-follow from the fields, and the stored data refuses code that could not replay it.
+Run it with ``raft dev hall:Hall``, or with ``machine = "hall:Hall"`` in a node's file. The leader
+runs each command of a `Durable` class atomically, and the log holds the rows that it has changed.
+
+`Replicated` and `Coordinated` are the earlier base classes, whose commands run on every node. Their
+engine is in the subpackage ``frozen``, and that of `Durable` in ``durable``. The other modules are
+shared by both.
 """
 
 from raft.objects.changes import Change

@@ -330,7 +330,7 @@ def test_a_cluster_is_upgraded_taken_back_and_upgraded_for_good(
     present.mkdir()
     as_former = shlex.join(unpacked(FORMER_COMMIT, releases))
 
-    going_back = "upgrade/remove-key", "upgrade/install"
+    going_back = "earlier-releases/remove-key", "upgrade/install"
 
     def install(checkout: Path, blocks: tuple[str, ...], release: str) -> None:
         operator.follow_on_each(*blocks, before=f"cd {shlex.quote(str(checkout))}\n")
@@ -344,12 +344,14 @@ def test_a_cluster_is_upgraded_taken_back_and_upgraded_for_good(
         host.run(f"/opt/raft/bin/pip install {shlex.quote(str(former))}")
     deploy(operator)
     operator.follow("upgrade/back-up")
-    install(present, ("upgrade/record", "upgrade/compare"), VERSION)
+    install(present, ("earlier-releases/record", "earlier-releases/compare"), VERSION)
     operator.follow("upgrade/watch")
     operator.desk.run("raft snapshot")
     install(former, going_back, "0.1.0")
     # A built-in state machine needs no replays, and one member's key is enough.
-    operator.follow_on(1, "upgrade/record", "upgrade/compare", before=f"cd {present}\n")
+    operator.follow_on(
+        1, "earlier-releases/record", "earlier-releases/compare", before=f"cd {present}\n"
+    )
     for number in (2, 3):
         operator.follow_on(number, "upgrade/install", before=f"cd {present}\n")
     operator.follow("upgrade/watch")

@@ -90,8 +90,8 @@ def replay_to_checkpoint(
         return first, last
     raise BadConfiguration(
         f"{cause}. The data is unchanged, so the node can still be started with the former code. "
-        f"`raft replay` finds the first command that differs; {_GUIDE} says how, and how to "
-        "accept the new state"
+        "To find the first command that differs, run `raft replay` with --record on the former "
+        f"code and with --compare on this one; {_GUIDE} also says how to accept the new state"
     )
 
 
