@@ -1,43 +1,52 @@
-from attrs import Factory, define
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from uuid import uuid4
 
-from raft.objects import Coordinated, Refusal, Table, command, query
+from raft.objects import Durable, Refusal, Table, command, query
 
 
 class Unavailable(Refusal): ...
 
 
-@define
-class Tickets(Coordinated):
-    seats: Table[str, str] = Factory(Table)  # the order that has the seat
-    emails: Table[str, str] = Factory(Table)  # by order
-    events: Table[str, tuple[str, ...]] = Factory(Table)  # by order
+@dataclass
+class Order:
+    seat: str
+    email: str
+    expires: datetime
+    events: list[str]
+
+
+class Tickets(Durable):
+    seats: Table[str, str]  # the order that has the seat
+    orders: Table[str, Order]
 
     @command
     def reserve(self, seat: str, email: str, seconds: float = 600) -> str:
         if seat in self.seats:
             raise Unavailable(f"seat {seat} is taken")
-        order = self.seats[seat] = str(self.context.uuid())
-        self.emails[order], self.events[order] = email, ("reserved",)
-        self.start_timer(order, seconds, self.expire, order, seat)
+        order = self.seats[seat] = str(uuid4())
+        expires = datetime.now(UTC) + timedelta(seconds=seconds)
+        self.orders[order] = Order(seat, email, expires, ["reserved"])
+        self.start_timer(order, expires, self.expire, order)
         return order
 
     @command
     def pay(self, order: str) -> None:
         if not self.cancel_timer(order):
             raise Unavailable(f"order {order} is not open")
-        self.events[order] += ("paid",)
-        self.enqueue("mail", [order, self.emails[order], "Your order is paid."])
+        self.orders[order].events.append("paid")
+        self.enqueue("mail", [order, self.orders[order].email, "Your order is paid."])
 
     @command
-    def expire(self, order: str, seat: str) -> None:
-        del self.seats[seat]
-        self.events[order] += ("expired",)
-        self.enqueue("mail", [order, self.emails[order], "Your reservation has expired."])
+    def expire(self, order: str) -> None:
+        del self.seats[self.orders[order].seat]
+        self.orders[order].events.append("expired")
+        self.enqueue("mail", [order, self.orders[order].email, "Your reservation has expired."])
 
     @command
     def mailed(self, order: str) -> None:
-        self.events[order] += ("mailed",)
+        self.orders[order].events.append("mailed")
 
     @query
     def history(self, order: str) -> tuple[str, ...]:
-        return self.events.get(order, ())
+        return tuple(self.orders[order].events) if order in self.orders else ()

@@ -7,6 +7,7 @@ import json
 import subprocess
 import sys
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 from attrs import define
@@ -21,7 +22,7 @@ from raft.objects import BlockingProxy, Coordinated, command
 from raft.testing.processes import ProcessCluster
 from tests.contract.callers import until
 from tests.integration.load import newcomer
-from tests.objects.ticket_service import TICKETS, AsyncTickets, RemoteTickets, Unavailable
+from tests.objects.coordinated_tickets import AsyncTickets, RemoteTickets, Unavailable
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
@@ -30,8 +31,10 @@ EMAIL = "ada@example.com"
 
 @contextmanager
 def running(directory, tls=False, **settings):
-    settings = {"machine_path": str(TICKETS), **settings}
-    cluster = ProcessCluster(directory, 1, machine="tickets:Tickets", settings=settings, tls=tls)
+    settings = {"machine_path": str(Path(__file__).parent), **settings}
+    cluster = ProcessCluster(
+        directory, 1, machine="coordinated_tickets:Tickets", settings=settings, tls=tls
+    )
     try:
         cluster.start_processes()
         yield cluster

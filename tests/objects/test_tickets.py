@@ -16,14 +16,14 @@ import pytest
 
 from raft.testing.processes import ProcessCluster
 from tests.contract.callers import until
-from tests.objects.ticket_drill import Drill
+from tests.objects.ticket_drill import CoordinatedDrill, DurableDrill
 from tests.objects.ticket_service import TICKETS
 
 
-def test_the_service_has_at_most_45_lines():
+def test_the_service_has_at_most_55_lines():
     service, worker = ((TICKETS / name).read_text() for name in ("tickets.py", "mailer.py"))
-    assert len(service.splitlines()) <= 45
-    assert len([line for line in (service + worker).splitlines() if line]) <= 45
+    assert len(service.splitlines()) <= 55
+    assert len([line for line in (service + worker).splitlines() if line]) <= 55
 
 
 @pytest.mark.slow
@@ -38,8 +38,9 @@ def test_the_tests_of_an_example_pass(name):
 
 @pytest.mark.integration
 @pytest.mark.slow
-def test_each_order_is_paid_or_expires_while_leaders_and_workers_are_killed(tmp_path):
-    counts = Drill(tmp_path, seed=1).run(seconds=0)
+@pytest.mark.parametrize("drill", [DurableDrill, CoordinatedDrill])
+def test_each_order_is_paid_or_expires_while_leaders_and_workers_are_killed(tmp_path, drill):
+    counts = drill(tmp_path, seed=1).run(seconds=0)
     assert min(counts["paid"], counts["expired"]) > 10, counts
 
 

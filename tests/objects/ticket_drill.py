@@ -5,6 +5,9 @@
 Customers pay at about the moment at which their reservations expire. In the end each order must be
 paid or expired, as its customer saw, and its job must have been finished exactly once. The
 seed decides the faults and the customers' choices, but not how the processes interleave.
+
+The nodes run two releases of the `Durable` class side by side, and a killed node may come back with
+the other one. `--base Coordinated` runs the service with that base class instead.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ import argparse
 import math
 import os
 import random
+import re
 import signal
 import subprocess
 import sys
@@ -29,7 +33,8 @@ from raft.blocking import BlockingClient, BlockingCoordination
 from raft.errors import RaftError
 from raft.testing.processes import ProcessCluster, start_process
 from tests.contract.callers import until
-from tests.objects.ticket_service import TICKETS, RemoteTickets, Unavailable, mail_one
+from tests.objects import coordinated_tickets, ticket_service
+from tests.objects.ticket_service import TICKETS
 
 CUSTOMERS, WORKERS = 24, 3
 LEASE_SECONDS, TIMEOUT_SECONDS = 2, 90
@@ -37,26 +42,29 @@ FAULTS = ["leader", "leader", "worker", "worker", "leader and worker", "slow wor
 TEXTS = {"paid": "Your order is paid.", "expired": "Your reservation has expired."}
 
 
-def work(addresses):
+def work(service, addresses):
     """Print each mail. Most of a worker's time passes between a mail and the end of its job."""
 
     def send(_, text, idempotency_key):
         os.write(1, f"{idempotency_key} {text}\n".encode())
         time.sleep(0.05)
 
-    tickets = RemoteTickets(BlockingClient(addresses))
+    tickets = service.RemoteTickets(BlockingClient(addresses))
     coordination = BlockingCoordination(addresses, lease_seconds=LEASE_SECONDS)
     while True:
         with suppress(RaftError):
-            mail_one(tickets, coordination, send)
+            service.mail_one(tickets, coordination, send)
 
 
 class Drill:
-    def __init__(self, directory, seed):
-        settings = {"machine_path": str(TICKETS), "snapshot_entries": 500}
-        self.cluster = ProcessCluster(directory, machine="tickets:Tickets", settings=settings)
+    """A subclass names the `base` class, the `service` for its callers, and the nodes' module."""
+
+    def __init__(self, directory, seed, path, module):
+        settings = {"machine_path": str(path), "snapshot_entries": 500}
+        self.cluster = ProcessCluster(directory, machine=f"{module}:Tickets", settings=settings)
         self.client = BlockingClient(self.cluster.addresses, timeout_seconds=TIMEOUT_SECONDS)
-        self.tickets, self.mails = RemoteTickets(self.client), Path(directory, "mails")
+        self.tickets = self.service.RemoteTickets(self.client)
+        self.mails = Path(directory, "mails")
         self.seed, self.rng = seed, random.Random(seed)
         self.workers: list[subprocess.Popen[bytes]] = []
         self.expected_ends: dict[str, str] = {}
@@ -66,7 +74,7 @@ class Drill:
     def run(self, seconds):
         """Return what has happened how often; raise `AssertionError` for a broken promise."""
         try:
-            self.cluster.start_processes()
+            self.start_nodes()
             self.workers += [self.new_worker() for _ in range(WORKERS)]
             with self.client, ThreadPoolExecutor(CUSTOMERS) as pool:
                 customers = pool.map(self.buy, range(CUSTOMERS))
@@ -83,9 +91,13 @@ class Drill:
             self.cluster.destroy()
         return self.counts
 
+    def start_nodes(self):
+        self.cluster.start_processes()
+
     def new_worker(self):
         path = os.pathsep.join(map(os.path.abspath, [TICKETS.parents[1], *sys.path]))
-        module = ["-m", "tests.objects.ticket_drill", "--work", *self.cluster.addresses]
+        module = ["-m", "tests.objects.ticket_drill", "--base", self.base]
+        module += ["--work", *self.cluster.addresses]
         return start_process(["env", f"PYTHONPATH={path}", sys.executable, *module], self.mails)
 
     def buy(self, customer):
@@ -102,7 +114,7 @@ class Drill:
             try:
                 self.tickets.pay(order)
                 self.expected_ends[order] = "paid"
-            except Unavailable:
+            except self.service.Unavailable:
                 assert time.monotonic() - began >= seconds, f"{order} has expired early"
 
     def inject_faults(self, seconds):
@@ -122,7 +134,7 @@ class Drill:
                 self.workers[number].kill()
                 self.workers[number].wait()
                 self.workers[number] = self.new_worker()
-            self.cluster.start_processes()
+            self.start_nodes()
             self.client.read(["usage"])
             time.sleep(self.rng.uniform(0.2, 2))
 
@@ -173,17 +185,75 @@ class Drill:
         assert not [node.log for node in self.cluster.nodes.values() if "Traceback" in node.log]
 
 
+class CoordinatedDrill(Drill):
+    base, service = "Coordinated", coordinated_tickets
+
+    def __init__(self, directory, seed):
+        super().__init__(directory, seed, Path(__file__).parent, "coordinated_tickets")
+
+
+class DurableDrill(Drill):
+    base, service = "Durable", ticket_service
+
+    def __init__(self, directory, seed):
+        for number, source in enumerate(ticket_service.releases(), 1):
+            Path(directory, f"tickets_{number}.py").write_text(source)
+        super().__init__(directory, seed, directory, "tickets_1")
+        self.releases = dict(zip(self.cluster.nodes, (1, 2, 2), strict=True))
+
+    def start_nodes(self):
+        for id, node in self.cluster.nodes.items():
+            if node.running:
+                continue
+            # It changes its release, unless it is the only node that has this one.
+            if [*self.releases.values()].count(self.releases[id]) > 1:
+                self.releases[id] = 3 - self.releases[id]
+                self.counts["changes of release"] += 1
+            text, machine = node.config_path.read_text(), f"tickets_{self.releases[id]}:"
+            node.config_path.write_text(re.sub(r"tickets_\d:", machine, text))
+            node.start()
+
+    def inject_faults(self, seconds):
+        super().inject_faults(seconds)
+        # Whoever has won the elections, the first release ends some orders of the second.
+        for release in (2, 1):
+            self.lead_with(release)
+            wanted = len(self.expected_ends) + 2 * CUSTOMERS
+            assert until(lambda n=wanted: len(self.expected_ends) >= n, TIMEOUT_SECONDS)
+
+    def lead_with(self, release):
+        def leads():
+            with suppress(RaftError):
+                if self.releases[self.client.leader()[0]] == release:
+                    return True
+                by_release = {number: id for id, number in self.releases.items()}
+                self.client.transfer_leadership(by_release[release])
+            return False
+
+        assert until(leads, TIMEOUT_SECONDS)
+
+    def check(self):
+        super().check()
+        self.lead_with(2)
+        audit = self.client.read(["audit", {}])
+        assert (audit["orders"], audit["lost"]) == (len(self.expected_ends), 0), audit
+        assert 0 < audit["receipts"] < audit["orders"], audit
+        self.counts["orders of the second release"] = audit["receipts"]
+
+
 def main():
+    drills = {each.base: each for each in (DurableDrill, CoordinatedDrill)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--minutes", type=float, default=10)
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
+    parser.add_argument("--base", choices=drills, default="Durable")
     parser.add_argument("--work", nargs="+", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.work:
-        work(options.work)
+        work(drills[options.base].service, options.work)
     print("seed", options.seed, flush=True)
     with tempfile.TemporaryDirectory() as directory:
-        print(dict(Drill(directory, options.seed).run(60 * options.minutes)))
+        print(dict(drills[options.base](directory, options.seed).run(60 * options.minutes)))
 
 
 if __name__ == "__main__":
