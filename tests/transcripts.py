@@ -63,6 +63,7 @@ WRITE_SECONDS = 20
 LOOKS = (
     *("raft status", "raft member list", "raft read"),
     *("raft kv get", "raft kv scan", "raft kv count"),
+    *("raft data get", "raft timers list", "curl -s 127.0.0.1"),
 )
 WRITES = ("raft write", "raft kv set", "raft sql")
 SETTING = re.compile(r"export (?P<name>\w+)=(?P<value>\S*)$")
@@ -212,6 +213,8 @@ class Session:
                 self.variables[setting["name"]] = setting["value"]
             elif job := KILL.match(step.text):
                 await self.signal("kill", list(self.nodes)[int(job["job"]) - 1])
+            elif step.text.endswith(" &"):
+                self.start_program(step.text)
             else:
                 tells_code = isinstance(following, Command) and following.text == "echo $?"
                 await self.type(step, may_fail=tells_code)
@@ -254,6 +257,14 @@ class Session:
             "/bin/sh", ["-c", script], env=environment, path=str(self.directory)
         )
         return self.from_ports(out.decode()), code
+
+    def start_program(self, text: str) -> None:
+        """Start a `python ... &` that calls the first node, and runs until the document ends."""
+        name, *words = shlex.split(self.to_ports(text.removesuffix("&")))
+        setting = self.to_ports("RAFT_ENDPOINTS=127.0.0.1:8001")
+        command = ["/usr/bin/env", setting, str(self.shims() / name), *words]
+        log_path = self.directory / "programs.log"
+        self.nodes[text] = Running(command, log_path, start_process(command, log_path))
 
     def exported(self) -> dict[str, str]:
         """Return the document's variables; its PYTHONPATH stands before that of the tests."""

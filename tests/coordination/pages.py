@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import difflib
 import inspect
 from collections.abc import Callable
 from functools import partial
@@ -45,6 +46,14 @@ def excerpt(path: str, *names: str) -> str:
     return f"```python\n{code or text.rstrip()}\n```"
 
 
+def changes(*paths: str) -> str:
+    """Return the difference between two examples as a block of code."""
+    old, new = ((EXAMPLES / each).read_text("utf-8").splitlines() for each in paths)
+    lines = [*difflib.unified_diff(old, new, n=2)][3:]
+    shown = (" ..." if each.startswith("@@") else each.rstrip() for each in lines)
+    return "\n".join(["```diff", *shown, "```"])
+
+
 def calls() -> list[tuple[str, str]]:
     """Return each class with its methods and properties. The site's API pages explain them."""
     rows = []
@@ -73,6 +82,13 @@ def parts(table: Callable[..., str]) -> dict[str, Callable[[], str]]:
     limits = [(f"`{name}`", f"{most:,}", text) for name, (most, text) in LIMITS.items()]
     return {
         **{f"recipe-{name}": partial(excerpt, *where) for name, where in EXCERPTS.items()},
+        **{
+            f"service-{name.replace('_', '-')}": partial(excerpt, f"subscriptions/{name}.py")
+            for name in ("billing", "web", "charger", "test_billing")
+        },
+        "service-changes": lambda: changes(
+            "subscriptions/billing.py", "subscriptions/billing_2.py"
+        ),
         "coordination-calls": lambda: table(("class", "calls"), calls()),
         "coordination-commands": partial(verbs, "command", COMMANDS),
         "coordination-conditions": partial(verbs, "condition", CONDITIONS),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -32,6 +33,8 @@ def session(tmp_path: Path) -> Iterator[Session]:
 @pytest.mark.parametrize("path", DOCUMENTS, ids=lambda path: path.relative_to(ROOT).as_posix())
 @pytest_twisted.ensureDeferred
 async def test_the_document_is_what_happens(path: Path, session: Session) -> None:
+    if path.name == "tutorial-service.md" and not find_spec("fastapi"):
+        pytest.skip("needs the dependency group `servers`")
     await session.perform(steps(path.read_text("utf-8")))
 
 

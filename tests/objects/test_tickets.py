@@ -27,7 +27,7 @@ def test_the_service_has_at_most_55_lines():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["booking", "tickets"])
+@pytest.mark.parametrize("name", ["booking", "tickets", "subscriptions"])
 def test_the_tests_of_an_example_pass(name):
     directory = TICKETS.with_name(name)
     words = ["-c", os.devnull, "--rootdir", directory, "-p", "no:cacheprovider", "-W", "error"]
@@ -88,6 +88,8 @@ def test_django_sells_each_seat_once_and_its_worker_sends_the_mails(shop):
 
     assert until(lambda: ask("GET", "/orders/none")[0] == 200, 60), log.read_text()
     with ThreadPoolExecutor(4) as pool:
+        # A process's first request is slow, and a reservation could expire meanwhile.
+        list(pool.map(ask, ["GET"] * 12, ["/orders/none"] * 12))
         (status, paid), *others = sorted(pool.map(ask, ["POST"] * 4, ["/seats/A1"] * 4))
     assert ask("POST", f"/orders/{paid}/payment")[0] == status == 200
     assert (others, ask("POST", "/seats/A2", "")[0]) == ([(409, None)] * 3, 400)
