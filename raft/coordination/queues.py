@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, MutableMapping
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Generic, Self
 
@@ -218,9 +219,16 @@ class WorkQueue(Generic[V]):
     def failed(self, limit: int = 1000, after: int = 0) -> Deferred[list[list[Any]]]:
         """Fire with `[id, value]` for the items with no attempts left and an id above `after`.
 
-        The list has at most `limit` such pairs, in ascending order of id. The values are plain.
+        The list has at most `limit` such pairs, in ascending order of id. A value that does not
+        have the queue's `item_type` is given in its plain form.
         """
-        return self._access.read("failed", self.name, limit, after)
+        return self._access.read("failed", self.name, limit, after).addCallback(self._with_types)
+
+    def _with_types(self, pairs: list[list[Any]]) -> list[list[Any]]:
+        for pair in pairs:
+            with suppress(ValueError):
+                pair[1] = pair[1] if self._type is None else self._type.typed(pair[1])
+        return pairs
 
     def retry(self, id: int) -> Deferred[bool]:
         """Offer a failed item again with all its attempts; fire with False if there is none."""

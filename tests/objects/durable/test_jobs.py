@@ -76,9 +76,11 @@ def test_the_worker_s_class_may_have_another_name_and_other_fields(raft_cluster)
 def test_a_job_of_another_type_is_put_back_and_ends_as_failed(raft_cluster, logged_texts):
     queue = raft_cluster.blocking_coordination().queue("money", Charge)
     raft_cluster.blocking_coordination().queue("money").put("text", attempts=1)
-    queue.put(CHARGE)
-    assert queue.get().value == CHARGE
-    assert [value for _, value in queue.failed()] == ["text"]
+    queue.put(CHARGE, attempts=1)
+    job = queue.get()
+    assert job.value == CHARGE
+    job.back()
+    assert [value for _, value in queue.failed()] == ["text", CHARGE]
     assert any("has another type" in each for each in logged_texts)
 
 
