@@ -104,8 +104,13 @@ class ITimerMachine(IClassMachine):
         "something other than a `CommandError`, and that exception."
     )
 
-    def use_clock(clock: Callable[[], float], date: Callable[[], float]) -> None:
-        """Take the node's monotonic clock, which sizes batches of timers, and its wall clock."""
+    def use_clock(
+        clock: Callable[[], float], date: Callable[[], float], applied: Callable[[], float]
+    ) -> None:
+        """Take the node's monotonic clock, which sizes batches of timers, and its wall clock.
+
+        `applied` returns the cluster's time at the last applied entry of any kind.
+        """
 
     def timer_commands(time: float, most: int) -> tuple[list[Value], float | None]:
         """Return the commands for the leader to append, and when the earliest timer is due.

@@ -42,7 +42,8 @@ class DueTimers:
 
     def __attrs_post_init__(self) -> None:
         """Let the state machine measure its timers, also while this node is a follower."""
-        self.machine.use_clock(self.turn.context.clock, self.turn.log.encoding.date)
+        context, date = self.turn.context, self.turn.log.encoding.date
+        self.machine.use_clock(context.clock, date, lambda: context.replica.last_time_us / 1e6)
 
     def append_due(self) -> None:
         """Append a batch of due timers. Call it only on a leader that has applied its own term.

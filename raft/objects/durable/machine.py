@@ -82,6 +82,7 @@ class DurableMachine:
         self.timers, self.changes = self.commands.timers, _Changes(served.fields)
         self._role_of_call = role_hook(instance) or (lambda _: "writer")
         self._last_time = 0.0
+        self._applied_time: Callable[[], float] = float
         served.serve(self.commands)
 
     @property
@@ -152,9 +153,12 @@ class DurableMachine:
         """See `ITimedStateMachine`."""
         return self.coordination.tick(date)
 
-    def use_clock(self, clock: Callable[[], float], date: Callable[[], float]) -> None:
+    def use_clock(
+        self, clock: Callable[[], float], date: Callable[[], float], applied: Callable[[], float]
+    ) -> None:
         """See `ITimerMachine`."""
         self.commands.clock, self.commands.outside.wall_clock = clock, date
+        self._applied_time = applied
 
     def timer_commands(self, time: float, most: int) -> tuple[list[Value], float | None]:
         """See `ITimerMachine`."""
@@ -221,7 +225,7 @@ class DurableMachine:
                 return [self.changes.revision, self.changes.history, listed]
             case [verb, bool(only_failing), limit, *after] if verb == LIST and len(after) < 2:
                 last = checks.name(after[0]) if after else None
-                ahead = self.commands.outside.wall_clock() - self._last_time
+                ahead = self.commands.outside.wall_clock() - self._applied_time()
                 return checks.page(limit, self.timers.listed_at(last, only_failing, ahead))
         raise CommandError("bad-command", NO_CALL)
 

@@ -82,10 +82,12 @@ class Takeover:
         """See `IClassMachine`."""
         return FORMAT if self.old is None else int(self.old.active_format)
 
-    def use_clock(self, clock: Callable[[], float], date: Callable[[], float]) -> None:
+    def use_clock(
+        self, clock: Callable[[], float], date: Callable[[], float], applied: Callable[[], float]
+    ) -> None:
         """See `ITimerMachine`."""
-        self.new.use_clock(clock, date)
-        self.engine.use_clock(clock, date)
+        self.new.use_clock(clock, date, applied)
+        self.engine.use_clock(clock, date, applied)
 
     # Changing the engine.
 

@@ -324,7 +324,9 @@ class CoordinatedMachine(ObjectMachine):
         """See `ITimedStateMachine`."""
         return self.coordination.tick(date)
 
-    def use_clock(self, clock: Callable[[], float], date: object = None) -> None:
+    def use_clock(
+        self, clock: Callable[[], float], date: object = None, applied: object = None
+    ) -> None:
         """See `ITimerMachine`."""
         # The timers that a start has replayed until now seemed to take no time.
         self._clock, self._batches = clock, TimerBatches(self.timers)

@@ -108,6 +108,18 @@ def test_a_date_follows_the_calendar_through_an_outage_and_a_delay_does_not(raft
     assert shop.names() == ["date"]
 
 
+def test_a_date_is_listed_with_its_remaining_time_after_a_restart(raft_cluster, shop):
+    raft_cluster.advance(2 * DAY)
+    shop.at("date", raft_cluster.date + timedelta(days=1))
+    raft_cluster.advance(1)
+    for node in raft_cluster.nodes.values():
+        raft_cluster.run(node.take_snapshot())
+    raft_cluster.deploy(Shop)
+    ((_, due, *_),) = raft_cluster.run(raft_cluster.client().read(["$timers", False, 9]))
+    now = raft_cluster.nodes[raft_cluster.leader].status()["cluster_time"]
+    assert due - now == pytest.approx(DAY, abs=60)
+
+
 def test_mistakes_with_time_name_their_remedy(shop, logged_texts):
     with pytest.raises(CommandFailed):
         shop.at("naive", datetime(2030, 1, 1))  # noqa: DTZ001
