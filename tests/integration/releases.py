@@ -47,11 +47,12 @@ def _unpack(commit: str, target: Path) -> None:
 
 
 @pytest.fixture
-def release(releases: Path) -> list[str]:
-    """Return the command that runs `twistd` with the first release."""
-    if not hasattr(WrappingFactory, "__class_getitem__"):
+def release(request: pytest.FixtureRequest, releases: Path) -> list[str]:
+    """Return the command that runs `twistd` with a release, by default the first."""
+    commit = getattr(request, "param", COMMIT)
+    if commit == COMMIT and not hasattr(WrappingFactory, "__class_getitem__"):
         pytest.skip("the first release does not run with this old Twisted")
-    return [*unpacked(COMMIT, releases), *twistd()]
+    return [*unpacked(commit, releases), *twistd()]
 
 
 async def restarted(cluster: ProcessCluster, node: NodeProcess, program: list[str]) -> None:
@@ -86,3 +87,5 @@ MACHINES: dict[str, tuple[list[Any], Callable[[int], Any], Any, Callable[[Any], 
 
 
 FORMER_COMMIT = "3c1410d"
+LAST_COMMIT = "928899e"
+"""txraft 0.2."""

@@ -20,7 +20,7 @@ from raft.coordination import Coordination
 from raft.errors import BadConfiguration
 from raft.testing.processes import ProcessCluster, twistd
 from tests.integration.load import pause
-from tests.integration.releases import MACHINES, restarted, unpacked
+from tests.integration.releases import COMMIT, LAST_COMMIT, MACHINES, restarted, unpacked
 from tests.integration.releases import release as release
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(120)]
@@ -32,8 +32,9 @@ COMPARED_SECONDS = 2.5
 
 
 @pytest.mark.parametrize("machine", MACHINES)
+@pytest.mark.parametrize("release", [COMMIT, LAST_COMMIT], indirect=True)
 @pytest_twisted.ensureDeferred
-async def test_a_cluster_of_the_first_release_is_upgraded_under_writes(
+async def test_a_released_cluster_is_upgraded_under_writes(
     release: list[str],
     make_cluster: Callable[..., ProcessCluster],
     connect: Callable[..., RaftClient],
