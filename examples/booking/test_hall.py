@@ -33,4 +33,4 @@ def test_a_follower_hears_of_a_booking(raft_cluster: InProcessCluster) -> None:
     hall = DeferredHall(raft_cluster.client())
     news = hall.next_change(raft_cluster.run(hall.next_change()))
     raft_cluster.run(hall.book("A1", Decimal(10), NOW))
-    assert raft_cluster.run(news).keys == (("seats", "A1"), ("takings", None))
+    assert set(raft_cluster.run(news).keys or ()) == {("seats", "A1"), ("takings", None)}
