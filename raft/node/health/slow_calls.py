@@ -22,8 +22,6 @@ _log = Logger()
 
 KEEPALIVES: Final = 10
 """The number of keepalives in an election timeout."""
-_ON_ANY_NODE: Final = ("apply", "evaluate")
-"""The calls that would be as slow on another leader."""
 RECENT_SECONDS: Final = 60.0
 """How long a node's reports mention a slow call after it has ended."""
 
@@ -137,7 +135,7 @@ class SlowCalls:
         if call.seconds <= SLOW * context.settings.options.election_timeout_seconds:
             return
         context.turns.post(Resumed(context.clock() - call.seconds, call.progress_seconds))
-        self.slowness.call_stalled(call.seconds, is_replicated=call.method in _ON_ANY_NODE)
+        self.slowness.call_stalled(call.seconds, is_replicated=call.method == "apply")
         if call.replica is context.replica:
             self._record(call)
 

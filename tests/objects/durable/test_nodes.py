@@ -17,6 +17,7 @@ from raft.errors import (
 from raft.formats.records import SessionLimits
 from raft.node.bounds import Bounds
 from raft.node.requests.evaluation.queue import Evaluation
+from raft.node.watchdog.calls import Call
 from raft.objects import BlockingProxy, DeferredProxy
 from tests.node.deployment import Deployment, roll_out
 from tests.objects.loading import load
@@ -97,6 +98,16 @@ class Bank(Deployment):
 def cluster():
     with Bank() as found:
         yield found
+
+
+@pytest.mark.parametrize(("method", "handovers"), [("evaluate", 0), ("apply", 1)])
+def test_slow_commands_are_no_reason_to_give_up_the_leadership(cluster, method, handovers):
+    """The followers look healthier only because they run no commands."""
+    node = cluster.nodes[cluster.leader]
+    for _ in range(20):
+        cluster.write(["pay", {"who": "ada"}])
+        node.context.calls.watchdog.ended(Call(node.replica, method, 1, seconds=1.0))
+    assert node.status()["handovers"]["slow-reactor"] == handovers
 
 
 def test_only_the_leader_runs_a_command_and_no_start_runs_it_again(cluster):
