@@ -18,11 +18,13 @@ from raft.cli.progress import progress
 from raft.cli.tables import print_table, say
 from raft.codec import PLAIN
 from raft.config import read_tables
+from raft.config.node_config import MACHINE_DIRECTORY
 from raft.errors import NotFound
 from raft.formats.records import Kind, Record, decode_configuration
 from raft.node.log.entries import entry_of
 from raft.security.keys import Keyring
 from raft.storage.repair.inspection import damages, stopped_log
+from raft.storage.repair.salvage import Damage
 
 SHOWN: Final = 100
 """How many characters of a command a table shows."""
@@ -129,8 +131,22 @@ def stat(directory: str, keys: Keyring, as_json: bool) -> None:
 def verify(directory: str, keys: Keyring, as_json: bool) -> None:
     """Check every segment and snapshot against its checksums; exit with 1 if one is damaged."""
     with progress("Checking"):
-        found = damages(directory, keys)
+        found = damages(directory, keys) + _marked_database(Path(directory, MACHINE_DIRECTORY))
     message = "\n".join(map(str, found)) or f"{directory} is intact."
     print_result(as_json, message, whole=not found, damages=[asdict(each) for each in found])
     if found:
         raise click.ClickException(f"{directory} is damaged; see docs/howto/troubleshooting.md")
+
+
+def _marked_database(directory: Path) -> list[Damage]:
+    """Return the damage that the node has recorded for its SQLite database."""
+    if not any(directory.glob("*.sqlite")):
+        return []
+    # Other state machines work on a Python without sqlite3.
+    from raft.machines.sqlite.damage import DatabaseDamaged, refuse_marked
+
+    try:
+        refuse_marked(directory)
+    except DatabaseDamaged as error:
+        return [Damage(str(directory), 0, f"the database is damaged ({error.args[0]})")]
+    return []

@@ -151,9 +151,8 @@ def seen_from_outside(
             continue
         if kind == "unreachable" and id in answered:
             corrected.append(_problem("cut-off", id, each["effect"], (PEER_PORT_REMEDY, "")))
-        elif kind == "no-majority" and set(each.get("missing") or "?") <= set(answered):
-            say = f"These nodes are running. {PEER_PORT_REMEDY}"
-            corrected.append({**each, "remedy": [{"say": say, "run": ""}]})
+        elif kind == "no-majority":
+            corrected.append({**each, "remedy": _to_regain_majority(each, found, answered)})
         else:
             corrected.append(each)
     explained = {id for each in found for id in (each["node"], *each.get("missing", ()))}
@@ -555,6 +554,22 @@ def _no_majority(status: Facts) -> Problem:
         f"{'is' if len(gone) == 1 else 'are'} missing."
     )
     return {**_problem("no-majority", "", effect, *remedy), "missing": missing}
+
+
+def _to_regain_majority(
+    problem: Problem, found: list[Problem], answered: Collection[str]
+) -> list[dict[str, str]]:
+    """Return the remedy for a missing majority, given the other problems and the running nodes."""
+    damaged = sorted(each["node"] for each in found if each["kind"] == "damaged-database")
+    missing, remedy = set(problem.get("missing") or "?"), list(problem["remedy"])
+    if missing <= set(damaged):
+        remedy = []
+    elif missing <= set(answered):
+        remedy = [{"say": f"These nodes are running. {PEER_PORT_REMEDY}", "run": ""}]
+    if damaged:
+        say = f"First repair the damaged database of {_names(damaged)}, which loses no write."
+        remedy.insert(0, {"say": say, "run": ""})
+    return remedy
 
 
 def _recovery(status: Facts) -> tuple[str, str]:

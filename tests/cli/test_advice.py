@@ -57,6 +57,20 @@ def test_a_node_that_missed_a_recovery_is_told_to_join_again(order, capsys):
     assert not capsys.readouterr().out
 
 
+@pytest.mark.parametrize(("damaged", "has_more"), [("bc", False), ("b", True)])
+def test_a_majority_that_damage_has_cost_is_regained_by_a_repair(damaged, has_more):
+    status = status_with("no-majority")
+    own, _, lost = status["members"]
+    status["members"] = [own, lost | {"id": "b"}, lost | {"id": "c"}]
+    rows = [Row("a:1", "a", status | {"problems": problems(status)})]
+    for id in damaged:
+        said = {"id": id, "role": "diverged", "diverged": {id: 1}, "database_damaged": True}
+        rows.append(Row(f"{id}:1", id, said))
+    first, *more = next(it for it in problems_in(rows) if it["kind"] == "no-majority")["remedy"]
+    assert first["say"].startswith("First repair the damaged database of b")
+    assert bool(more) == has_more
+
+
 OLD, NEW, BOTH = [OLD_CA], [NEW_CA], [NEW_CA, OLD_CA]
 
 

@@ -105,6 +105,12 @@ def the_log_is_looked_into(raft: Any, node: Any) -> None:
     assert raft("log", "show", directory, "--limit", 1)["kind"] == "no_op"
     assert "and not 999" in raft("log", "show", directory, "--from", 999, code=1)
     assert raft("log", "verify", directory) == {"whole": True, "damages": []}
+    mark = Path(directory, "machine", "damaged")
+    mark.parent.mkdir(exist_ok=True)
+    mark.touch()
+    mark.with_name("database-0000000001.sqlite").touch()
+    assert "is damaged" in raft("log", "verify", directory, code=1)
+    mark.unlink()
     assert before == {path: path.read_bytes() for path in before}
     for path in (min(directory.glob("*.snap")), min(directory.glob("*.wal"))):
         at = len(before[path].rstrip(b"\0")) - (30 if path.suffix == ".snap" else 400)
