@@ -22,7 +22,7 @@ from raft.cli.json_lines import escaped, numbered_lines, output_file, row_of
 from raft.cli.json_output import from_json, print_result, to_json
 from raft.cli.progress import progress
 from raft.cli.tables import print_table, printable
-from raft.errors import CommandError, CommandTooLarge, RaftError, cause_of
+from raft.errors import CommandError, CommandTooLarge, RaftError, Unauthorized, cause_of
 from raft.internal_interfaces import DATA, NO_CALL
 
 LINES: Final = 500
@@ -32,6 +32,7 @@ IMPORT_SECONDS: Final = 60.0
 ROW_SECONDS: Final = 0.0002
 """The last request of an import may take the first of these, and the second for each row."""
 
+_NEEDS_ADMIN: Final = "the command needs the role admin"
 _NOT_DURABLE: Final = "this needs a cluster that runs a Durable class"
 
 
@@ -58,6 +59,10 @@ class _Requests:
         except CommandError as error:
             text = _NOT_DURABLE if error.detail == NO_CALL else printable(error.detail)
             raise click.ClickException(text) from error
+        except Unauthorized as error:
+            # A reader is refused before the node sees that a writer would be refused too.
+            text = str(error.args[0]).replace("Write needs the role writer", _NEEDS_ADMIN)
+            raise Unauthorized(text) from error
 
 
 @contextmanager
