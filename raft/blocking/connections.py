@@ -86,6 +86,10 @@ class Channels:
         if parse_dial(link.address).has_host_name:
             link.retire()
 
+    def retire(self, link: Channel) -> None:
+        """See `Links`."""
+        link.retire()
+
     async def in_thread(self, function: Callable[..., Any], *arguments: object) -> Any:
         """See `Links`. The function runs in the caller's thread."""
         return function(*arguments)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import chain
 from queue import Empty, SimpleQueue
 from threading import Thread
 from typing import Any
@@ -13,9 +14,9 @@ from attrs import define, evolve, frozen
 from raft.blocking import BlockingClient
 from raft.cli.cluster_options import Cluster, interruptible
 from raft.client.route import FoundCluster
-from raft.client.search import is_same
+from raft.client.search import BALANCER_TRIES, is_best_at, is_same
 from raft.errors import RaftError, cause_of
-from raft.transport.client.failures import connect_timed_out
+from raft.transport.client.failures import NO_NODE, connect_timed_out
 
 LONGEST_SECONDS = 5.0
 X509_EXPIRED = 10
@@ -127,8 +128,11 @@ class Survey:
                     self.cluster,
                     endpoints=(self.through,) if row.is_relayed else self.cluster.endpoints,
                 )
+                # The only given address may be that of a load balancer.
+                further = _further_clients(cluster, began) if asked == [Row(row.address)] else ()
+                clients = chain([cluster.blocking()], further)
                 # The threads of a pool would delay the exit after Ctrl-C.
-                Thread(target=_fetch, args=(cluster.blocking(), row, arrivals), daemon=True).start()
+                Thread(target=_fetch, args=(clients, row, arrivals), daemon=True).start()
             for _ in asked:
                 if len([row for row in rows.values() if row.status]) == len(wanted):
                     break
@@ -157,22 +161,38 @@ class Survey:
         return max(0.0, began + max(part, 3 * self._slowest_seconds) - time.monotonic())
 
 
-def _fetch(client: BlockingClient, row: Row, arrivals: SimpleQueue[Row]) -> None:
+def _fetch(clients: Iterable[BlockingClient], row: Row, arrivals: SimpleQueue[Row]) -> None:
+    """Put the row into `arrivals`. Each further client is for another node behind its address."""
     found = evolve(row, error="no answer")
+    try:
+        for client in clients:
+            last = _fetched(client, row)
+            found = last if last.status or not found.status else found
+            if is_best_at(row.address, last.status) if last.status else NO_NODE not in last.error:
+                break
+    finally:
+        arrivals.put(found)
+
+
+def _further_clients(cluster: Cluster, began: float) -> Iterator[BlockingClient]:
+    for _ in range(BALANCER_TRIES - 1):
+        if (left := began + cluster.timeout_seconds - time.monotonic()) > 0:
+            yield evolve(cluster, timeout_seconds=left).blocking()
+
+
+def _fetched(client: BlockingClient, row: Row) -> Row:
     try:
         with client:
             status = client.status(row.id if row.is_relayed else row.address)
-        found = evolve(row, id=str(status.get("id") or row.id), status=status)
+        return evolve(row, id=str(status.get("id") or row.id), status=status)
     except RaftError as error:
         code = _verify_code(error)
-        found = evolve(
+        return evolve(
             row,
             error=cause_of(error),
             has_expired=code == X509_EXPIRED,
             is_untrusted=code in X509_UNKNOWN_CA,
         )
-    finally:
-        arrivals.put(found)
 
 
 def _verify_code(error: BaseException | None) -> int:

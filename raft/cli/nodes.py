@@ -72,7 +72,9 @@ def snapshot(cluster: Cluster, as_json: bool, ids: Sequence[str], wait_seconds: 
     nodes = []
     for id in ids or rows:
         index, error = None, rows[id].error
-        server = id if rows[id].is_relayed else rows[id].address
+        # The address of a node that forwards may be that of a load balancer.
+        by_id = rows[id].is_relayed or (rows[id].status or {}).get("forward")
+        server = id if by_id else rows[id].address
         try:
             with cluster.connect() as client, progress(f"Snapshot of {printable(id)}"):
                 index = None if error else client.take_snapshot(server, wait_seconds)

@@ -81,8 +81,9 @@ class BackupTransfer:
         full: set[str] = set()
 
         async def step(link: Link, seconds: float) -> tuple[Link, str, bytes] | StorageFull:
+            await self.search.require_answer(link, seconds)
             try:
-                return await self._begin(link, seconds)
+                return await self._begin(link, max(remaining(), 0.001))
             except StorageFull as error:
                 if link.address in full:
                     return error
@@ -130,8 +131,9 @@ class BackupTransfer:
         id = secrets.token_bytes(ID_BYTES)
 
         async def step(link: Link, seconds: float) -> int:
+            await self.search.require_answer(link, seconds)
             try:
-                await self._upload(link, seconds, id, replace)
+                await self._upload(link, max(remaining(), 0.001), id, replace)
             except Diverged as error:
                 raise self.search.passed_over(link, error) from None
             except (OutcomeUnknown, Timeout) as error:

@@ -213,6 +213,7 @@ class RaftClient:
             self._connect_seconds,
             limit_bytes,
             self._run,
+            self._search.refused,
         )
 
     # -- Commands and queries ------------------------------------------------------------
@@ -912,6 +913,7 @@ class RaftClient:
                 self._pause = self._reactor.callLater(self._pauses.next(), self._resume)
         else:
             self._links.kept = None
+            self._search.refused(link, error)
             route = self._search.route
             route.new_round()
             # Skip the node that has just refused for this round, even if others call it the leader.

@@ -11,7 +11,7 @@ from attrs import frozen
 from raft.client.links import Link, Remaining
 from raft.client.member_changes import Edit, MemberLike, members_of, packed_members
 from raft.client.route import client_address
-from raft.client.search import NodeSearch, as_mapping
+from raft.client.search import BALANCER_TRIES, NodeSearch, as_mapping, is_best_at
 from raft.errors import (
     ConfigurationInProgress,
     Diverged,
@@ -150,8 +150,9 @@ class ClusterRequests:
 
     async def _order(self, remaining: Remaining, name: str, **arguments: Any) -> dict[str, Any]:
         async def step(link: Link, seconds: float) -> dict[str, Any]:
+            await self.search.require_answer(link, seconds)
             try:
-                return await timed(link, name, seconds, **arguments)
+                return await timed(link, name, max(remaining(), 0.001), **arguments)
             except Diverged as error:
                 has_led, link.leads = link.leads, False
                 if has_led:
@@ -165,9 +166,19 @@ class ClusterRequests:
 
     async def _ask_member(self, server: str, name: str, remaining: Remaining) -> dict[str, Any]:
         """Send a request to `server`, an id or an address, directly or through another node."""
+        search = self.search
 
         async def find(link: Link, seconds: float) -> tuple[Link, str]:
-            return link, client_address(server, await self._status(link, seconds))
+            status = await self._status(link, seconds)
+            for _ in range(BALANCER_TRIES - 1):
+                if server == link.server or not link.relays or is_best_at(link.address, status):
+                    break
+                search.links.retire(link)
+                link = await search.reach(link.address, remaining)
+                status = await self._status(link, max(remaining(), 0.001))
+            if server == link.server and link.relays:
+                return link, link.address
+            return link, client_address(server, status)
 
         address = server
         if ":" not in server:

@@ -218,6 +218,14 @@ class NodeLinks:
     def leave(self, link: NodeLink) -> None:
         """See `Links`. A connection that is not kept is closed as soon as it is idle."""
 
+    def retire(self, link: NodeLink) -> None:
+        """See `Links`."""
+        if self._links.get(key := canonical(link.address)) is link:
+            del self._links[key]
+        self.held.discard(link)
+        if not link.busy:
+            link.connection.close()
+
     def check(self, address: str) -> None:
         """See `Links`."""
         require_private(address, self.allow_plaintext)

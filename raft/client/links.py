@@ -70,6 +70,9 @@ class Links(Protocol[L]):
     def leave(self, link: L) -> None:
         """Release `link`, whose node could not serve the request, as the search continues."""
 
+    def retire(self, link: L) -> None:
+        """Make the next `reach` of its address connect again. Unanswered requests go on."""
+
     def check(self, address: str) -> None:
         """Raise `BadConfiguration` if `address` is invalid or this client must not dial it."""
 

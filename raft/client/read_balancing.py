@@ -74,6 +74,7 @@ class ReadBalancer:
         connect_seconds: float,
         limit_bytes: int,
         run: Callable[[Coroutine[Deferred[Any], Any, None]], Deferred[None]],
+        refused: Callable[[NodeLink, RaftError], None],
     ) -> None:
         """Start with `addresses`; the other members are discovered from the nodes that answer."""
         self.queue = SpreadReadQueue(
@@ -88,6 +89,7 @@ class ReadBalancer:
         self._pauses = RetryPauses(rng)
         self._connect_seconds = connect_seconds
         self._run = run
+        self._report_refusal = refused
         self._ring: list[NodeLink] = []
         self._backoff_until: dict[NodeLink, float] = {}
         self._last_error: RaftError | None = None
@@ -157,6 +159,7 @@ class ReadBalancer:
 
     def _refused(self, error: RaftError, link: NodeLink) -> None:
         self._last_error = error
+        self._report_refusal(link, error)
         self._backoff_until[link] = self._seconds() + self._pauses.next()
         self._hooks.wake()
 

@@ -29,6 +29,7 @@ from raft.errors import (
 )
 from raft.transport.arguments import BadValue, unpack_plain
 from raft.transport.attempts import attempt_seconds
+from raft.transport.client.failures import NO_ANSWER, connect_timed_out
 from raft.transport.endpoints import parse_dial
 
 Answer = TypeVar("Answer")
@@ -55,6 +56,10 @@ A firewall may drop everything that is sent there. The attempt goes on, and is u
 OUT_OF_REACH_SECONDS: Final = 10.0
 """How long a client remembers that it could not connect to the leader."""
 ASK_AGAIN_SECONDS: Final = 0.01
+REDIAL_SECONDS: Final = 0.25
+"""The minimum interval between two connections that are made to get another node at one address."""
+BALANCER_TRIES: Final = 5
+"""How many connections to one address a request for a status makes to get a node that serves."""
 
 LAST_ATTEMPT_SECONDS: Final = 0.05
 SUSPECT_SECONDS: Final = 2.0
@@ -96,6 +101,7 @@ class NodeSearch(Generic[L]):
         self._has_forwarder = False
         self._out_of_reach = "", 0.0
         """The leader's address if it could not be reached, and until when that is assumed."""
+        self._redial_at: dict[str, float] = {}
 
     def share_members(self, other: NodeSearch[L]) -> None:
         """Share one list of discovered members with `other`."""
@@ -151,6 +157,35 @@ class NodeSearch(Generic[L]):
         """
         return NotAppended(cause_of(error)) if self.others(link) else error
 
+    def may_be_balanced(self, link: Link) -> bool:
+        """Return whether a load balancer may give the next connection to another node."""
+        return link.relays and not any(is_same(link.address, each) for each in self.members)
+
+    def refused(self, link: L, error: RaftError) -> None:
+        """Leave `link` if its node cannot serve; retire it if its address may lead to others."""
+        if not isinstance(error, NotApplied | NodeFailed) or isinstance(error, OF_ITSELF):
+            return
+        self.links.leave(link)
+        is_redirect = isinstance(error, NotLeader) and bool(error.leader)
+        if is_redirect or not self.may_be_balanced(link):
+            return
+        if (now := self.links.seconds()) >= self._redial_at.get(link.address, now):
+            self._redial_at[link.address] = now + REDIAL_SECONDS
+            self.links.retire(link)
+
+    async def require_answer(self, link: Link, seconds: float) -> None:
+        """Test `link` before a request that may take long, or that cannot be repeated.
+
+        Raises:
+            NotAppended: the node is silent, or a proxy has lost the connection.
+        """
+        try:
+            await self.small(link, "Leader", seconds)
+        except (Timeout, NotAppended) as error:
+            raise NotAppended(cause_of(error)) from None
+        except RaftError:
+            return
+
     async def anywhere(self, remaining: Remaining) -> L:
         """Return a link to a randomly chosen node that knows a leader."""
 
@@ -168,9 +203,22 @@ class NodeSearch(Generic[L]):
         return link.request(name, min(seconds, short_seconds), **arguments)
 
     async def reach(self, address: str, remaining: Remaining) -> L:
-        """Return a link to the node at `address`, for which no other node can stand in."""
-        longest = attempt_seconds(0, self.connect_seconds)
-        return await self.links.reach(address, min(max(remaining(), 0.001), longest))
+        """Return a link to the node at `address`, for which no other node can stand in.
+
+        A further attempt starts beside a slow one, which a load balancer may have sent to a node
+        that hangs.
+        """
+        seconds = min(max(remaining(), 0.001), attempt_seconds(0, self.connect_seconds))
+        deadline, left = self.links.seconds() + seconds, seconds
+        while left > 0:
+            wait = min(left, self.connect_seconds)
+            try:
+                return await self.links.reach(address, wait)
+            except NotAppended as error:
+                if NO_ANSWER not in str(error):
+                    raise
+            left = min(left - wait, deadline - self.links.seconds())
+        raise connect_timed_out(address, seconds)
 
     def _dial_seconds(self, address: str, seconds: float) -> float:
         """Return how long to wait for a connection to `address` before trying another node."""
@@ -322,8 +370,7 @@ class NodeSearch(Generic[L]):
                     raise
                 last = last if last and _was_cut_short(seconds, remaining) else error
                 has_reason, refused[address] = True, error
-                if isinstance(error, NotApplied | NodeFailed) and not isinstance(error, OF_ITSELF):
-                    self.links.leave(link)
+                self.refused(link, error)
                 if isinstance(error, NotLeader) and error.address:
                     link.leads = has_reason = False
                     route.hint(error.address)
@@ -370,6 +417,17 @@ def is_same(address: str, other: str) -> bool:
         return canonical(address) == canonical(other)
     except BadConfiguration:
         return False
+
+
+def is_best_at(address: str, status: dict[str, Any]) -> bool:
+    """Return whether no other node at `address` can tell more than the one with `status`.
+
+    Behind a load balancer, a node without a leader may be the only one that does not serve.
+    """
+    members = (each for each in status.get("members") or () if isinstance(each, dict))
+    return bool(status.get("leader")) or any(
+        is_same(address, str(each.get("client_address"))) for each in members
+    )
 
 
 def as_mapping(packed: bytes) -> dict[str, object]:

@@ -10,13 +10,14 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from itertools import chain, repeat
 from pathlib import Path
 
 import pytest
 
 from raft.blocking import BlockingClient
-from raft.cli import main
-from raft.errors import NotAppended, Timeout
+from raft.cli import data, main
+from raft.errors import NotAppended, Timeout, Unauthorized
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(240)]
 
@@ -108,6 +109,14 @@ def test_every_command_works_through_one_follower(make_cluster, firewalled, tmp_
     assert len(raft("member", "list")["members"]) == 2
 
 
+def test_raft_data_tells_a_reader_which_role_it_needs(make_cluster):
+    cluster = make_cluster(size=1, tls=True)
+    cluster.start_processes()
+    client = BlockingClient(cluster.addresses, tls=cluster.credentials("reader"), sessions=False)
+    with client, pytest.raises(Unauthorized, match="needs the role admin; reader/"):
+        data._Requests(client, b"").ask("tables", timeout=60)
+
+
 @pytest.mark.skipif(not shutil.which("haproxy"), reason="needs HAProxy")
 def test_behind_haproxy_a_killed_leader_costs_no_write(make_cluster, firewalled, tmp_path):
     cluster = make_cluster(settings={"forward": True})
@@ -145,8 +154,11 @@ def test_behind_haproxy_a_killed_leader_costs_no_write(make_cluster, firewalled,
 
 
 @contextlib.contextmanager
-def slow_path(address, seconds):
-    """Yield an address whose new connections reach `address` after `seconds`."""
+def proxy_to(targets, seconds=0):
+    """Yield an address whose connections reach the next of `targets`, after `seconds`.
+
+    For a target that is None, the connection is closed.
+    """
     sockets, threads = [], []
 
     def pump(source, target, delay):
@@ -159,6 +171,9 @@ def slow_path(address, seconds):
         with contextlib.suppress(OSError):
             while True:
                 sockets.append(near := listener.accept()[0])
+                if (address := next(targets)) is None:
+                    near.close()
+                    continue
                 sockets.append(far := socket.create_connection(("127.0.0.1", port_of(address))))
                 for arguments in ((near, far, seconds), (far, near, 0)):
                     threads.append(threading.Thread(target=pump, args=arguments))
@@ -180,15 +195,38 @@ def slow_path(address, seconds):
                 each.close()
 
 
+def test_a_load_balancer_may_choose_any_node(make_cluster, firewalled):
+    cluster = make_cluster(settings={"forward": True, "election_timeout": 1.0})
+    cluster.start_processes()
+    with BlockingClient(cluster.addresses, timeout_seconds=60) as client:
+        client.write(["set", "k", 1])
+        leader, _ = client.leader()
+        gone, other = (id for id in cluster.nodes if id != leader)
+        client.remove(gone)
+        while client.status(cluster.node(gone).address)["leader"]:
+            time.sleep(0.05)
+
+        def raft(first, *words):
+            targets = (id and cluster.node(id).address for id in chain(first, repeat(leader)))
+            with proxy_to(targets) as address:
+                return firewalled(cluster.addresses, "-e", address, "-t", 20, "--json")(*words)
+
+        assert raft([gone], "kv", "get", "k") == 1
+        nodes = raft([None, gone, other, gone], "version")["nodes"]
+        assert {each["id"]: each["error"] for each in nodes} == {leader: "", other: ""}
+        (taken,) = raft([other], "snapshot", other)["nodes"]
+        assert client.status(other)["snapshot_index"] == taken["snapshot_index"]
+
+
 def test_a_blocking_client_keeps_a_connection_that_arrives_late(shared, silent_port):
-    with slow_path(shared.addresses[0], 0.5) as far:
+    with proxy_to(repeat(shared.addresses[0]), 0.5) as far:
         addresses = [far, f"127.0.0.1:{silent_port}"]
         with BlockingClient(addresses, connect_timeout_seconds=0.1) as client:
             assert client.status(timeout=30)["id"] == "node1"
 
 
 def test_a_longer_timeout_waits_for_a_distant_node(shared, capsys):
-    with slow_path(shared.addresses[0], 1.5) as far:
+    with proxy_to(repeat(shared.addresses[0]), 1.5) as far:
         assert main.run(["version", "-e", far, "-t", "30", "--json"]) == 0
     assert [each["error"] for each in json.loads(capsys.readouterr().out)["nodes"]] == [""] * 3
 

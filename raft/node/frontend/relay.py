@@ -53,6 +53,8 @@ class Relay:
     tls: NodeTls | None
     _dials: OverlappingDials = field(init=False)
     _connections: dict[str, ClientConnection] = Factory(dict)
+    _retired: list[ClientConnection] = Factory(list)
+    """Connections that take no new requests, and are closed when their last one has ended."""
     _used: set[str] = Factory(set)
     _timer: Any = None
 
@@ -113,10 +115,14 @@ class Relay:
             # The client could not follow the redirect, so it should ask this node again.
             raise error if is_named else ElectionInProgress() from None
         except Timeout:
-            if not connection.outstanding:
-                # It may lead nowhere, so the next request gets a new one.
-                connection.close()
+            # It may lead nowhere, so the next request gets a new one.
+            if self._connections.get(address) is connection:
+                self._retired.append(self._connections.pop(address))
             raise
+        finally:
+            if connection in self._retired and not connection.outstanding:
+                self._retired.remove(connection)
+                connection.close()
         del response[b"_answer"]
         return response
 
@@ -154,6 +160,8 @@ class Relay:
         self._dials.close()
         while self._connections:
             self._connections.popitem()[1].close()
+        while self._retired:
+            self._retired.pop().close()
 
 
 def _relayed(request: type[Question], box: Box, member: str, seconds: float) -> bytes:

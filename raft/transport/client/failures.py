@@ -10,6 +10,7 @@ from raft.errors import NotAppended, PeerRefused, RaftError, cause_of
 
 NO_NODE = "if a proxy listens there, the node behind it may be down"
 HUNG_UP = f"it hung up during the TLS handshake; {NO_NODE}. Otherwise, does that port speak TLS?"
+NO_ANSWER = "no answer within"
 _LOST = "the connection to the node was lost"
 
 
@@ -20,7 +21,7 @@ def cannot_connect(address: str, cause: BaseException | str) -> NotAppended:
 
 def connect_timed_out(address: str, seconds: float) -> NotAppended:
     """Return the error for a connection attempt or handshake that timed out."""
-    return cannot_connect(address, f"no answer within {round(seconds, 2):g} s")
+    return cannot_connect(address, f"{NO_ANSWER} {round(seconds, 2):g} s")
 
 
 def connection_lost(cause: BaseException | str) -> str:

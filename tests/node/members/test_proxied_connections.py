@@ -188,6 +188,71 @@ def test_a_client_that_can_reach_the_leader_uses_it_also_after_a_failover(cluste
         cluster.crash(cluster.leader)
 
 
+def balanced_client(cluster, monkeypatch, backends, **options):
+    """Return a client that reaches only a load balancer. That keeps to the last of `backends`."""
+    client = cluster.client(endpoints=[address("n9")], **options)
+    own, connect = cluster._hosts[client], SimulatedHost.connectTCP
+
+    def balance(host, name, port, *more, **named):
+        if port == 7109:
+            port = 7100 + int((backends.pop(0) if backends[1:] else backends[0])[1:])
+        connect(host, name, port, *more, **named)
+
+    monkeypatch.setattr(SimulatedHost, "connectTCP", balance)
+    slow_down_dials(monkeypatch, 1e6, lambda host, port: host is own and port != 7109)
+    return client
+
+
+@pytest.mark.parametrize("is_new", [False, True])
+@pytest.mark.parametrize("name", ["write", "read", "spread read", "leader", "take_snapshot"])
+def test_a_client_asks_a_load_balancer_for_another_node(cluster, monkeypatch, name, is_new):
+    entry, other = followers(cluster)
+    backends, call = [entry], CALLS[name.removeprefix("spread ")]
+    client = balanced_client(cluster, monkeypatch, backends, spread_reads="spread" in name)
+    if not is_new:
+        cluster.run(CALLS["write"](client, other))
+        cluster.run(call(client, other))
+    own = cluster._hosts[entry]
+    slow_down_dials(monkeypatch, 1e6, lambda host, port: host is own)
+    for peer in (cluster.leader, other):
+        lose_flow(dialled(cluster, peer, entry))
+    cluster.until(lambda: not cluster.nodes[entry].leader(), 2)
+    monkeypatch.setattr("raft.transport.peer.silence.Silence.check", lambda *_: False)
+    backends[:] = [entry, other] if is_new else [other]
+    cluster.run(call(client, other))
+    assert not cluster.nodes[entry].leader()
+
+
+def test_a_status_gets_past_a_node_that_hangs_behind_a_load_balancer(cluster, monkeypatch):
+    entry, other = followers(cluster)
+    client = balanced_client(cluster, monkeypatch, [entry, other])
+    cluster.pause(entry)
+    assert cluster.run(client.status(address("n9")))["id"] == other
+
+
+def test_administrative_calls_replace_a_connection_that_died_while_idle(cluster, tmp_path):
+    client, path = cluster.client(), str(tmp_path / "saved")
+    for call in (
+        lambda: client.backup(path, 3),
+        lambda: client.restore(path, 3, replace=True),
+        client.transfer_leadership,
+    ):
+        cluster.run(client.read(["get", "a"]))
+        lose_flow(client._links.kept.connection)
+        assert cluster.run(call())
+
+
+def test_overlapping_requests_do_not_keep_a_dead_flow_to_a_member(cluster, monkeypatch):
+    entry, other = followers(cluster)
+    client, answers = firewalled_client(cluster, monkeypatch, entry), []
+    cluster.run(client.status(other))
+    lose_flow(cluster.nodes[entry].relay._connections[address(other)])
+    for _ in range(5):
+        client.status(other).addBoth(answers.append)
+        cluster.advance(2)
+    assert answers[-1]["id"] == other
+
+
 def test_a_node_that_does_not_forward_passes_nothing_on():
     with InProcessCluster(KeyValueStore) as cluster:
         entry, other = followers(cluster)
