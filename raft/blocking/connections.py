@@ -127,6 +127,7 @@ class Channels:
         return channel
 
     async def _dial(self, address: str, seconds: float) -> Channel:
+        began = elapsed_seconds()
         with passing_interrupts():
             dialled = self._attempts.connect(address, seconds)
         channel, said = Channel(address, dialled.connected), dialled.response
@@ -146,6 +147,10 @@ class Channels:
         channel.command_bytes = said.get("command_bytes") or COMMAND_LIMIT_BYTES
         channel.relays = said.get("relays") == b"True"
         channel.handshake_seconds = dialled.handshake_seconds
+        # Only a lookup, which blocks, can take longer than the wait.
+        took = elapsed_seconds() - began - dialled.handshake_seconds
+        if took > max(seconds, self.search.connect_seconds) and parse_dial(address).has_host_name:
+            channel.remark = f"; looking up its name took {took:.1f} s, so check the name servers"
         return channel
 
     def _attempt(self, address: str) -> Steps[Dialled]:
