@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import io
+import json
 import os
 import sys
 from collections.abc import Generator, Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
 from itertools import islice
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Any, Final, NoReturn, cast
 
 import click
 import msgspec
@@ -19,7 +20,7 @@ from rich.filesize import decimal
 from raft.blocking import BlockingClient
 from raft.cli.cluster_options import Cluster, cluster_options
 from raft.cli.json_lines import escaped, numbered_lines, output_file, row_of
-from raft.cli.json_output import from_json, print_result, to_json
+from raft.cli.json_output import print_result, to_json, without_doubles
 from raft.cli.progress import progress
 from raft.cli.tables import print_table, printable
 from raft.errors import CommandError, CommandTooLarge, RaftError, Unauthorized, cause_of
@@ -34,6 +35,15 @@ ROW_SECONDS: Final = 0.0002
 
 _NEEDS_ADMIN: Final = "the command needs the role admin"
 _NOT_DURABLE: Final = "this needs a cluster that runs a Durable class"
+
+
+def _refuse_constant(text: str) -> NoReturn:
+    raise ValueError(f'{text} is not JSON; write null, or the string "nan", "inf" or "-inf"')
+
+
+_check_json: Final = json.JSONDecoder(
+    parse_constant=_refuse_constant, object_pairs_hook=without_doubles
+).decode
 
 
 @click.group()
@@ -129,7 +139,7 @@ def set_(cluster: Cluster, as_json: bool, name: str, words: tuple[str, ...]) -> 
     value = sys.stdin.read().strip() if value == "-" else value
     try:
         if value.startswith(("{", "[")):
-            from_json(value)
+            _check_json(value)
     except (ValueError, RecursionError) as error:
         raise click.ClickException(f"the value is not valid JSON: {error}") from None
     with _connect(cluster, True) as requests:
@@ -258,7 +268,7 @@ def _batches(source: io.BufferedReader) -> Generator[list[tuple[int, str]], None
     size_bytes = 0
     for number, line in numbered_lines(source):
         try:
-            row_of(line, from_json)
+            row_of(line, _check_json)
         except ValueError as error:
             raise ValueError(f"line {number}: {error}") from None
         if lines and (len(lines) == LINES or size_bytes + len(line) > LINES_BYTES):

@@ -37,6 +37,14 @@ _AS_BASE: Final[dict[type, Callable[[Any], Any]]] = {
 """Each copies an instance of a subclass, which msgspec does not encode."""
 TEXTS: Final = tuple(_AS_BASE)
 """The scalars that are stored as strings."""
+_EXAMPLES: Final[dict[type, str]] = {
+    Decimal: "1234.50",
+    UUID: "01234567-89ab-cdef-0123-456789abcdef",
+    date: "2030-01-31",
+    time: "18:30:00",
+    datetime: "2030-01-31T18:30:00Z",
+    timedelta: "P1DT2H30M",
+}
 
 
 class Native(Node):
@@ -117,7 +125,8 @@ class Text(Node):
             return _convert(plain, self._class)
         except msgspec.ValidationError:
             if type(plain) is str:
-                raise Misfit(f"this string is no valid {self.kind}") from None
+                remedy = f"write it like {_EXAMPLES[self._class]}"
+                raise Misfit(f"this string is no valid {self.kind}", remedy) from None
             return self.load_other(plain, how)
 
 
