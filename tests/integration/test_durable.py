@@ -13,14 +13,15 @@ from raft.testing.processes import ProcessCluster
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(120)]
 
 SOURCE = """
-import ctypes, os
+import ctypes, os, time
 from raft.objects import Durable, Table, command, migration, query
 
 class App(Durable):
     rows: Table[str, int]
 
     @command
-    def block(self, microseconds: int) -> int:
+    def block(self, microseconds: int, after: float = 0) -> int:
+        time.sleep(after)
         # Unlike CDLL, this keeps the GIL.
         ctypes.PyDLL(None).usleep(microseconds)
         return self.count("block")
@@ -78,6 +79,17 @@ async def test_a_command_that_holds_the_gil_completes(cluster):
     # This leader knows it as quick, and is replaced. The next one expects the retry.
     assert await client.write(["block", {"microseconds": 2_000_000}]) == 3
     assert await term_of(cluster) <= term + 2
+    await client.close()
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_long_command_is_not_discarded_when_it_holds_the_gil_at_its_end(cluster):
+    await cluster.start()
+    client = cluster.client(timeout_seconds=30)
+    await client.write(["block", {"microseconds": 0}])
+    term = await term_of(cluster)
+    assert await client.write(["block", {"microseconds": 1_300_000, "after": 2}]) == 2
+    assert await term_of(cluster) == term
     await client.close()
 
 

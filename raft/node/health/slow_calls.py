@@ -89,11 +89,21 @@ class SlowCalls:
         # The timer is not exact, and a check that comes a little early must not skip a keepalive.
         if now - max(context.server.now, self._sent_at) >= 0.8 * self.interval_seconds:
             self._sent_at = now
-            for send in keepalives.due(context.server, call.stuck_seconds, call.wait_seconds):
+            for send in keepalives.due(context.server, call.stuck_seconds, self._wait(call)):
                 self.network.stalled.send(send.receiver, send.message)
             if call.replica is context.replica:
                 self._report_running(call)
         return self.network.stalled.flush()
+
+    def _wait(self, call: Call) -> float:
+        """Return the seconds for which the followers should wait for the next message [RULES E12].
+
+        An election discards a running command, so it is given as long again as it has run.
+        """
+        if call.method != "evaluate":
+            return call.wait_seconds
+        left = self.context.settings.options.busy_timeout_seconds - call.stuck_seconds
+        return max(call.wait_seconds, min(call.seconds, left))
 
     def _report_running(self, call: Call) -> None:
         limit_seconds = self.context.settings.options.busy_timeout_seconds
