@@ -10,8 +10,10 @@ import jsonschema_rs
 import pytest
 from pydantic import BaseModel
 
+from raft.cli import main as cli
 from raft.errors import Unauthorized
-from raft.objects import Durable, Refusal, Table, command, query
+from raft.objects import DeferredProxy, Durable, Refusal, Table, command, query
+from raft.security.keys import Keyring
 from tests.node.running import LOOPBACK
 from tests.ops.json_api import post
 
@@ -119,3 +121,22 @@ async def test_only_an_admin_sees_and_changes_data_and_is_named(nodes, logged_te
     assert "admin/ada has used raft data to set the row 'A1' of 'orders'" in logged_texts
     await writer.close()
     await admin.close()
+
+
+class RemoteHall(DeferredProxy, Hall): ...
+
+
+async def test_an_embedded_node_encrypts_its_rows_and_reads_them_again(nodes, tmp_path):
+    assert cli.run(["keys", "new", str(tmp_path / "data.keys")]) == 0
+    keys = Keyring.from_file(tmp_path / "data.keys")
+    node = await nodes.alone(machine=Hall(), keys=keys)
+    order = Order(datetime.fromisoformat(GIVEN["at"]), Card(number="the secret"))
+    await RemoteHall(node).book("in the snapshot", order)
+    await node.take_snapshot()
+    await RemoteHall(node).book("in the log", order)
+    await node.stopService()
+    stored = [each.read_bytes() for each in (nodes.path / "a").iterdir() if each.is_file()]
+    assert {b"the secret" in each for each in stored} == {False}
+    await (node := nodes.start("a", Hall(), keys=keys)).when_leader()
+    for seat in ("in the snapshot", "in the log"):
+        assert await RemoteHall(node).find(seat) == order
