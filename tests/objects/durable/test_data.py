@@ -9,6 +9,7 @@ from raft.cli import data as commands
 from raft.cli import main as cli
 from raft.cli.cluster_options import Cluster
 from raft.errors import CommandError
+from raft.node.watchdog.calls import Watchdog
 from raft.objects import BlockingProxy
 from raft.objects.durable import data
 from tests.node.deployment import Deployment, roll_out
@@ -185,6 +186,14 @@ def test_a_new_leader_imports_nothing(raft, cluster, tmp_path, monkeypatch, afte
     monkeypatch.setattr(Client, "write", interrupted)
     assert "run the command again" in raft("import", "seats", "given", code=1)
     assert raft("scan", "seats") == ""
+
+
+def test_each_step_of_an_import_asks_the_followers_to_wait(raft, tmp_path, monkeypatch):
+    notices = []
+    monkeypatch.setattr(Watchdog, "announce", lambda _, seconds: notices.append(seconds))
+    (tmp_path / "given").write_text(lines_of(*((key, 0) for key in range(10 * commands.LINES))))
+    raft("import", "numbers", "given")
+    assert len(notices) > 10
 
 
 def test_an_export_has_the_rows_of_one_moment(raft, cluster, monkeypatch):

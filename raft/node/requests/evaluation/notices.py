@@ -11,7 +11,7 @@ from typing import Final
 
 from attrs import Factory, define
 
-from raft.internal_interfaces import CORRECTION
+from raft.internal_interfaces import CORRECTION, DATA
 from raft.node.context import NodeContext
 
 REMEMBERED_SECONDS: Final = 600.0
@@ -23,7 +23,8 @@ class Notices:
     """What this node has learnt about the duration of each command, by its name.
 
     Attributes:
-        quick: the commands that need no notice. A correction of data always gets one.
+        quick: the commands that need no notice. A request of `raft data` always gets one, because
+            any step of a large import may hold the GIL while its dicts grow.
         slow_seconds: the duration from which a run counts as slow.
     """
 
@@ -60,6 +61,6 @@ class Notices:
             longest = max(longest, now - began)
             self._slow[name] = longest, now + REMEMBERED_SECONDS + 10 * longest
             self.quick.discard(name)
-        elif name and name != CORRECTION and now >= until:
+        elif name and name not in (CORRECTION, DATA) and now >= until:
             self._slow.pop(name, None)
             self.quick.add(name)
