@@ -34,6 +34,7 @@ RUNS = {
         "main()",
         r"(?s)by CPU time.*1 pending.*each with a job.*were late.*1 rows migrated",
     ),
+    "durable": ({"JOBS": 10}, "--rows 100", "main()", r"migration .* \d+ elections"),
     "coordination": ({"LOCKS": 1}, "locks", "main()", r"lock and release [\d.]+ ms"),
     "command_line": ({"ASKING": ("status",)}, "", "main(1)", r"--config, TLS +median +\d+ ms"),
     "snapshot_pauses": (
