@@ -6,6 +6,7 @@ import os
 import re
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -125,6 +126,20 @@ def test_the_comparison_of_clients_measures_this_library(tmp_path: Path) -> None
     script = str(ROOT / "benchmarks/peers/python_clients.py")
     arguments = "--alone --rounds 1 --seconds 0.4 write one-lock queue watch async-get".split()
     assert len(re.findall(r'"txraft": [1-9]', output_of([script, *arguments], tmp_path))) == 9
+
+
+@pytest.mark.integration
+@pytest.mark.deep
+@pytest.mark.parametrize(
+    ("script", "line"),
+    [("benchmarks/typed_calls.py", "us, leader"), ("benchmarks/peers/postgresql.py", '"txraft": ')],
+)
+def test_the_calls_of_a_class_are_measured(script: str, line: str) -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        # PostgreSQL runs as another user, who cannot enter the directory of a test.
+        os.chmod(directory, 0o711)
+        output = output_of([str(ROOT / script), "--rounds=1", "--seconds=0.2"], Path(directory))
+    assert output.count(line) == 9
 
 
 def test_no_benchmark_is_without_a_test() -> None:

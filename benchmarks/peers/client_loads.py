@@ -253,9 +253,11 @@ def thread_rate(name: str, system: Any, workers: int, seconds: float) -> float:
         return done / (time.monotonic() - began)
 
 
-def process_rate(name: str, system: Any, workers: int, seconds: float) -> float:
+def process_rate(
+    name: str, system: Any, workers: int, seconds: float, start_method: str = "spawn"
+) -> float:
     """Return the rate of processes with a client each."""
-    context = multiprocessing.get_context("spawn")
+    context = multiprocessing.get_context(start_method)
     with context.Manager() as manager, ProcessPoolExecutor(workers, context) as pool:
         work = partial(_in_process, name, system, seconds, manager.Barrier(workers))
         return sum(pool.map(work, range(workers)))

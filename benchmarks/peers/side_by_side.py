@@ -25,6 +25,8 @@ from raft.tools.bench import facts
 
 SHAPES = (
     Shape("W0", 2500, clients=5, inside=True),
+    Shape("class", 2500, inside=True),
+    Shape("class", 1, inside=True),
     Shape("W1", 1000),
     Shape("W2", 1000, connections=100),
     Shape("W3i", 1, inside=True),
@@ -36,7 +38,8 @@ SHAPES = (
     Shape("W5", 8, value_bytes=1 << 20),
 )
 LINE = (
-    "{workload:4}{value_bytes:>8}  {system:15}{ours:9,.0f} and{ops_per_second:9,.0f} per second: "
+    "{workload:5}{outstanding:>5}{value_bytes:>8}  {system:15}"
+    "{ours:9,.0f} and{ops_per_second:9,.0f} per second: "
     "{ours_by_it:.2f} x (quartiles {quartiles[0]:.2f}, {quartiles[1]:.2f}), p50 {our_p50_by_its} x"
 )
 Pair = tuple[Measurements, Measurements]

@@ -25,6 +25,8 @@ from typing import Any, ClassVar, Protocol
 
 from attrs import frozen
 
+from raft.testing.processes import ProcessCluster
+
 HERE = Path(__file__).parent
 START_SECONDS = 30.0
 ANSWER_SECONDS = 60.0
@@ -150,12 +152,21 @@ class Ours:
 
     def start(self, stack: ExitStack, shape: Shape, span: Span, place: Path) -> Turn:
         """See `System.start`."""
+        if shape.workload == "class":
+            return self._start_class(stack, shape, span, place)
         words = [shape.workload, shape.outstanding, shape.value_bytes, span.warm_up, span.seconds]
         command = [sys.executable, str(HERE / "txraft_load.py"), *map(str, words), str(place)]
         load = stack.enter_context(started(command, place))
         # It stops its nodes when its input ends.
         stack.callback(load.communicate, timeout=ANSWER_SECONDS)
         return partial(take_turn, place, load)
+
+    def _start_class(self, stack: ExitStack, shape: Shape, span: Span, place: Path) -> Turn:
+        words = [shape.outstanding, shape.value_bytes, span.warm_up, span.seconds]
+        script = [sys.executable, str(HERE / "durable_node.py"), *map(str, words)]
+        files = [str(each.config_path) for each in ProcessCluster(place).nodes.values()]
+        nodes = [stack.enter_context(started([*script, each], place)) for each in files]
+        return partial(take_turn, place, *nodes)
 
 
 class Etcd:
@@ -291,7 +302,7 @@ class PySyncObj:
 
     name = "PySyncObj"
     durable = False
-    workloads: ClassVar[frozenset[str]] = frozenset("W0 W3i".split())
+    workloads: ClassVar[frozenset[str]] = frozenset("W0 W3i class".split())
 
     def missing(self) -> str:
         """Say what is not there."""

@@ -1,0 +1,45 @@
+"""The booking service of `postgresql.py` and `../typed_calls.py`, with either base class."""
+
+from __future__ import annotations
+
+import os
+from decimal import Decimal
+
+from attrs import Factory, define, frozen
+
+from raft import objects
+from raft.objects import BlockingProxy, DeferredProxy, Table, command, query
+
+PRICE = Decimal("12.50")
+SHOWS = 100
+Base = getattr(objects, os.environ.get("BOOKING_BASE", "Durable"))
+
+
+@frozen
+class Booking:
+    name: str
+    price: Decimal
+
+
+@define
+class Hall(Base):
+    seats: Table[int, Booking] = Factory(Table)
+    takings: Table[int, Decimal] = Factory(Table)
+
+    @command
+    def book(self, seat: int, name: str, price: Decimal) -> bool:
+        if seat in self.seats:
+            return False
+        self.seats[seat] = Booking(name, price)
+        self.takings[seat % SHOWS] = self.takings.get(seat % SHOWS, Decimal(0)) + price
+        return True
+
+    @query
+    def find(self, seat: int) -> Booking | None:
+        return self.seats.get(seat)
+
+
+class BlockingHall(BlockingProxy, Hall): ...
+
+
+class DeferredHall(DeferredProxy, Hall): ...
