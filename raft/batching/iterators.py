@@ -5,10 +5,10 @@ from __future__ import annotations
 import warnings
 from collections import deque
 from collections.abc import Awaitable, Callable, Generator
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
 from raft.batching.pipeline import Pipeline
-from raft.errors import BulkWriteStopped
+from raft.errors import BulkWriteStopped, NotAppended
 
 Wait = Callable[[], Awaitable[list[Any]]]
 """Waits for the outcomes of a chunk. Cancelling ends only the wait, which may be repeated."""
@@ -119,6 +119,13 @@ class BulkWrite(_Progress):
         return True
 
 
+class Begun(NamedTuple):
+    """A chunk of a blocking client: the call that completes it, and whether it is already sent."""
+
+    wait: Callable[[], list[Any]]
+    is_sent: bool
+
+
 class BlockingBulkWrite(_Progress):
     """The outcomes of `BlockingClient.write_many`, for a `for` loop in one thread.
 
@@ -126,24 +133,38 @@ class BlockingBulkWrite(_Progress):
     `KeyboardInterrupt` have an unknown outcome.
     """
 
-    def __init__(self, pipeline: Pipeline, write: Callable[[list[bytes]], list[Any]]) -> None:
-        """Use `write` to write each chunk. Applications call `write_many` instead."""
+    def __init__(self, pipeline: Pipeline, write: Callable[[list[bytes]], Begun]) -> None:
+        """Use `write` to begin each chunk. Applications call `write_many` instead."""
         super().__init__(pipeline)
         self._write = write
+        self._begun: Begun | None = None
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> Any:
         if not self._ready:
-            pipeline = self._pipeline
             try:
-                if (payloads := pipeline.take()) is not None:
-                    pipeline.settle(self._write(payloads))
+                self._advance()
             except BaseException:
-                pipeline.interrupted()
+                self._begun = None
+                self._pipeline.interrupted()
                 raise
-            if payloads is None:
-                pipeline.finish()
+            if not self._ready:
+                self._pipeline.finish()
                 raise StopIteration
         return self._ready.popleft()
+
+    def _advance(self) -> None:
+        """Complete one chunk. While the nodes work on it, encode the next, and then send that."""
+        pipeline, begun, self._begun = self._pipeline, self._begun, None
+        if begun is None:
+            if (payloads := pipeline.take()) is None:
+                return
+            begun = self._write(payloads)
+        following = pipeline.take() if begun.is_sent else None
+        pipeline.settle(begun.wait())
+        if following is not None and pipeline.has_failed:
+            pipeline.settle([NotAppended("an earlier command has failed")] * len(following))
+        elif following is not None:
+            self._begun = self._write(following)

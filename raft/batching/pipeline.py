@@ -109,6 +109,11 @@ class Pipeline:
         """Whether no further command will be taken."""
         return self._rest is None
 
+    @property
+    def has_failed(self) -> bool:
+        """Whether an error has stopped it that concerns more than its own command."""
+        return self._failure is not None
+
     def stop(self) -> None:
         """Stop taking commands."""
         self._rest = None

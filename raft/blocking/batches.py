@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from raft.blocking.channel import Channel
+from raft.blocking.channel import Channel, Pending
 from raft.blocking.connections import Channels
 from raft.client.links import Remaining
 from raft.errors import (
@@ -54,6 +54,22 @@ _READ: Final = pair(b"_command", b"Read")
 _WITH_INDEX: Final = pair(b"with_index", b"True")
 _SHARED: Final = pair(b"shared", b"True")
 
+PLAIN_READS: Final = {
+    each: _READ + (pair(b"consistency", each.encode()) if each else b"")
+    for each in ("", "linearizable", "lease", "local")
+}
+"""The beginning of a request, for each consistency that needs no further argument."""
+
+
+def write_box(
+    payloads: Sequence[bytes], seconds: float, indexed: bool, session: SessionCall | None
+) -> bytes:
+    """Return the request for encoded commands, without its tag."""
+    head = _WRITE + (_WITH_INDEX if indexed else b"") + _timeout_pair(seconds)
+    if session is not None:
+        head += session_pairs(session)
+    return close_box(head, b"commands", pack_commands(payloads))
+
 
 async def write_batch(
     channels: Channels,
@@ -62,16 +78,14 @@ async def write_batch(
     seconds: float,
     indexed: bool,
     session: SessionCall | None,
+    posted: Pending | None = None,
 ) -> Results:
-    """Send encoded commands to one node, once, and return their results.
+    """Send encoded commands to one node, once, unless they are `posted`; return their results.
 
     A silent node is abandoned early only if there is a `session`, because the commands could not be
     retried otherwise.
     """
-    head = _WRITE + (_WITH_INDEX if indexed else b"") + _timeout_pair(seconds)
-    if session is not None:
-        head += session_pairs(session)
-    body, count = close_box(head, b"commands", pack_commands(payloads)), len(payloads)
+    body, count = posted or write_box(payloads, seconds, indexed, session), len(payloads)
     watchdog = None if session is None else channels.watchdog
     results = await channel.ask(body, lambda box: results_in(box, count), True, seconds, watchdog)
     channels.seen = max(channels.seen, results.last_index)
@@ -123,10 +137,10 @@ async def _read_at(
 
 
 def read_plainly(
-    channels: Channels, channel: Channel, payloads: list[bytes], seconds: float
+    channels: Channels, channel: Channel, payloads: list[bytes], consistency: str, seconds: float
 ) -> Coroutine[Any, Any, Results]:
-    """Send linearizable queries of different callers once. A long one among them is refused."""
-    head, count = _READ + _timeout_pair(seconds), len(payloads)
+    """Send the queries of different callers once. A long one among them is refused."""
+    head, count = PLAIN_READS[consistency] + _timeout_pair(seconds), len(payloads)
     body = close_box(head if count == 1 else head + _SHARED, b"queries", pack_commands(payloads))
     return channel.ask(body, partial(results_in, count=count), False, seconds, channels.watchdog)
 

@@ -42,14 +42,18 @@ Watchdog = Callable[["Channel", float], Awaitable[bool]]
 _PROBE: Final = b"\0\4_ask\0\1p" + request_box("Leader", {})
 
 
-class _Pending:
-    """An unanswered request. `wake` is released when its caller has something to do."""
+class Pending:
+    """An unanswered request. `wake` is released when its caller has something to do.
 
-    __slots__ = ("box", "thread", "wake")
+    Attributes:
+        thread: the one that waits for the response, or 0.
+    """
 
-    def __init__(self) -> None:
+    __slots__ = ("box", "tag", "thread", "wake")
+
+    def __init__(self, number: int) -> None:
         self.box: Box | None = None
-        self.thread = threading.get_ident()
+        self.tag, self.thread = b"%x" % number, 0
         self.wake = threading.Lock()
         self.wake.acquire()
 
@@ -79,9 +83,9 @@ class Channel:
         # Re-entrant, for signal handlers and finalizers that call the client.
         self._mutex = threading.RLock()
         self._is_transferring = False
-        self._pending: dict[bytes, _Pending] = {}
+        self._pending: dict[bytes, Pending] = {}
         self._unsent: deque[bytes | memoryview] = deque()
-        self._reader: _Pending | None = None
+        self._reader: Pending | None = None
         self._lost: str | OSError = ""
         self._heard_at = self._checked_at = elapsed_seconds()
         self._is_probed = False
@@ -121,15 +125,20 @@ class Channel:
         body = request_box(name, arguments)
         return await self.ask(body, response_values, name in CHANGING_REQUESTS, timeout)
 
+    def post(self, body: bytes) -> Pending:
+        """Tag and send the AMP box `body` without waiting; `ask` takes the result later."""
+        self._send(pending := Pending(next(self._tags)), body)
+        return pending
+
     async def ask(
         self,
-        body: bytes,
+        body: bytes | Pending,
         read: Callable[[Box], T],
         changes: bool,
         seconds: float,
         watchdog: Watchdog | None = None,
     ) -> T:
-        """Tag and send the AMP box `body`; return the response as parsed by `read`.
+        """Tag and send the AMP box `body` unless it is posted; return what `read` parses.
 
         Raises:
             OutcomeUnknown: the connection was lost during a request that `changes` something.
@@ -138,16 +147,19 @@ class Channel:
             Timeout: there was no response within `seconds`.
             RaftError: the node answered with this error.
         """
-        if self.is_retired:
+        pending = body if isinstance(body, Pending) else Pending(next(self._tags))
+        if self.is_retired and pending is not body:
             raise NotAppended("the connection is closed")
-        tag, pending, sent_at = b"%x" % next(self._tags), _Pending(), elapsed_seconds()
+        sent_at = elapsed_seconds()
         # This avoids `finally`, whose body a KeyboardInterrupt at its start would skip.
         try:
-            self._send(tag, pending, body)
+            pending.thread = threading.get_ident()
+            if isinstance(body, bytes):
+                self._send(pending, body)
             await self._wait(pending, sent_at + seconds, watchdog)
-            self._leave(tag, pending, sent_at)
+            self._leave(pending, sent_at)
         except BaseException as error:
-            self._leave(tag, pending, sent_at)
+            self._leave(pending, sent_at)
             if isinstance(error, RaftError) and is_from_handler(error):
                 raise Interrupt(error) from None
             raise
@@ -166,15 +178,15 @@ class Channel:
             pass_on(error)
             raise unknown(f"the response is malformed: {error}") from error
 
-    def _send(self, tag: bytes, pending: _Pending, body: bytes) -> None:
+    def _send(self, pending: Pending, body: bytes) -> None:
         with self._mutex:
             if not self._pending:
                 self._heard_at = elapsed_seconds()
-            self._pending[tag] = pending
+            self._pending[tag := pending.tag] = pending
             self._unsent.append(b"\0\4_ask\0%c%b%b" % (len(tag), tag, body))
             self._transfer(reads=False)
 
-    async def _wait(self, pending: _Pending, deadline: float, watchdog: Watchdog | None) -> None:
+    async def _wait(self, pending: Pending, deadline: float, watchdog: Watchdog | None) -> None:
         while pending.box is None and not self._lost and (left := deadline - elapsed_seconds()) > 0:
             if watchdog is not None and self.silent_seconds >= PROBE_SECONDS:
                 await self._check(pending, watchdog, left)
@@ -193,7 +205,7 @@ class Channel:
                 with self._mutex:
                     self._transfer(reads)
 
-    async def _check(self, pending: _Pending, watchdog: Watchdog, seconds: float) -> None:
+    async def _check(self, pending: Pending, watchdog: Watchdog, seconds: float) -> None:
         """Probe a silent node. If the probe gets no response, one caller runs the watchdog.
 
         The connection is retired if the watchdog says to abandon it, and the node is still silent.
@@ -216,9 +228,9 @@ class Channel:
             if leaves and self._heard_at == heard_at:
                 self.is_retired = True
 
-    def _leave(self, tag: bytes, pending: _Pending, sent_at: float) -> None:
+    def _leave(self, pending: Pending, sent_at: float) -> None:
         with self._mutex:
-            self._pending.pop(tag, None)
+            self._pending.pop(pending.tag, None)
             if self._reader is pending:
                 self._reader = None
             if self._is_transferring:
@@ -228,7 +240,7 @@ class Channel:
                     self._close("the node does not answer")
             elif self._reader is None:
                 for other in self._pending.values():
-                    if other.box is None:
+                    if other.box is None and other.thread:
                         _release(other.wake)
                         break
 
@@ -282,6 +294,8 @@ class Channel:
         pending = self._pending.get(box.get(b"_answer") or box.get(b"_error", b""))
         if pending is not None:
             pending.box = box
+            if not pending.thread:
+                del self._pending[pending.tag]
             _release(pending.wake)
 
     def _close(self, reason: str | OSError) -> None:

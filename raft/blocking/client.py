@@ -9,12 +9,11 @@ from typing import TYPE_CHECKING, Any, Self
 
 from attrs import evolve, frozen
 
-from raft.batching.iterators import BlockingBulkWrite
+from raft.batching.iterators import Begun, BlockingBulkWrite
 from raft.batching.pipeline import Pipeline, require_session
 from raft.blocking import batches
 from raft.blocking.connections import Channels, run
-from raft.blocking.interrupts import pass_on
-from raft.blocking.session_writes import SessionWrites
+from raft.blocking.session_writes import SessionWrites, Write, writes_of
 from raft.blocking.shared_reads import ALONE, SharedReads
 from raft.blocking.sockets import Sockets
 from raft.client import member_changes
@@ -50,7 +49,7 @@ class _ProcessState:
     pid: int
     channels: Channels
     writes: SessionWrites
-    reads: SharedReads
+    reads: dict[str, SharedReads]
     cluster: ClusterRequests
 
 
@@ -64,7 +63,7 @@ class _Deadline:
         self.at = elapsed_seconds() + seconds
 
     def _remaining(self) -> float:
-        if self._client.is_closed:
+        if self._client._is_closed:
             raise NotAppended("the client is closed")
         return self.at - elapsed_seconds()
 
@@ -178,19 +177,19 @@ class BlockingClient:
         seconds = self._timeout_seconds if timeout is None else checked_timeout(timeout)
         typed = self._codec.written if self._codec.is_typed else None
 
-        def write(payloads: list[bytes]) -> list[Any]:
-            try:
-                with self._time(seconds) as remaining:
-                    outcomes = self._state.writes.write_all(payloads, self._is_monotonic, remaining)
-            except NotAppended as closed:
-                pass_on(closed)
-                return [closed] * len(payloads)
+        def wait(session: SessionWrites, writes: list[Write], is_posted: bool) -> list[Any]:
+            outcomes = session.write_all(writes, is_posted, self._time(seconds)._remaining)
             return [
                 each.after(seconds, "write") if type(each) is Timeout else each for each in outcomes
             ]
 
-        pipeline = Pipeline(commands, self._codec.encode, elapsed_seconds, seconds, typed, depth=1)
-        return BlockingBulkWrite(pipeline, write)
+        def begin(payloads: list[bytes]) -> Begun:
+            session, writes = self._state.writes, writes_of(payloads, self._is_monotonic)
+            is_posted = session.post(writes, seconds)
+            return Begun(partial(wait, session, writes, is_posted), is_posted)
+
+        pipeline = Pipeline(commands, self._codec.encode, elapsed_seconds, seconds, typed)
+        return BlockingBulkWrite(pipeline, begin)
 
     def read(
         self,
@@ -212,10 +211,11 @@ class BlockingClient:
         """
         payload, state = self._codec.encode(query), self._state
         deadline = self._time(timeout)
-        is_plain = consistency == "" and type(min_index) is int and not min_index
+        is_plain = type(consistency) is str and type(min_index) is int and not min_index
         may_share = is_plain and max_age is None and not self._is_monotonic
+        shared = state.reads.get(consistency) if may_share else None
         with deadline as remaining:
-            if may_share and (result := state.reads.read(payload, deadline.at)) is not ALONE:
+            if shared is not None and (result := shared.read(payload, deadline.at)) is not ALONE:
                 return self._codec.read(result) if self._codec.is_typed else result
             return self._read(payload, ReadTerms(consistency, min_index, max_age), remaining).value
 
@@ -446,5 +446,6 @@ class BlockingClient:
 
     def _new_state(self, session: SavedSession | None) -> _ProcessState:
         channels = self._new_channels()
-        writes, reads = SessionWrites(channels, session), SharedReads(channels)
+        writes = SessionWrites(channels, session)
+        reads = {each: SharedReads(channels, each) for each in batches.PLAIN_READS}
         return _ProcessState(os.getpid(), channels, writes, reads, ClusterRequests(channels.search))

@@ -4,6 +4,9 @@ One batch is in flight at a time, and writes that arrive meanwhile form the next
 batch's callers, the *sender*, retries it until it is answered or that caller times out; then
 another caller takes over. So a session's sequence numbers reach the log in order, and each batch's
 first number is also the low mark.
+
+`write_many` *posts* a large batch: it sends it without waiting, and encodes the next meanwhile. The
+next sender takes the response, so the application's code never runs in the role of the sender.
 """
 
 from __future__ import annotations
@@ -14,10 +17,10 @@ from collections import deque
 from contextlib import suppress
 from typing import Any, Final
 
-from attrs import define, evolve
+from attrs import define
 
-from raft.blocking.batches import require_serving, with_backoff, write_batch
-from raft.blocking.channel import Channel
+from raft.blocking.batches import require_serving, with_backoff, write_batch, write_box
+from raft.blocking.channel import Channel, Pending
 from raft.blocking.connections import Channels, run
 from raft.blocking.interrupts import pass_on
 from raft.client.links import Remaining
@@ -42,13 +45,15 @@ from raft.transport.client.boxes import (
 from raft.transport.client.retry_rules import Meaning, final_error, meaning
 
 BATCH_BYTES: Final = 256 << 10
+POSTED_WRITES: Final = 200
+"""The smallest batch that is posted. A smaller one comes from a slow source, or a slow cluster."""
 NONCE_BYTES: Final = 8
 CLOSE_SECONDS: Final = 1.0
 CLOSED_POLL_SECONDS: Final = 0.25
 """The interval at which a waiting caller checks that the client is open."""
 
 
-class _Write:
+class Write:
     """One caller's command.
 
     Attributes:
@@ -65,12 +70,14 @@ class _Write:
         self.in_doubt, self.is_open = False, True
 
     def end(self, outcome: tuple[Any, int] | BaseException) -> None:
+        """Give the caller its outcome, if it still waits."""
         if self.is_open:
             self.outcome, self.is_open = outcome, False
             if self.wake.locked():
                 self.wake.release()
 
     def notify(self) -> None:
+        """Wake the caller, so that it can become the sender."""
         if self.wake.locked():
             self.wake.release()
 
@@ -79,9 +86,21 @@ class _Write:
 class _Batch:
     """Writes with consecutive sequence numbers from `sequence` on. A retry sends it unchanged."""
 
-    writes: list[_Write]
+    writes: list[Write]
     session: bytes
     sequence: int
+    posted: tuple[Channel, Pending] | None = None
+    """Its first attempt, if no sender has waited for that yet."""
+
+    @property
+    def call(self) -> SessionCall:
+        return SessionCall(self.session, self.sequence, self.sequence)
+
+
+def writes_of(payloads: list[bytes], indexed: bool) -> list[Write]:
+    """Return the writes of one caller, for `SessionWrites.write_all`."""
+    wake = _acquired_lock()
+    return [Write(payload, indexed, wake) for payload in payloads]
 
 
 class SessionWrites:
@@ -98,14 +117,14 @@ class SessionWrites:
         self._resumed = None if saved is None else saved.id
         self._channels = channels
         self._mutex = threading.RLock()
-        self._queue: deque[_Write] = deque()
+        self._queue: deque[Write] = deque()
         self._batch: _Batch | None = None
-        self._sender: _Write | None = None
+        self._sender: Write | None = None
         self._sender_thread = 0
 
     def write(self, payload: bytes, indexed: bool, remaining: Remaining) -> Indexed:
         """Apply a command exactly once. `remaining` raises once the client is closed."""
-        write, last_error = _Write(payload, indexed, _acquired_lock()), None
+        write, last_error = Write(payload, indexed, _acquired_lock()), None
         # This avoids `finally`, whose body a KeyboardInterrupt at its start would skip.
         try:
             with self._mutex:
@@ -123,13 +142,35 @@ class SessionWrites:
             return Indexed(*write.outcome)
         raise write.outcome or _unanswered(last_error, write.in_doubt)
 
-    def write_all(self, payloads: list[bytes], indexed: bool, remaining: Remaining) -> list[Any]:
+    def post(self, writes: list[Write], seconds: float) -> bool:
+        """Send `writes` as one batch if no other write is pending; return whether it has."""
+        channel, payloads = self._channels.kept, [each.payload for each in writes]
+        if len(writes) < POSTED_WRITES or channel is None or not channel.usable:
+            return False
+        if sum(map(len, payloads)) + 8 * len(writes) > min(BATCH_BYTES, channel.command_bytes):
+            return False
+        with self._mutex:
+            session, is_busy = self.session, self._queue or self._batch or self._sender
+            if (
+                is_busy
+                or not session
+                or session.id == self._resumed
+                or len(writes) > session.results
+            ):
+                return False
+            for each in writes:
+                each.in_doubt = True
+            self._batch = batch = self._numbered(session, writes)
+            body = write_box(payloads, seconds, writes[0].indexed, batch.call)
+            batch.posted = channel, channel.post(body)
+        return True
+
+    def write_all(self, writes: list[Write], is_posted: bool, remaining: Remaining) -> list[Any]:
         """Apply commands exactly once, in order; return the result or error of each."""
-        wake, last_error = _acquired_lock(), None
-        writes = [_Write(payload, indexed, wake) for payload in payloads]
+        last_error = None
         try:
             with self._mutex:
-                self._queue += writes
+                self._queue += () if is_posted else writes
             try:
                 for write in writes:
                     if write.outcome is None:
@@ -151,13 +192,13 @@ class SessionWrites:
             for each in writes
         ]
 
-    def _leave_all(self, writes: list[_Write]) -> None:
+    def _leave_all(self, writes: list[Write]) -> None:
         with self._mutex:
             for write in writes:
                 if write.is_open or write is self._sender:
                     self._leave(write)
 
-    def _wait(self, write: _Write, remaining: Remaining) -> None:
+    def _wait(self, write: Write, remaining: Remaining) -> None:
         while write.is_open and (left := remaining()) > 0:
             with self._mutex:
                 if self._sender is None:
@@ -172,7 +213,7 @@ class SessionWrites:
             else:
                 write.wake.acquire(timeout=min(left, CLOSED_POLL_SECONDS))
 
-    def _leave(self, write: _Write) -> None:
+    def _leave(self, write: Write) -> None:
         """Remove a write whose caller is returning, and wake the next sender."""
         with self._mutex:
             batch = self._batch
@@ -186,14 +227,17 @@ class SessionWrites:
             if self._sender is write:
                 self._sender = None
             if self._sender is None:
-                waiting = [] if self._batch is None else self._batch.writes
-                for each in waiting or self._queue:
+                for each in () if self._batch is None else self._batch.writes:
                     if each.is_open:
                         each.notify()
-                        return
-                self._batch = None
-                if self._queue:
-                    self._queue[0].notify()
+                        break
+                else:
+                    self._batch = None
+                # Wake one of these in any case, because nobody may wait for a posted batch.
+                for each in self._queue:
+                    if each.is_open:
+                        each.notify()
+                        break
 
     def _dissolve(self, batch: _Batch) -> None:
         """Requeue a batch's pending writes for new sequence numbers; fail those in doubt.
@@ -210,7 +254,7 @@ class SessionWrites:
                 self._queue.appendleft(write)
         self._batch = None
 
-    async def _send(self, write: _Write, remaining: Remaining) -> None:
+    async def _send(self, write: Write, remaining: Remaining) -> None:
         channels = self._channels
 
         async def step(channel: Channel, seconds: float) -> None:
@@ -238,7 +282,7 @@ class SessionWrites:
         if session is None:
             return None
         # A dict, because an interrupted sender may have left a write in the queue twice.
-        writes: dict[_Write, None] = {}
+        writes: dict[Write, None] = {}
         size_bytes, is_resumed = 0, session.id == self._resumed
         for write in list(queue):
             size_bytes += len(write.payload) + 8
@@ -249,24 +293,30 @@ class SessionWrites:
             elif write.is_open:
                 write.in_doubt = is_resumed
                 writes[write] = None
-        # With this order, an interrupt can skip sequence numbers but never reuse one.
-        self.session = evolve(session, next_sequence=session.next_sequence + len(writes))
-        self._batch = _Batch(list(writes), session.id, session.next_sequence) if writes else None
+        self._batch = self._numbered(session, list(writes)) if writes else None
         while queue and (queue[0] in writes or not queue[0].is_open):
             queue.popleft()
         return self._batch
+
+    def _numbered(self, session: SavedSession, writes: list[Write]) -> _Batch:
+        # With this order, an interrupt can skip sequence numbers but never reuse one.
+        first, seconds = session.next_sequence, session.timeout_seconds
+        self.session = SavedSession(session.id, first + len(writes), session.results, seconds)
+        return _Batch(writes, session.id, first)
 
     async def _send_batch(
         self, channel: Channel, batch: _Batch, doubts: list[bool], seconds: float
     ) -> None:
         """Send the batch once; raise an error if it must be retried."""
-        writes, index = batch.writes, 0
-        call = SessionCall(batch.session, batch.sequence, batch.sequence)
+        writes, index, pending = batch.writes, 0, None
+        posted, batch.posted = batch.posted, None
+        if posted is not None and posted[0] is channel:
+            pending, doubts = posted[1], [False] * len(writes)
         payloads, indexed = [each.payload for each in writes], any(each.indexed for each in writes)
         results: list[Any]
         try:
             results = got = await write_batch(
-                self._channels, channel, payloads, seconds, indexed, call
+                self._channels, channel, payloads, seconds, indexed, batch.call, pending
             )
             index = got.last_index
         except RaftError as error:

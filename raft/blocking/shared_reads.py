@@ -55,9 +55,10 @@ class _Read:
 
 @define(eq=False)
 class SharedReads:
-    """The linearizable reads of one process that need nothing but their result."""
+    """The reads of one process with one consistency that need nothing but their result."""
 
     channels: Channels
+    consistency: str = ""
     _queue: deque[_Read] = Factory(deque)
     _in_flight: list[object] = Factory(list)
     _busy_until: float = 0.0
@@ -65,7 +66,9 @@ class SharedReads:
     def read(self, payload: bytes, deadline: float) -> Any:
         """Return a query's result, or `ALONE`; raise the state machine's error, or `Timeout`."""
         channel = self.channels.kept
-        if channel is None or not channel.leads or not channel.usable:
+        if channel is None or not channel.usable:
+            return ALONE
+        if not (channel.leads or (self.consistency and channel.serves)):
             return ALONE
         if len(payload) > min(QUERY_BYTES, channel.command_bytes):
             return ALONE
@@ -109,7 +112,9 @@ class SharedReads:
     def _results(self, channel: Channel, reads: list[_Read], seconds: float) -> list[Any]:
         payloads, began = [each.payload for each in reads], elapsed_seconds()
         try:
-            results = run(batches.read_plainly(self.channels, channel, payloads, seconds))
+            results = run(
+                batches.read_plainly(self.channels, channel, payloads, self.consistency, seconds)
+            )
         except RaftError as error:
             pass_on(error)
             is_over = elapsed_seconds() - began >= ANSWER_SHARE * seconds - JOIN_SECONDS

@@ -339,7 +339,8 @@ class NodeSearch(Generic[L]):
         """Run `step` on one node after another, until it succeeds or fails with a final error."""
         last: RaftError | None = None
         has_reason = False
-        unreachable, refused = dict[str, RaftError](), dict[str, RaftError]()
+        unreachable: dict[str, RaftError] = {}
+        refused: dict[str, RaftError] = {}
         reach = reach or self.links.reach
         while True:
             address = next(filter(self.links.has_arrived, unreachable), None) or route.next()

@@ -25,9 +25,9 @@ class Held:
             batches.read_plainly,
         )
 
-        async def held(channels, channel, payloads, seconds):
+        async def held(channels, channel, payloads, *rest):
             self.sizes.append(len(payloads))
-            results = await send(channels, channel, payloads, seconds)
+            results = await send(channels, channel, payloads, *rest)
             answered.release()
             self.released.wait(30)
             return results
@@ -43,7 +43,7 @@ class Held:
         futures = []
         for arguments in reads:
             futures.append(self.pool.submit(self.client.read, *arguments))
-            while len(self.client._state.reads._queue) < len(futures):
+            while len(self.client._state.reads[""]._queue) < len(futures):
                 self.released.wait(0.001)
         self.released.set()
         return futures
