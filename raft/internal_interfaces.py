@@ -170,8 +170,11 @@ class CommandRunner(Protocol):
     def is_for_all(self, words: Any) -> bool:
         """Return whether a command is one of coordination, which every node runs."""
 
-    def name_of(self, words: Any) -> str:
-        """Return the name of the code that a command runs, or "" if it is known to be at risk."""
+    def name_of(self, words: Any) -> str | None:
+        """Return the name of the code that a command runs, or "" if it is known to be at risk.
+
+        The result is None for a command that `is_for_all`.
+        """
 
     def change_in(self, words: Any) -> str:
         """Describe a command with the name `CORRECTION`, without its values."""
@@ -199,6 +202,9 @@ class IOutcomeMachine(ITimerMachine):
         "the node from trying again."
     )
     commands: CommandRunner = Attribute("Runs the commands on the leader.")
+    plain_entries: int = Attribute(
+        "How many entries in this process have changed neither a timer nor coordination."
+    )
 
     def fork() -> object:
         """Return an independent copy of the applied state, for `commands`."""

@@ -276,6 +276,7 @@ def _build_turn(node: Components, failed: Callable[[BaseException], None]) -> No
         applying,
         changed=node.changed,
         turned=node.turned,
+        flush=lambda: node.listener.flush(),
         failed=failed,
         heard=node.clones.heard,
         stalled=node.slowness.stalled,

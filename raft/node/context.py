@@ -76,6 +76,7 @@ class TurnQueue:
             run their checks. They do not run after a fast-path turn.
         wake_at: a turn runs by this time even if there are no events.
         take: runs a turn. Its argument says whether the sockets have been read after a stall.
+        answer: answers the queued local reads, without a step of the core.
         may_go: returns whether requests are queued and nothing is in flight.
         fail: stops the node because of an error.
     """
@@ -89,9 +90,11 @@ class TurnQueue:
     review_at: float = -math.inf
     wake_at: float = math.inf
     take: Callable[[bool], None] = field(init=False)
+    answer: Callable[[], None] = field(init=False)
     may_go: Callable[[], bool] = bool
     fail: Callable[[BaseException], None] = field(init=False)
     _call: Any = None
+    _has_local_reads: bool = False
 
     def post(self, event: ev.Event) -> None:
         """Queue an event for the core's next step, and schedule a turn."""
@@ -108,6 +111,13 @@ class TurnQueue:
             self.is_due = True
             if not self.is_held:
                 self._call = self.reactor.callLater(0, self._take, has_read)
+
+    def schedule_local_reads(self) -> None:
+        """Let the next `release` answer the queued local reads, or else the next turn."""
+        if self.is_held and not self.is_taking:
+            self._has_local_reads = True
+        else:
+            self.schedule()
 
     def review(self) -> None:
         """Schedule a turn that bypasses the fast path, so that all components run their checks.
@@ -127,6 +137,12 @@ class TurnQueue:
     def release(self, at_once: bool = True) -> None:
         """Allow turns again by clearing `is_held`, and run or schedule a turn that became due."""
         self.is_held = False
+        if self._has_local_reads:
+            self._has_local_reads = False
+            if at_once and self.is_open and not self.is_due:
+                self.answer()
+            else:
+                self.schedule()
         if self.is_due and self._call is None:
             self.is_due = False
             if at_once and self.may_go():

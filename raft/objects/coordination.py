@@ -26,8 +26,9 @@ def is_for_coordination(words: Any, calls: Collection[str]) -> bool:
     """Return whether a request is one of coordination, and not one of the class's `calls`."""
     if type(words) is not list or not words or type(verb := words[0]) is not str:
         return False
-    is_call = verb in calls if len(words) == 1 else type(words[1]) is dict and verb != "limits"
-    return verb in VERBS and not is_call
+    if verb not in VERBS:
+        return False
+    return verb not in calls if len(words) == 1 else type(words[1]) is not dict or verb == "limits"
 
 
 def checked_name(word: object) -> str:

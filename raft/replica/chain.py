@@ -173,7 +173,8 @@ class Chain:
         self, entry: Entry, touch: Callable[[bytes], Session | None]
     ) -> list[Session] | None:
         """Return the session of each of the entry's `calls`, if all are new [RULES C2]."""
-        found, ends = [], dict[bytes, int]()
+        found: list[Session] = []
+        ends: dict[bytes, int] = {}
         for id, first, low_mark, results in entry.calls:
             session = touch(id)
             if session is None or first < ends.get(id, 0) or not is_new(session, first, low_mark):

@@ -205,6 +205,8 @@ def close_box(head: bytes, key: bytes, value: Buffer) -> bytes:
 
     A large value is split over numbered keys, as by `spread`.
     """
+    if (size := len(value)) <= CHUNK_BYTES:
+        return b"%b\0%c%b%b%b\0\0" % (head, len(key), key, size.to_bytes(2), bytes(value))
     return b"".join(cut_box(head, key, value))
 
 
@@ -247,7 +249,7 @@ def gather(fields: Box, key: bytes) -> bytes:
     """
     first = fields[key]
     number = 1
-    more = fields.get(b"%b.1" % key)
+    more = fields.get(key + b".1")
     if more is None:
         return first
     chunks = [first]

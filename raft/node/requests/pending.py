@@ -171,7 +171,10 @@ class PendingRequests:
             batch.finish(Overloaded(text))
         else:
             self.reads.queue(batch)
-            context.turns.schedule()
+            if batch.terms.is_local:
+                context.turns.schedule_local_reads()
+            else:
+                context.turns.schedule()
 
     def is_read_queue_full(self, batch: ReadBatch) -> bool:
         """Return whether `batch` would exceed the size limit for waiting queries."""
@@ -203,7 +206,8 @@ class PendingRequests:
         if (reads.asked or reads.deadlines.soonest <= now) and (gone := reads.expire(now)):
             events.append(ev.CancelReads(gone))
         if self.evaluation is not None:
-            events += self._proposals(self.evaluation.proposals())
+            if not self.evaluation.is_idle:
+                events += self._proposals(self.evaluation.proposals())
         elif writes.queued:
             events += self._proposals(self._accepted())
         for lease, queued in ((False, self.reads.queued), (True, self.reads.leased)):

@@ -124,6 +124,17 @@ class Applying:
         if may_go_on or reads.queued or released or is_working:
             context.turns.schedule()
 
+    def answer_if_current(self) -> None:
+        """Answer the local reads between two turns, unless a turn would first change the state."""
+        context, replica = self.context, self.context.replica
+        if not (
+            context.server.apply_end > replica.last_applied + 1
+            or replica.is_diverged
+            or self.snapshots.installing.is_active
+            or self.pending.reads.confirmed
+        ):
+            self._answer_reads(replica.last_applied)
+
     def _answer_committed(self) -> None:
         """Answer the committed writes on a node that the setting `hold` keeps from applying."""
         server, writes = self.context.server, self.pending.writes

@@ -7,6 +7,8 @@ A single event is first offered to the core's fast path (`raft.core.ordinary`). 
 scheduled, that happens within the call that delivered the event. The fast path changes neither
 roles nor members, so the components that track those are not run after such a turn.
 
+A local read needs no step of the core, so it is answered as it arrives unless a turn is due.
+
 Waiting callers and observers are called last. Everything runs in the reactor thread. The core is
 never re-entered, because an event that arrives during a turn is queued for the next one. An
 exception in a turn stops the node, since it is not safe to continue from a partly executed step.
@@ -52,6 +54,7 @@ class Turn:
     Attributes:
         changed: called with each `out.Change` after the outputs have been carried out.
         turned: called at the end of each turn, to flush answers.
+        flush: writes the answers to clients that were given between two turns.
         heard: called with each message from a peer, before the message is processed.
         failed: called once, with the error that stopped the node.
         stalled: called with the length of each stall of the process, in seconds.
@@ -67,6 +70,7 @@ class Turn:
     applying: Applying
     changed: Callable[[out.Change], None]
     turned: Callable[[], None]
+    flush: Callable[[], None]
     failed: Callable[[BaseException], None]
     heard: Callable[[str, ms.Message], None]
     stalled: Callable[[float], object]
@@ -79,7 +83,7 @@ class Turn:
         """Create the components, and attach this object to the context's turn queue."""
         context = self.context
         context.turns.take, context.turns.fail = self._turn, self.fail
-        context.turns.may_go = self._may_go
+        context.turns.may_go, context.turns.answer = self._may_go, self._answer_local_reads
         self._sending = Sending(context, self.log, self.snapshots.receiving.received_bytes)
         self.alarm = Alarm(context.reactor, context.clock, self._ring, self.stalled)
 
@@ -201,16 +205,38 @@ class Turn:
         turns.is_held = turns.is_taking = True
         try:
             self._step(now, offered)
-        except (RaftError, MemoryError) as error:
-            self.fail(error)
         except Exception as error:
-            _log.failure("The node is stopping because of an unexpected error; this is a bug")
-            self.fail(error)
+            self._fail_in_turn(error)
         finally:
             turns.is_held = turns.is_taking = False
         if turns.is_due:
             # At most one turn follows immediately, or callers could starve the reactor's reads.
             turns.release(at_once=offered is not None and not turns.events)
+
+    def _fail_in_turn(self, error: Exception) -> None:
+        if not isinstance(error, RaftError | MemoryError):
+            _log.failure("The node is stopping because of an unexpected error; this is a bug")
+        self.fail(error)
+
+    def _answer_local_reads(self) -> None:
+        """Answer local reads at once if nothing else is due. A turn handles any that are left."""
+        turns, pending = self.context.turns, self.pending
+        # A deadline, such as that of a heartbeat, must not wait for the reads of all connections.
+        if (
+            self.context.clock() < min(self.alarm.deadline, turns.review_at)
+            and not pending.answers.due
+        ):
+            turns.is_held = turns.is_taking = True
+            try:
+                self.applying.answer_if_current()
+                pending.answers.give()
+                self.flush()
+            except Exception as error:
+                self._fail_in_turn(error)
+            finally:
+                turns.is_held = turns.is_taking = False
+        if pending.reads.waiting_bytes:
+            turns.schedule()
 
     def _step(self, now: float, offered: ev.Event | None) -> None:
         context, pending = self.context, self.pending
@@ -218,7 +244,8 @@ class Turn:
         if offered is None:
             if pending.writes.queued and self.log.encoding.needs_no_op(now):
                 pending.correct_date()
-            if pending.evaluation is not None:
+            evaluation = pending.evaluation
+            if evaluation is not None and (pending.writes.queued or evaluation.is_due):
                 if (later := self._evaluate(now)) is None:
                     return
                 now = later

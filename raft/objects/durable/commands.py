@@ -23,7 +23,7 @@ from raft.internal_interfaces import (
     RunContext,
     Write,
 )
-from raft.objects.coordination import checked_name, checked_seconds, is_for_coordination
+from raft.objects.coordination import VERBS, checked_name, checked_seconds, is_for_coordination
 from raft.objects.durable.data import Data, change_in
 from raft.objects.durable.dated_timers import REACH, DatedTimers
 from raft.objects.durable.fields import bad_value
@@ -121,10 +121,12 @@ class Commands:
         """See `CommandRunner`."""
         return is_for_coordination(words, self._calls)
 
-    def name_of(self, words: Any) -> str:
+    def name_of(self, words: Any) -> str | None:
         """See `CommandRunner`."""
         if type(words) is not list or not words or type(verb := words[0]) is not str:
             return TIMER
+        if verb in VERBS and self.is_for_all(words):
+            return None
         if verb in self._calls:
             return verb
         if verb == DATA:

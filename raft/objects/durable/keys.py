@@ -61,8 +61,6 @@ def _number(letter: bytes, number: int) -> bytes:
 
 
 def _int(key: Any) -> bytes:
-    if type(key) is int and key in INTS:
-        return _number(b"i", key)
     whole = math.floor(min(max(key, INTS.start - 1), INTS.stop))
     return _number(b"i", whole) + (b"" if whole == key and whole in INTS else _AFTER)
 
@@ -173,7 +171,13 @@ def encoder(shape: Shape) -> Callable[[Any], bytes]:
         except (ArithmeticError, TypeError, ValueError):
             raise Misfit(f"this {type(key).__name__} is no valid key like {shape}") from None
 
-    return of_scalar
+    def of_int(key: Any) -> bytes:
+        if type(key) is int and lowest <= key < end:
+            return (key + offset).to_bytes(10)
+        return of_scalar(key)
+
+    lowest, end, offset = INTS.start, INTS.stop, int.from_bytes(_int(0))
+    return of_int if encode is _int else of_scalar
 
 
 def _tuple_encoder(shape: Shape) -> Callable[[Any], bytes]:

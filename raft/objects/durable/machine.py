@@ -81,8 +81,8 @@ class DurableMachine:
         self.commands = Commands(served, self.coordination, version_in(self.schema))
         self.timers, self.changes = self.commands.timers, _Changes(served.fields)
         self._role_of_call = role_hook(instance) or (lambda _: "writer")
-        self._last_time = 0.0
         self._applied_time: Callable[[], float] = float
+        self._last_time, self.plain_entries = 0.0, 0
         served.serve(self.commands)
 
     @property
@@ -104,6 +104,7 @@ class DurableMachine:
         self._last_time = context.time
         if self.commands.data.transfers:
             self.commands.data.expire(context.time)
+        is_plain = not guard
         for writes in parts:
             self.store.put(writes)
             self.served.unit.progress += 1
@@ -117,6 +118,8 @@ class DurableMachine:
                     self.served.show(self.store)
             if visible:
                 self.changes.add(context.index, visible)
+            is_plain = is_plain and 0 < len(visible) == len(writes)
+        self.plain_entries += is_plain
 
     def apply(self, command: Value, context: Context) -> Value:
         """Run a command of coordination, the only kind that every node runs."""

@@ -86,6 +86,7 @@ class Operation:
         self.signature = inspect.Signature(parameters := parameters[1:])
         self.hints = {it.name: _hint_for(it, written.get(it.name, Any)) for it in parameters}
         self.arguments = {at: _node(at, it, kind._renamed) for at, it in self.hints.items()}
+        self._names = self.arguments.keys()
         self.result_type = written.get("return", Any)
         self.result = _node("its result", self.result_type, kind._renamed)
         variadic = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
@@ -129,7 +130,7 @@ class Operation:
         """Return plain arguments as their annotated types, which runs their validators."""
         nodes, found, name = self.arguments, {}, ""
         try:
-            if type(given) is not dict or given.keys() != nodes.keys():
+            if type(given) is not dict or given.keys() != self._names:
                 self._check_names(given)
             for name, plain in given.items():
                 node = nodes[name]
@@ -158,12 +159,12 @@ class Operation:
 
     def encoded_result(self, result: Any, changed: list[Changed]) -> bytes:
         """Return the bytes of a command's result. One that is a changed row shares that row's."""
-        if type(result) is not self.result.exact:
+        if not (is_plain := type(result) is self.result.exact):
             for field, _, value, content in changed:
                 if value is result and content and field.types[-1] == self.result_type:
                     return content
         try:
-            return check.encoded(self.result, result)
+            return check.packed(result) if is_plain else check.encoded(self.result, result)
         except Exception as error:
             raise bad_value(f"the result of {self.name}()", error) from error
 
@@ -211,8 +212,8 @@ def _node(name: str, hint: Any, renamed: Mapping[str, str]) -> Node:
 
 def _plain_argument(node: Node, value: Any) -> Any:
     """Return the plain form of an argument. The caller may also give that form itself."""
-    if type(value) is node.exact:
-        return value if type(value) is not int else check.plain_of(node, value, Dumping())
+    if type(value) is node.exact and (type(value) is not int or -(1 << 63) <= value < 1 << 63):
+        return value
     (how := Dumping()).is_argument = True
     try:
         return check.plain_of(node, value, how)

@@ -18,12 +18,13 @@ class ServedTable(Table[Any, Any]):
     def __init__(self, unit: Unit, field: Field) -> None:
         self._unit, self._field = unit, field
 
-    @property
-    def _rows(self) -> SortedRows:
+    def _stored(self) -> SortedRows:
         field = self._field
         if field.problem:
             field.check_usable()
         return self._unit.store[field.table] if field.is_recorded else field.initial
+
+    _rows = property(_stored)
 
     def _bound(self, key: Any) -> bytes:
         try:
@@ -42,18 +43,18 @@ class ServedTable(Table[Any, Any]):
         return Table, (list(self.range()),)
 
     def __len__(self) -> int:
-        return self._rows.count
+        return self._stored().count
 
     def __contains__(self, key: object) -> bool:
         try:
-            return self._rows.get(self._field.encode_key(key)) is not MISSING
+            return self._stored().get(self._field.encode_key(key)) is not MISSING
         except Misfit:
             return False
 
     def get(self, key: Any, /, default: Any = None) -> Any:
         """See `Table`."""
         try:
-            content = self._rows.get(at := self._field.encode_key(key))
+            content = self._stored().get(at := self._field.encode_key(key))
         except Misfit:
             return default
         return default if content is MISSING else self._unit.read(self._field, at, content)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
 from itertools import chain
+from operator import attrgetter
 from typing import Any
 
 from zope.interface import implementer
@@ -61,6 +62,12 @@ class Takeover:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.engine, name)
+
+    # A lookup through `__getattr__` raises and catches an exception, so the hot path avoids it.
+    query = property(attrgetter("engine.query"))
+    changed = property(attrgetter("engine.changed"))
+    active_schema = property(attrgetter("engine.active_schema"))
+    plain_entries = property(attrgetter("new.plain_entries"))
 
     @property
     def logs_outcomes(self) -> bool:

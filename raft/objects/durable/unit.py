@@ -13,6 +13,8 @@ from contextlib import suppress
 from typing import Any, Final
 from weakref import ref
 
+import msgspec
+
 from raft.errors import CommandError
 from raft.objects.durable.fields import LARGE_ROW_BYTES, Field, bad_value
 from raft.objects.durable.local_state import LocalState
@@ -37,7 +39,7 @@ Changed = tuple[Field, bytes, Any, bytes | None]
 """The field, key, object and bytes of a changed row. A deleted one has no bytes."""
 
 
-class Row:
+class Row(msgspec.Struct, eq=False):
     """A row that the command has.
 
     Attributes:
@@ -48,12 +50,12 @@ class Row:
         plain: the plain form from which they were read, if one has a newer release's field.
     """
 
-    __slots__ = ("is_assigned", "origins", "plain", "scope", "stored", "value")
-
-    def __init__(self, value: Any, stored: Any, is_assigned: bool, scope: int) -> None:
-        self.value, self.stored, self.is_assigned, self.scope = value, stored, is_assigned, scope
-        self.origins: list[Origin] | None = None
-        self.plain: Any = None
+    value: Any
+    stored: Any
+    is_assigned: bool
+    scope: int
+    origins: list[Origin] | None = None
+    plain: Any = None
 
 
 class Savepoint:
@@ -191,7 +193,7 @@ class Unit:
         """Encode and check the touched rows, and return those that have changed."""
         if self.guard is not None:
             self.guard.end()
-        found = list[Changed]()
+        found: list[Changed] = []
         if self._unknown is not None:
             self._unknown.begin_encoding()
         for (field, key), row in (self.rows or {}).items():
@@ -219,7 +221,11 @@ class Unit:
         value = row.value
         if value is _INTERRUPTED:
             raise Misfit("its assignment was interrupted by an exception that the command caught")
-        content = self._content(field, row, how := Dumping())
+        how = Dumping()
+        if self._unknown is None and not field.lacks_fields:
+            content = check.content_of(field.node, value, how)
+        else:
+            content = self._content(field, row, how)
         if not row.is_assigned and _is_unchanged(field, row, content):
             return row.stored  # type: ignore[no-any-return]
         if how.is_doubtful:
@@ -231,8 +237,6 @@ class Unit:
         return content
 
     def _content(self, field: Field, row: Row, how: Dumping) -> bytes:
-        if type(row.value) is field.node.exact:
-            return check.packed(row.value)
         old = None
         if field.lacks_fields:
             how.unknown = self._unknown = self._unknown or UnknownFields()
@@ -241,13 +245,15 @@ class Unit:
         elif self._unknown is not None:
             # A record that was moved here has left its unknown fields on purpose.
             how.unknown = self._unknown
-        return check.packed(check.dumped(field.node, row.value, how, old))
+        return check.content_of(field.node, row.value, how, old)
 
     def commit(self, changes: list[Changed]) -> list[Write]:
         """End the command, and store its changes."""
+        writes: list[Write] = []
         try:
-            writes = [(field.table, key, content) for field, key, _, content in changes]
-            self.store.put(writes)
+            for field, key, _, content in changes:
+                writes.append((field.table, key, content))
+                self.store[field.table].exchange(key, MISSING if content is None else content)
         except BaseException:
             self.roll_back()
             raise

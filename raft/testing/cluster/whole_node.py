@@ -158,6 +158,7 @@ class WholeNode:
             applying,
             changed=self._changed,
             turned=self.turned,
+            flush=lambda: None,
             failed=self.failures.append,
             heard=lambda _sender, _message: None,
             stalled=lambda _seconds: None,

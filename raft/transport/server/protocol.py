@@ -445,6 +445,8 @@ def _terms(box: Box) -> tuple[ReadTerms, bool]:
     word, index, age_ms = box.get(b"consistency"), box.get(b"min_index"), box.get(b"max_age_ms")
     if word is None and index is None and age_ms is None:
         return PLAIN_TERMS, False
+    if index is None and age_ms is None and word in _NAMED_TERMS:
+        return _NAMED_TERMS[word], True
     age = None if age_ms is None else _parse_integer(b"max_age_ms", age_ms) / 1000
     text = "" if word is None else word.decode("utf-8", "replace")
     return ReadTerms(text, _parse_integer(b"min_index", index or b"0"), age), True
@@ -481,6 +483,7 @@ def _statement(stated: Stated) -> bytes:
     return index + pair(b"age_ms", b"%d" % math.ceil(stated.age_seconds * 1000))
 
 
+_NAMED_TERMS: Final = {it.encode(): ReadTerms(it) for it in ("linearizable", "lease", "local")}
 _REQUESTS: Final = {request.commandName: request for request in commands.QUESTIONS}
 
 

@@ -66,7 +66,7 @@ class Fork:
     _bytes: int = 0
     # The entry that is being built. A row that several of its commands write is logged once.
     _spans: list[Span] = Factory(list)
-    _writes: dict[tuple[str, bytes], bytes | None] = Factory(dict)
+    _writes: dict[tuple[str, bytes], Write] = Factory(dict)
     _size_bytes: int = 0
 
     @property
@@ -116,10 +116,9 @@ class Fork:
                     break
                 following = sequence + 1
             words = words_of(self.replica, payloads[position], has_session)
-            if runner.is_for_all(words):
+            if (name := runner.name_of(words)) is None:
                 break
-            name, began = runner.name_of(words), now
-            has_notice = name not in notices.quick
+            began, has_notice = now, name not in notices.quick
             if (has_session and not outcomes and notices.may_retry(request.session)) or has_notice:
                 notices.give(name)
                 if name == CORRECTION:
@@ -127,8 +126,9 @@ class Fork:
             outcome, writes, guard = runner.run(words)
             outcomes.append(outcome)
             size_bytes = self._size_bytes + len(outcome[1])
-            for table, key, row in writes:
-                entry_writes[table, key] = row
+            for write in writes:
+                table, key, row = write
+                entry_writes[table, key] = write
                 size_bytes += len(key) + len(row or b"") + WRITE_BYTES
             self._size_bytes, now = size_bytes, clock()
             if has_notice or now - began > notices.slow_seconds:
@@ -141,7 +141,7 @@ class Fork:
         """Complete the entry that is being built, if any, behind parts if its writes are large."""
         if not self._spans:
             return
-        writes, count = [(table, key, row) for (table, key), row in self._writes.items()], 0
+        writes, count = list(self._writes.values()), 0
         if self._size_bytes > 2 * ENTRY_BYTES:
             *parts, writes = _in_parts(writes)
             count = self._stage(parts)
@@ -149,11 +149,17 @@ class Fork:
         places = {id(row): at for at, (_, _, row) in enumerate(writes)}
         most_bytes = min(self.replica.sessions.limits.results_bytes, RESULT_BYTES)
         for request, first, outcomes in self._spans:
+            results: list[bytes | int | Outcome] = []
+            for code, content in outcomes:
+                if code:
+                    entry.failures += 1
+                if len(content) > most_bytes:
+                    results.append((code or ResultDropped.code, NO_FACTS))
+                else:
+                    results.append((code, content) if code else places.get(id(content), content))
             if request.session:
                 sequence, low_mark = _unpack_session(request.payloads[first])
-                results = [_logged(each, places, most_bytes) for each in outcomes]
                 entry.calls.append(chain.Calls(request.session, sequence, low_mark, results))
-            entry.failures += sum(1 for code, _ in outcomes if code)
             self.last_entries[request.session] = self.number + 1
         self._add(entry).spans = self._spans
         self._spans, self._writes, self._size_bytes = [], {}, 0
@@ -192,14 +198,6 @@ class Fork:
         self._rows += len(entry.writes) + len(entry.calls)
         self._bytes += len(proposal.payload)
         return proposal
-
-
-def _logged(outcome: Outcome, places: dict[int, int], most_bytes: int) -> bytes | int | Outcome:
-    """Return an outcome as an entry holds it. `places` has the position of each row by its id."""
-    code, content = outcome
-    if len(content) > most_bytes:
-        return code or ResultDropped.code, NO_FACTS
-    return outcome if code else places.get(id(content), content)
 
 
 def _in_parts(writes: list[Write]) -> Iterator[list[Write]]:

@@ -14,7 +14,7 @@ C8  A command that every node runs, such as one of coordination or a duplicate, 
 from __future__ import annotations
 
 import math
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 from random import Random
@@ -81,7 +81,7 @@ class Evaluation:
     _waiting: deque[Request] = Factory(deque)
     _started: dict[Request, None] = Factory(dict)
     """The unanswered requests of which a command has been sent, in the order of the queue."""
-    _requests_of: Counter[bytes] = Factory(Counter)
+    _requests_of: dict[bytes, int] = Factory(dict)
     _passing: list[Batch] = Factory(list)
     _ready: deque[Batch] = Factory(deque)
     """What is to be proposed, in order. Nothing more is run until it is empty."""
@@ -116,12 +116,13 @@ class Evaluation:
         """Whether a turn would run or propose something now."""
         if self._passing or self._ready:
             return bool(self._passing) or self._room_bytes() > 0
-        has_work = self._waiting or self._must_record or self._term != self._led_term()
-        return bool(has_work) and self._may_run()
+        return self._has_work()
 
-    def _led_term(self) -> int:
+    def _has_work(self) -> bool:
         server = self.context.server
-        return server.current_term if type(server.state) is Leader else self._term
+        if self._waiting or self._must_record or self._term != server.current_term:
+            return type(server.state) is Leader and self._may_run()
+        return False
 
     def _obstacle(self) -> RaftError | None:
         """Return why this node cannot append commands, or None."""
@@ -170,7 +171,7 @@ class Evaluation:
                 continue
             size_bytes = batch.size_bytes
             self.waiting_bytes += size_bytes
-            self._requests_of[session] += 1
+            self._requests_of[session] = self._requests_of.get(session, 0) + 1
             request = Request(batch, batch.payloads, session, size_bytes, self.waiting_bytes, now)
             self._waiting.append(request)
 
@@ -235,7 +236,7 @@ class Evaluation:
 
     def work(self) -> None:
         """Run the commands at the head of the queue, if that is possible now."""
-        if self._ready or not self.is_due or not self._may_run():
+        if self._ready or not self._has_work():
             return
         if self._term != self.context.server.current_term:
             self._term, self._must_record = self.context.server.current_term, True

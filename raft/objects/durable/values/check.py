@@ -39,6 +39,15 @@ def dumped(node: Node, value: Any, how: Dumping, old: Any = None) -> Any:
         raise Misfit(_TOO_DEEP, "refer to other rows by their keys") from None
 
 
+def content_of(node: Node, value: Any, how: Dumping, old: Any = None) -> bytes:
+    """Return the bytes of a value, which may still fail `verify`; or raise `Misfit`."""
+    try:
+        return pack(value if type(value) is node.exact else node.dump(value, how, old))
+    except (RecursionError, *ENCODE_ERRORS):
+        # These steps name the place.
+        return packed(dumped(node, value, how, old))
+
+
 def packed(plain: Any) -> bytes:
     """Encode a plain form; raise `Misfit` for a part that MessagePack cannot hold."""
     try:
@@ -62,7 +71,7 @@ def verify(node: Node, value: Any, content: bytes, how: Dumping) -> None:
 
 def encoded(node: Node, value: Any) -> bytes:
     """Return the bytes of a value that comes back equal, or raise `Misfit`."""
-    content = packed(dumped(node, value, how := Dumping()))
+    content = content_of(node, value, how := Dumping())
     if how.is_doubtful:
         verify(node, value, content, how)
     return content

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta, timezone
-from decimal import Decimal
+from decimal import Decimal, InvalidOperation
 from types import NoneType
 from typing import Annotated, Any, Final
 from uuid import UUID
@@ -112,7 +112,7 @@ class Text(Node):
             how.is_doubtful = True
             if cls is datetime and (offset := value.utcoffset()) and offset % _MINUTE:
                 value = _with_whole_minutes(value, offset)
-        return _to_builtins(value)
+        return str(value) if cls is Decimal else _to_builtins(value)
 
     def load(self, plain: Any, how: Loading) -> Any:
         """See `Node`."""
@@ -122,8 +122,10 @@ class Text(Node):
         if is_float and (plain := how.text_of(plain)) is None:
             raise Misfit("a float may have lost digits of this Decimal", "give it as a string")
         try:
+            if self._class is Decimal and type(plain) is str:
+                return Decimal(plain)
             return _convert(plain, self._class)
-        except msgspec.ValidationError:
+        except (msgspec.ValidationError, InvalidOperation):
             if type(plain) is str:
                 remedy = f"write it like {_EXAMPLES[self._class]}"
                 raise Misfit(f"this string is no valid {self.kind}", remedy) from None

@@ -1,0 +1,39 @@
+"""A local read is answered as it arrives, without a step of the core."""
+
+import pytest
+
+from raft.errors import Timeout
+from raft.machines.kv import KeyValueStore
+from raft.testing import InProcessCluster
+
+
+@pytest.fixture
+def cluster():
+    found = InProcessCluster(KeyValueStore)
+    yield found
+    found.close()
+
+
+def test_it_takes_no_turn_unless_one_is_due(cluster):
+    client = cluster.client()
+    cluster.run(client.write(["set", "k", 1]))
+    turns, taken = cluster.nodes[cluster.leader].turns, []
+    take = turns.take
+    turns.take = lambda has_read: (taken.append(None), take(has_read))
+    for _ in range(20):
+        assert cluster.run(client.read(["get", "k"], consistency="local")) == 1
+    assert len(taken) < 10
+    before, turns.review_at = len(taken), 0
+    assert cluster.run(client.read(["get", "k"], consistency="local")) == 1
+    assert len(taken) > before
+
+
+def test_one_that_must_wait_is_answered_or_ended_by_a_later_turn(cluster):
+    client = cluster.client()
+    index = cluster.run(client.write_indexed(["set", "k", 1])).index
+    with pytest.raises(Timeout, match="min_index"):
+        cluster.run(client.read(["get", "k"], 2, consistency="local", min_index=index + 100))
+    waiting = client.read(["get", "k"], consistency="local", min_index=index + 1)
+    cluster.advance(0.1)
+    cluster.run(client.write(["set", "k", 2]))
+    assert cluster.run(waiting) == 2
