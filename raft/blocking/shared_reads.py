@@ -4,12 +4,11 @@ A read joins only a request that is not yet sent, so the state that answers it i
 request of its own. The request goes once to the node that answered last. A read that gets no
 answer from it is repeated alone, with the search for a node, the backoff and the retries.
 
-There is no lock, so a caller that is interrupted anywhere delays the others by `JOIN_SECONDS`.
+There is no lock, so a caller that is interrupted anywhere only delays the others.
 """
 
 from __future__ import annotations
 
-import threading
 from collections import deque
 from typing import Any, Final
 
@@ -19,14 +18,14 @@ from raft.blocking import batches
 from raft.blocking.channel import Channel
 from raft.blocking.connections import Channels, run
 from raft.blocking.interrupts import pass_on
+from raft.blocking.wakeups import POLL_SECONDS, Caller, Wakeups
 from raft.errors import CommandError, CommandFailed, RaftError, Timeout
 from raft.runtime.clock import elapsed_seconds
 from raft.transport.client.boxes import ANSWER_SHARE
 from raft.transport.client.failures import plain_address
 
-IN_FLIGHT: Final = 2
 JOIN_SECONDS: Final = 0.003
-"""While that many requests are in flight, reads wait for an answer, at most for this long."""
+"""While a request is in flight, further reads wait for its answer, at most for this long."""
 QUERY_BYTES: Final = 4096
 """A larger query goes alone."""
 MOST_QUERIES: Final = 256
@@ -36,21 +35,14 @@ ALONE: Final[Any] = object()
 _PENDING: Final[Any] = object()
 
 
-class _Read:
+class _Read(Caller):
     """One caller's query. `wake` is released when it has a result, or may send a request."""
 
-    __slots__ = ("is_taken", "payload", "result", "wake")
+    __slots__ = ("is_taken", "payload", "result")
 
     def __init__(self, payload: bytes) -> None:
         self.payload, self.result, self.is_taken = payload, _PENDING, False
-        self.wake = threading.Lock()
-        self.wake.acquire()
-
-    def notify(self) -> None:
-        try:
-            self.wake.release()
-        except RuntimeError:
-            return
+        Caller.__init__(self)
 
 
 @define(eq=False)
@@ -62,6 +54,7 @@ class SharedReads:
     _queue: deque[_Read] = Factory(deque)
     _in_flight: list[object] = Factory(list)
     _busy_until: float = 0.0
+    _wakeups: Wakeups = Factory(Wakeups)
 
     def read(self, payload: bytes, deadline: float) -> Any:
         """Return a query's result, or `ALONE`; raise the state machine's error, or `Timeout`."""
@@ -73,15 +66,24 @@ class SharedReads:
         if len(payload) > min(QUERY_BYTES, channel.command_bytes):
             return ALONE
         self._queue.append(own := _Read(payload))
+        try:
+            return self._wait(own, channel, deadline)
+        finally:
+            own.has_left = True
+            self._wakeups.wake_next()
+
+    def _wait(self, own: _Read, channel: Channel, deadline: float) -> Any:
         while (result := own.result) is _PENDING:
             if (now := elapsed_seconds()) >= deadline:
                 raise Timeout(False, f"{plain_address(channel.address)} did not answer")
             if own.is_taken:
-                own.wake.acquire(timeout=deadline - now)
-            elif len(self._in_flight) >= IN_FLIGHT and now < (until := self._busy_until):
+                own.wake.acquire(timeout=min(deadline - now, POLL_SECONDS))
+            elif self._in_flight and now < (until := self._busy_until):
                 own.wake.acquire(timeout=min(until, deadline) - now)
             elif not self._send(channel, now, deadline - now) and not own.is_taken:
                 return ALONE
+            elif own.result is _PENDING:
+                self._wakeups.wake_next()
         if isinstance(result, RaftError):
             raise result
         return result
@@ -136,7 +138,7 @@ class SharedReads:
             pass
         for read, result in zip(reads, results, strict=True):
             read.result = result
-            read.notify()
+        self._wakeups += reads
 
 
 _FINAL: Final = (CommandError, CommandFailed)

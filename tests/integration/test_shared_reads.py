@@ -37,7 +37,6 @@ class Held:
         monkeypatch.setattr(batches, "read_plainly", held)
         self.first = self.pool.submit(client.read, first)
         assert answered.acquire(timeout=30)
-        monkeypatch.setattr(shared_reads, "IN_FLIGHT", 1)
 
     def together(self, *reads):
         futures = []
@@ -63,6 +62,16 @@ def test_a_read_joins_only_a_request_that_is_not_sent_and_has_its_own_outcome(cl
     assert (held.first.result(), good.result(), other.result()) == ("old", "new", None)
     assert isinstance(bad.exception(), errors.CommandError)
     assert held.sizes == [1, 3]
+
+
+def test_each_caller_wakes_the_next_also_past_one_that_has_left(client, monkeypatch):
+    monkeypatch.setattr(shared_reads, "POLL_SECONDS", 600)
+    held, query = Held(client, monkeypatch, ["count"]), ["get", "no such key"]
+    first = held.pool.submit(client.read, query, 100)
+    with pytest.raises(errors.Timeout):
+        client.read(query, 0.2)
+    others = held.together(*[[query, 100]] * 8)
+    assert [each.result(30) for each in (first, *others)] == [None] * 9
 
 
 def test_a_read_keeps_its_own_timeout_while_it_waits(client, monkeypatch):
