@@ -204,8 +204,8 @@ class ProcessCluster:
             found_directory(self.directory / "tls", cluster, dict.fromkeys(self.nodes, (HOST,)))
         self._client_options = {"tls": self.credentials("admin")} if tls else {}
         self._reactor: Any = monotonic_reactor(reactor)
-        self._asking: dict[float, RaftClient] = {}
-        """The clients that ask for statuses, by their timeout."""
+        self._asking: dict[tuple[str, float], RaftClient] = {}
+        """The idle clients that ask for statuses, by their node and timeout."""
         atexit.register(self.destroy)
 
     def _node(self, place: NodePlace, config_path: Path) -> NodeProcess:
@@ -327,15 +327,20 @@ class ProcessCluster:
         """Return the status of node `id`, or None if it does not answer in time."""
         if not self.node(id).running:
             return None
-        if timeout_seconds not in self._asking:
-            # A client's connect timeout also limits how long it waits for a status.
-            self._asking[timeout_seconds] = self.client(
-                timeout_seconds=timeout_seconds, connect_timeout_seconds=timeout_seconds
-            )
+        # A client's connect timeout also limits how long it waits for a status.
+        client = self._asking.pop(key := (id, timeout_seconds), None) or self.client(
+            timeout_seconds=timeout_seconds, connect_timeout_seconds=timeout_seconds
+        )
         try:
-            return await self._asking[timeout_seconds].status(self.nodes[id].address)
+            status = await client.status(self.nodes[id].address)
+            self._asking.setdefault(key, client)
+            return status
         except RaftError:
             return None
+        finally:
+            # An attempt to connect would otherwise go on, and leave timers in the reactor.
+            if self._asking.get(key) is not client:
+                client.close()
 
     async def statuses(self, ids: Iterable[str] | None = None) -> dict[str, Status | None]:
         """Return the statuses of the nodes `ids`, or of all running nodes, fetched concurrently."""

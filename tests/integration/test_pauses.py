@@ -63,3 +63,23 @@ async def test_a_leader_that_stood_still_serves_no_stale_read(
     finally:
         connection.close()
         await connection.lost
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_status_that_gets_no_answer_leaves_no_attempt_to_connect(
+    shared: ProcessCluster,
+) -> None:
+    from twisted.internet import reactor
+
+    leader = await shared.wait_for_leader()
+    follower = next(each for each in shared.nodes if each != leader)
+    before = set(reactor.getDelayedCalls())
+    shared.pause(follower)
+    try:
+        assert await shared.status(follower, 0.05) is None
+        await deferLater(reactor, 0.01)
+        await deferLater(reactor, 0.01)
+        left = set(reactor.getDelayedCalls()) - before
+        assert [each for each in left if each.getTime() > reactor.seconds()] == []
+    finally:
+        shared.resume(follower)
