@@ -202,6 +202,7 @@ class IOutcomeMachine(ITimerMachine):
         "the node from trying again."
     )
     commands: CommandRunner = Attribute("Runs the commands on the leader.")
+    unusable_fields: list[str] = Attribute("The fields whose stored types this code cannot read.")
     plain_entries: int = Attribute(
         "How many entries in this process have changed neither a timer nor coordination."
     )

@@ -275,6 +275,11 @@ def _switch_text(status: dict[str, Any]) -> str:
                 "An upgrade is waiting: `raft upgrade finalize` tries the switch again. Before you "
                 "go back instead, read docs/howto/migrations.md."
             )
+        if status.get("unusable_fields") is not None and status.get("takeover") != "waiting":
+            return (
+                "An upgrade is waiting: all members run the new code, and `raft upgrade finalize` "
+                "runs its migration. Until then you can roll back."
+            )
         return (
             "An upgrade is waiting: all members run the new code, but still behave as the "
             "previous version. `raft upgrade finalize` makes the switch. Until then you can roll "

@@ -280,6 +280,7 @@ def _of_machine(node: Components) -> dict[str, object]:
         "migration_error": error if upgrades.has_switch else "",
         "class_version": versions[0],
         "code_version": versions[1],
+        "unusable_fields": replica.chain.machine.unusable_fields if replica.chain else None,
         "takeover": _takeover(node.context),
         "timer_count": timer_count,
         "failing_timer_count": failing_count,

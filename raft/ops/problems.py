@@ -73,6 +73,7 @@ KINDS: Final = {
     "disk-full": ("critical", "The disk of {id} is full"),
     "damaged-log": ("critical", "The log of {id} is damaged"),
     "damaged-database": ("critical", "The database of {id} is damaged"),
+    "unusable-fields": ("critical", "Calls that use some fields of the class fail"),
     "quota-full": ("critical", "The state has reached its quota"),
     "held": ("critical", "{id} applies no entries: it runs with --hold"),
     "expired": ("critical", "The certificate of {id} has expired"),
@@ -469,19 +470,9 @@ def _of_code(status: Facts) -> Iterator[Problem]:
     if "ticks" in status.get("paused", ()):
         yield _problem("ticks-paused", "", "Nothing expires, and no timer runs.", again)
     if count := status.get("failing_timer_count"):
-        yield _problem(
-            "timers",
-            "",
-            f"The commands of {count:,} timer(s) raised an exception or were skipped. The other "
-            "timers still run.",
-            (
-                "List them with their errors; the nodes' logs give the source line:",
-                "raft timers list --failing",
-            ),
-            ("Correct the data, or the code in a new version: docs/howto/coordinated.md.", ""),
-            ("New code has no effect until every node has it and the switch has happened.", ""),
-            ("Then resume or cancel each timer:", "raft timers resume NAME"),
-        )
+        yield _failing_timers(status, count)
+    if status.get("unusable_fields") and status.get("role") == "leader":
+        yield _unusable_fields(status)
     if failed := status.get("failed_jobs"):
         yield _failed_jobs(failed)
     if status.get("migration_error"):
@@ -499,6 +490,38 @@ def _of_code(status: Facts) -> Iterator[Problem]:
             f"{named}. The same statement may store different values.",
             ("Finish the upgrade as described in docs/howto/sqlite.md.", ""),
         )
+
+
+def _failing_timers(status: Facts, count: int) -> Problem:
+    remedy = [("Correct the data, or deploy corrected code. Each is retried every minute.", "")]
+    if status.get("unusable_fields") is None or status.get("takeover") == "waiting":
+        remedy = [
+            ("Correct the data, or the code in a new version: docs/reference/replicated.md.", ""),
+            ("New code has no effect until every node has it and the switch has happened.", ""),
+            ("Then resume or cancel each timer:", "raft timers resume NAME"),
+        ]
+    return _problem(
+        "timers",
+        "",
+        f"The commands of {count:,} timer(s) raised an exception or were skipped. The other "
+        "timers still run.",
+        (
+            "List them with their errors; the nodes' logs give the source line:",
+            "raft timers list --failing",
+        ),
+        *remedy,
+    )
+
+
+def _unusable_fields(status: Facts) -> Problem:
+    return _problem(
+        "unusable-fields",
+        "",
+        f"The leader's code has other types for {', '.join(status['unusable_fields'])} than the "
+        "stored data, which is unchanged.",
+        ("Once every node has the release with their migration, run it:", "raft upgrade finalize"),
+        ("Or restart the nodes with the release that stored the data.", ""),
+    )
 
 
 def _failed_jobs(counts: dict[str, int]) -> Problem:
@@ -519,7 +542,7 @@ def _failed_migration(status: Facts) -> Problem:
     return _problem(
         "migration",
         "",
-        f"The nodes still behave as the previous version, and the data is unchanged: {error}.",
+        f"The previous version is still in force, and the data is unchanged: {error}.",
         *([("End the dispute before you change the code.", "")] if status["disputed"] else []),
         (
             "If it has failed, correct it or the data, and try it first on a stopped node:",

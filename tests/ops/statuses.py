@@ -32,6 +32,7 @@ PROBLEMS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "ticks-paused": ({"paused": ["ticks"]}, {}),
     "switch-paused": ({"paused": ["switch"]}, {}),
     "migration": ({"paused": ["switch"], "migration_error": "it raised"}, {}),
+    "unusable-fields": ({"unusable_fields": ["orders"], "role": "leader"}, {}),
     "timers": ({"failing_timer_count": 2}, {}),
     "jobs": ({"failed_jobs": {"mail": 2}}, {}),
     "engines": ({}, {"engine": "SQLite 3.54.1"}),

@@ -254,7 +254,14 @@ class Commands:
                 return self._served.plan.error_for(error)
             except Exception as cause:
                 return bad_value(class_name(error), cause)
-        return error if isinstance(error, CommandError) else None
+        if not isinstance(error, CommandError):
+            return None
+        is_due = any(each > self.active.version for each in self._served.plan.migrations)
+        if is_due and error.reason == "stored-types":
+            names = ", ".join(each.name for each in self._served.fields if each.problem)
+            text = f"the migration of {names} has not run; `raft status` says what it waits for"
+            return CommandError(error.reason, text)
+        return error
 
     def _error_for(self, error: BaseException) -> CommandError | CommandFailed:
         if isinstance(error, KeyboardInterrupt) and _signal_raises():

@@ -80,6 +80,11 @@ class Takeover:
         return self.new.progress + (0 if self.old is None else int(self.old.progress))
 
     @property
+    def unusable_fields(self) -> list[str]:
+        """See `IOutcomeMachine`."""
+        return [each.name for each in self.new.served.fields if each.problem]
+
+    @property
     def class_versions(self) -> tuple[int, int]:
         """See `IClassMachine`."""
         return (self.old or self.commands).active.version, self.new.served.kind._version

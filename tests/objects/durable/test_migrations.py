@@ -57,7 +57,7 @@ def failure(earlier, source):
 
 def test_a_field_whose_type_has_changed_is_unusable_until_its_migration(first):
     source = migrating(INT_KEYS, CONVERT)
-    assert first.then(source).failure("len(self.prices)").startswith("stored-types: the keys of")
+    assert "the migration of prices has not run" in first.then(source).failure("len(self.prices)")
     second = migrated(first, source)
     assert second.see("dict(self.prices)") == {1: 1.5, 2: 2.5}
 
