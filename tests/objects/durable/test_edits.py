@@ -288,3 +288,20 @@ def test_a_node_whose_types_no_longer_fit_fails_only_the_calls_of_that_field(fir
     assert follower.see("self.total") == 7
     with pytest.raises(CommandError, match=r"users\.age was int \| None"):
         follower.see("len(self.users)")
+
+
+def test_an_older_release_does_not_take_a_newer_record_for_its_own():
+    source = """
+@dataclass
+class Payment:
+    cents: int
+@dataclass
+class Refund:
+    cents: int
+class App(Durable):
+    entries: Table[int, Payment]
+"""
+    newer = Release(source).then(source.replace("Payment]", "Payment | Refund]"))
+    older = newer.do("self.entries.update({1: Payment(5), 2: Refund(5)})").then(source)
+    assert older.see("self.entries[1] == Payment(5)")
+    assert older.failure("self.entries[2]").startswith("unreadable-row")

@@ -233,7 +233,8 @@ class Record(Node):
             (f"f{at}", hint, msgspec.field(name=each.stored_name))
             for at, (each, hint) in enumerate(zip(self.slots, hints, strict=True))
         ]
-        decode = msgspec.msgpack.Decoder(msgspec.defstruct("Row", fields, gc=False)).decode
+        row_class = msgspec.defstruct("Row", fields, gc=False, forbid_unknown_fields=True)
+        decode = msgspec.msgpack.Decoder(row_class).decode
         names, restore = [each.name for each in self.slots], self.described.restore
         has_floats = any("float" in each.node.head().plain_types for each in self.slots)
         astuple = msgspec.structs.astuple
