@@ -51,7 +51,7 @@ class Evolution:
         self.renamings = []
         for field in self._fields:
             field.is_recorded = field.stored_name in recorded.fields
-            if (former := renamed.get(field.stored_name)) and field.name not in self._retired:
+            if former := renamed.get(field.stored_name):
                 field.problem = compatibility.renaming_text("", field.name, former)
                 self.renamings.append(field.problem)
             else:

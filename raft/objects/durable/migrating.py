@@ -1,7 +1,7 @@
 """The changes of the stored fields that come with the migrations of one switch.
 
 A field whose type has changed begins empty, and a migration must read all its former rows. At the
-end, what the class statement calls `retired` is erased.
+end, the deleted fields that the class statement calls `retired` are erased.
 """
 
 from __future__ import annotations
@@ -118,7 +118,7 @@ class Migration:
         writes: list[Write] = []
         for field, problem in self._unfit.items():
             table, rows = self._first.place(name := field.stored_name)
-            if rows.count and name not in self._read and field.name not in self._retired:
+            if rows.count and name not in self._read:
                 raise CommandError(
                     "stored-types",
                     f"it must read self.former({field.name!r}) to the end, or those rows would be "
@@ -133,10 +133,10 @@ class Migration:
     def _erase_retired(self) -> list[Write]:
         now, writes = _Version(self._fork), list[Write]()
         recorded = recorded_in(self._fork[TYPES].get(b""))
-        own = {each.stored_name: each.name for each in self._served.fields}
+        own = {each.stored_name for each in self._served.fields}
         for name, part in now.fields.items():
             table, rows = now.place(name)
-            if own[name] in self._retired if name in own else part.is_among(self._retired, name):
+            if name not in own and part.is_among(self._retired, name):
                 del recorded.fields[name]
                 recorded.accepted.pop(name, None)
                 writes += [(table, key, None) for key, _ in rows.forwards(MISSING)]

@@ -153,17 +153,15 @@ def test_a_later_migration_sees_the_rows_of_an_earlier_one_as_former(first):
     assert migrated(first, migrating(FIRST, *bodies)).see("self.total") == "4ab"
 
 
-@pytest.mark.parametrize(
-    ("source", "rows"),
-    [
-        (FIRST, "self.prices.items()"),
-        (FIRST.replace("prices: Table[str, str]", ""), "self.former('prices')"),
-    ],
-    ids=["declared", "deleted"],
-)
-def test_a_migration_reads_a_retired_table_and_erases_it(first, source, rows):
-    source += "    costs: Table[str, str]\n"
-    second = migrated(first, migrating(source, f"self.costs.update({rows})", retired=["prices"]))
+def test_a_field_that_takes_a_retired_name_is_not_erased(first):
+    source = FIRST.replace("prices:", "costs:")
+    source = migrating(source, "pass", retired=["costs"], renamed={"costs": "prices"})
+    assert migrated(first, source).see("len(self.costs)") == 2
+
+
+def test_a_migration_reads_a_retired_table_and_erases_it(first):
+    source, body = FIRST.replace("prices:", "costs:"), "self.costs.update(self.former('prices'))"
+    second = migrated(first, migrating(source, body, retired=["prices"]))
     assert second.see("dict(self.costs)") == {"1": "1.5", "2": "2.5"}
     assert second.state().count(b"1.5") == 1
 
