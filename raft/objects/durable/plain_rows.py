@@ -14,15 +14,30 @@ Around = tuple[Shape, ...]
 
 
 class _FormerRecord(dict[str, Any]):
-    """A record by the latest names of its fields, which also answers to their earlier names."""
+    """A record by the latest names of its fields, which also answers to their earlier names.
 
-    __slots__ = ("latest",)
+    Attributes:
+        defaults: the values of the deleted fields that the row lacks.
+    """
+
+    __slots__ = ("defaults", "latest")
+    defaults: dict[str, Any]
     latest: dict[str, str]
 
     def __missing__(self, name: str) -> Any:
-        if (latest := self.latest.get(name, name)) not in self:
-            raise KeyError(name)
-        return self[latest]
+        latest = self.latest.get(name, name)
+        return self[latest] if super().__contains__(latest) else self.defaults[latest]
+
+    def __contains__(self, name: Any) -> bool:
+        latest = self.latest.get(name, name)
+        return super().__contains__(name) or super().__contains__(latest) or latest in self.defaults
+
+    def get(self, name: str, default: Any = None, /) -> Any:
+        return self[name] if name in self else default  # noqa: SIM401
+
+    def pop(self, name: str, /, *default: Any) -> Any:
+        key = name if super().__contains__(name) else self.latest.get(name, name)
+        return super().pop(key) if super().__contains__(key) else self.defaults.pop(key, *default)
 
 
 def as_last_read(shape: Shape, plain: Any) -> Any:
@@ -40,14 +55,15 @@ Inner = Callable[[Shape, Any], Any]
 
 def _with_defaults(shape: Shape, plain: dict[str, Any], inner: Inner) -> dict[str, Any]:
     found = _FormerRecord({TAG: plain[TAG]} if TAG in plain else {})
-    found.latest = {}
+    found.latest, found.defaults = {}, {}
     for name, part in sorted(shape.fields.items(), key=lambda pair: not pair[1].gone):
         latest = (name, *part.names)[-1]
         found.latest |= dict.fromkeys((name, *part.names), latest)
-        if name in plain or (part.default and not part.gone):
-            found[latest] = inner(
-                part.shape, plain[name] if name in plain else unpack(part.default)
-            )
+        if name in plain:
+            found[latest] = inner(part.shape, plain[name])
+        elif part.default:
+            values = found.defaults if part.gone else found
+            values[latest] = inner(part.shape, unpack(part.default))
     return found
 
 

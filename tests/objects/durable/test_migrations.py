@@ -195,3 +195,15 @@ class App(Durable):
     second = migrated(first, source)
     assert b"hidden" not in second.state()
     assert repr(second.see("self.root")) == repr(second.value(tree.replace("'hidden'", "")))
+
+
+@pytest.mark.parametrize("read", ["it[at]", "it.get(at)", "it.pop(at, 0)", "at in it and it[at]"])
+def test_a_former_row_has_the_fields_that_the_migrating_release_renames_or_deletes(first, read):
+    second = first.then(FIRST.replace("    secret:", "    count: int = 5\n    secret:"))
+    body = (
+        "it = next(self.former('orders'))[1]['lines'][0]; "
+        f"self.total = repr([{read} for at in ('price', 'count')])"
+    )
+    source = FIRST.replace("price: str", "cost: str | None")
+    source = migrating(source, body, renamed={"Line.cost": "price"})
+    assert migrated(second, source).see("self.total") == "['3', 5]"
