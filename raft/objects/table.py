@@ -222,8 +222,9 @@ class Table(MutableMapping[K, V]):
 
     Keys are strings, bytes, numbers, dates, UUIDs, or tuples of them. Values are immutable, and
     each read returns a new copy. Only a command may change a table, and may do so while it
-    iterates. The iteration then visits a key that was added ahead of it, so a loop that adds keys
-    should go over `list(table)`. A read or a change takes logarithmic time.
+    iterates. On a node of a `Durable` class, the iteration leaves out the keys that are added
+    meanwhile. Elsewhere it visits those ahead of it, so a loop that adds keys should go over
+    `list(table)`. A read or a change takes logarithmic time.
     """
 
     def __init__(self, rows: Mapping[K, V] | Iterable[tuple[K, V]] = ()) -> None:

@@ -38,6 +38,9 @@ class ServedTable(Table[Any, Any]):
         except Misfit as error:
             raise self._field.unreadable(error) from None
 
+    def _scan(self, pairs: Iterable[tuple[bytes, bytes]]) -> Iterable[tuple[bytes, bytes]]:
+        return pairs if self._unit.rows is None else self._unit.scan(self._field, pairs)
+
     def __reduce__(self) -> Any:
         """Let `copy` and `pickle` make a table of the same values that is no part of the state."""
         return Table, (list(self.range()),)
@@ -77,10 +80,10 @@ class ServedTable(Table[Any, Any]):
         self._unit.write(self._field, self._bound(key), MISSING)
 
     def __iter__(self) -> Iterator[Any]:
-        return (self._key(key) for key, _ in self._rows.forwards(MISSING))
+        return (self._key(key) for key, _ in self._scan(self._rows.forwards(MISSING)))
 
     def __reversed__(self) -> Iterator[Any]:
-        return (self._key(key) for key, _ in self._rows.backwards(MISSING))
+        return (self._key(key) for key, _ in self._scan(self._rows.backwards(MISSING)))
 
     def clear(self) -> None:
         """See `Table`."""
@@ -91,7 +94,7 @@ class ServedTable(Table[Any, Any]):
         """See `Table`."""
         low, high = (MISSING if each is None else self._bound(each) for each in (start, end))
         rows: Iterable[Any] = self._rows.backwards(high) if reverse else self._rows.forwards(low)
-        for key, row in rows:
+        for key, row in self._scan(rows):
             if (start is not None and key < low) if reverse else (end is not None and key >= high):
                 return
             yield self._key(key), self._unit.read(self._field, key, row)
@@ -102,7 +105,7 @@ class ServedTable(Table[Any, Any]):
             begin = keys.prefix_of(self._bound(prefix))
         except Misfit as error:
             raise bad_value(f"a key of {self._field.name}", error) from None
-        for key, row in self._rows.forwards(begin):
+        for key, row in self._scan(self._rows.forwards(begin)):
             if not key.startswith(begin):
                 return
             yield self._key(key), self._unit.read(self._field, key, row)

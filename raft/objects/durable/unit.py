@@ -8,7 +8,7 @@ of its reads makes a copy.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Any, Final
 from weakref import ref
@@ -46,6 +46,7 @@ class Row(msgspec.Struct, eq=False):
         value: its object, or `MISSING` if it is deleted.
         stored: its bytes before the command, or `MISSING`.
         scope: the number of inner commands that had begun when it was read or assigned.
+        assigned_at: the unit's `progress` when the command first assigned it, unless it was read.
         origins: its records whose classes lack stored fields.
         plain: the plain form from which they were read, if one has a newer release's field.
     """
@@ -56,6 +57,7 @@ class Row(msgspec.Struct, eq=False):
     scope: int
     origins: list[Origin] | None = None
     plain: Any = None
+    assigned_at: int = 0
 
 
 class Savepoint:
@@ -119,6 +121,19 @@ class Unit:
         rows[field, key] = row
         return row.value
 
+    def scan(
+        self, field: Field, pairs: Iterable[tuple[bytes, bytes]]
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the keys and contents in `pairs`, except for keys that are added meanwhile.
+
+        Otherwise a loop that moves each row to a later key would never end.
+        """
+        began = self.progress
+        for pair in pairs:
+            row = self.rows.get((field, pair[0])) if pair[1] is _PENDING and self.rows else None
+            if row is None or row.stored is not MISSING or row.assigned_at <= began:
+                yield pair
+
     def _read_with_origins(self, field: Field, content: bytes) -> Row:
         how, plain = Loading(), unpack(content)
         how.unknown = unknown = self._unknown = self._unknown or UnknownFields()
@@ -178,6 +193,7 @@ class Unit:
         before, present = rows.get(place), table.get(key)
         row = Row(value, present if before is None else before.stored, True, self._scope)
         row.plain = before and before.plain
+        row.assigned_at = self.progress if before is None else before.assigned_at
         if self._savepoints and self._live_savepoints():
             self._journal.append((place, before))
         # The row comes first, so that `roll_back` knows the key whatever is raised below.

@@ -192,3 +192,22 @@ for _ in range(20):
 """
     )
     assert len(set(release.module.SEEN)) == 1
+
+
+@pytest.mark.parametrize(
+    ("keys", "step"),
+    [
+        ("self.days", 7),
+        ("reversed(self.days)", -7),
+        ("(key for key, _ in self.days.items())", 7),
+        ("(key for key, _ in self.days.starting_with(('a',)))", 7),
+    ],
+)
+def test_a_loop_that_moves_rows_ahead_visits_each_once(keys, step):
+    release = Release("class App(Durable):\n    days: Table[tuple[str, int], int]")
+    release.do("self.days['a', 1] = 1").do(f"""
+self.days['a', 2] = 2
+for name, day in itertools.islice({keys}, 50):
+    self.days[name, day + {step}] = self.days.pop((name, day))
+""")
+    assert release.see("dict(self.days)") == {("a", 1 + step): 1, ("a", 2 + step): 2}
