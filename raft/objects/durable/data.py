@@ -20,9 +20,9 @@ from raft.objects.durable.fields import LARGE_ROW_BYTES, Field, key_parts
 from raft.objects.durable.served import Served
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.store import FIELDS
-from raft.objects.durable.values import check
+from raft.objects.durable.values import check, unpack
 from raft.objects.durable.values.json_forms import JsonInput, to_json
-from raft.objects.durable.values.nodes import Node
+from raft.objects.durable.values.nodes import INPUT, Node
 from raft.objects.table import MISSING, SortedRows
 
 T = TypeVar("T")
@@ -164,7 +164,7 @@ class Data:
                 if (first := transfer.lines.setdefault(key, number)) != number:
                     raise Misfit(f"line {first} has the same one", "keep one of the two")
                 part = "value"
-                content = check.encoded(field.node, reader.value(field.node, row["value"]))
+                content = _row(field.node, reader, row["value"])[1]
                 if len(content) + len(key) > LARGE_ROW_BYTES:
                     field.check_size(len(content) + len(key))
             except Misfit as error:
@@ -227,7 +227,19 @@ def _prefix(field: Field, text: str) -> bytes:
 
 
 def _given(node: Node, text: str, place: str) -> Any:
-    return _parsed(text, place, lambda reader, it: reader.value(node, it))
+    return _parsed(text, place, lambda reader, it: _row(node, reader, it)[0])
+
+
+def _row(node: Node, reader: JsonInput, given: Any) -> tuple[Any, bytes]:
+    """Return a validated row with its bytes, or raise `Misfit`.
+
+    An exported row has passed its converters already. So, as with an argument, they must not change
+    their own result.
+    """
+    content = check.encoded(node, value := node.load(given, reader))
+    if (plain := unpack(content)) != given:
+        check.compare(value, node.load(plain, INPUT))
+    return value, content
 
 
 def _parsed(text: str, place: str, convert: Callable[[JsonInput, Any], T]) -> T:

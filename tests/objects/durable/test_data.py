@@ -13,6 +13,7 @@ from raft.node.watchdog.calls import Watchdog
 from raft.objects import BlockingProxy
 from raft.objects.durable import data
 from tests.node.deployment import Deployment, roll_out
+from tests.objects.durable.releases import Release
 from tests.objects.loading import load
 
 SOURCE = """
@@ -223,3 +224,25 @@ def test_an_older_release_keeps_the_fields_that_it_lacks(raft, cluster, tmp_path
     roll_out(cluster, newer.Hall)
     rows = [each["value"] for each in json.loads(raft("scan", "seats", "--json"))]
     assert [(each["name"], each["row"]) for each in rows] == [("imported", 7), ("set", 7)]
+
+
+def test_a_converter_may_normalize_a_row_but_not_change_an_exported_one_again():
+    source = """
+@dataclass
+class User:
+    secret: str
+    def __post_init__(self):
+        self.secret = self.secret.lower()
+class App(Durable):
+    users: Table[int, User]
+"""
+    (release := Release(source)).write(["$data", "set", "users", "1", '{"secret": "A"}'])
+    assert release.see("self.users[1].secret") == "a"
+    release = release.then(source.replace("lower()", "encode().hex()"))
+    (line,), *_ = release.write(["$data", "rows", "users", None, None, b"out"])
+    for words in (
+        ["stage", "users", b"in", True, [[1, line]]],
+        ["set", "users", "1", '{"secret": "a"}'],
+    ):
+        with pytest.raises(CommandError, match="secret: this str would come back with another"):
+            release.write(["$data", *words])
