@@ -35,6 +35,7 @@ from raft.objects.durable.served import Served
 from raft.objects.durable.store import Store
 from raft.objects.durable.timer_claims import CLAIM, TimerClaims
 from raft.objects.durable.values import pack
+from raft.objects.durable.values.nodes import INPUT, Loading
 from raft.objects.methods import Refusal
 from raft.objects.timer_batches import TimerBatches
 from raft.objects.timers import CANCEL, RESUME, TIMER
@@ -98,6 +99,8 @@ class Commands:
         self._operations: list[Any] = []
         self._migration: Migration | None = None
         self._applied = served.unit.store
+        self._timer_input = Loading(is_input=True)
+        self._timer_input.retired = served.kind._retired
         self._run: RunContext
         self._lines = RateLimitedLog(_log, lambda: self.clock())
 
@@ -222,7 +225,8 @@ class Commands:
             if method is None:
                 result = given()
             else:
-                result = method.invoke(self._served.instance, given)
+                how = self._timer_input if timer else INPUT
+                result = method.invoke(self._served.instance, given, how)
             changed = unit.changes()
             if method is None:
                 outcome = "", pack(result)

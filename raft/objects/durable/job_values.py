@@ -10,7 +10,7 @@ from raft.errors import BadCommand, BadConfiguration
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.values import check, unpack
 from raft.objects.durable.values.annotations import node_of
-from raft.objects.durable.values.nodes import READING, TAG, Anything, Node
+from raft.objects.durable.values.nodes import TAG, Anything, Loading, Node
 from raft.objects.durable.values.record_classes import record_class
 from raft.objects.durable.values.records import Record
 
@@ -61,10 +61,13 @@ class JobType:
 
     def typed(self, plain: Any) -> Any:
         """Return the value of a stored item; raise ValueError if it has another type."""
+        # A worker does not know `renamed`, and would give a renamed field its default.
+        (how := Loading()).refuses_renaming = True
         if isinstance(self._node, Record) and type(plain) is dict and TAG in plain:
             # The class may have another name by now, or in the worker's own code.
+            how.refuses_renaming = plain[TAG] == self._node.tag
             plain = {name: each for name, each in plain.items() if name != TAG}
         try:
-            return self._node.load(plain, READING)
+            return self._node.load(plain, how)
         except Misfit as error:
             raise ValueError(error.at("value")) from None

@@ -19,7 +19,7 @@ from raft.objects.durable.unit import Changed
 from raft.objects.durable.values import check, json_forms, unpack
 from raft.objects.durable.values.annotations import first_name, node_of
 from raft.objects.durable.values.hints import hints_of_method
-from raft.objects.durable.values.nodes import INPUT, READING, Dumping, Node
+from raft.objects.durable.values.nodes import INPUT, READING, Dumping, Loading, Node
 from raft.objects.durable.values.records import DEFAULTS
 from raft.objects.methods import Method
 
@@ -126,7 +126,7 @@ class Operation:
 
     # What a node does.
 
-    def typed(self, given: Any) -> dict[str, Any]:
+    def typed(self, given: Any, how: Loading = INPUT) -> dict[str, Any]:
         """Return plain arguments as their annotated types, which runs their validators."""
         nodes, found, name = self.arguments, {}, ""
         try:
@@ -134,7 +134,7 @@ class Operation:
                 self._check_names(given)
             for name, plain in given.items():
                 node = nodes[name]
-                found[name] = plain if type(plain) is node.exact else node.load(plain, INPUT)
+                found[name] = plain if type(plain) is node.exact else node.load(plain, how)
         except Misfit as error:
             raise CommandError(BAD_ARGUMENT, error.at(f"{self.name}(): {name}")) from None
         return found
@@ -148,12 +148,12 @@ class Operation:
         for name in sorted(self.required - given.keys()):
             raise CommandError(BAD_ARGUMENT, f"{self.name}() needs the argument {name}")
 
-    def invoke(self, instance: Any, given: Any) -> Any:
+    def invoke(self, instance: Any, given: Any, how: Loading = INPUT) -> Any:
         """Call the method with plain arguments, and return its result."""
         if self._is_by_name:
-            return self.function(instance, **self.typed(given))
+            return self.function(instance, **self.typed(given, how))
         bound = self.signature.bind_partial()
-        bound.arguments.update(self.typed(given))
+        bound.arguments.update(self.typed(given, how))
         bound.apply_defaults()
         return self.function(instance, *bound.args, **bound.kwargs)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -34,17 +35,20 @@ class Loading:
             refused.
         is_json: whether bytes and infinite floats are strings.
         unknown: collects the stored fields that this code lacks.
-        is_exact: becomes false if a record lacks one of this code's fields, or has a further one.
+        retired: for the stored arguments of a timer, the names in the class statement. Those fields
+            are left out, and no validator refuses what it accepted when the timer was started.
+        refuses_renaming: whether a record must not both lack a field and have an unknown one.
     """
 
-    __slots__ = ("checks_limits", "is_exact", "is_input", "is_json", "unknown")
+    __slots__ = ("checks_limits", "is_input", "is_json", "refuses_renaming", "retired", "unknown")
 
     def __init__(
         self, checks_limits: bool = False, is_input: bool = False, is_json: bool = False
     ) -> None:
         self.checks_limits, self.is_input, self.is_json = checks_limits, is_input, is_json
         self.unknown: FieldKeeper | None = None
-        self.is_exact = True
+        self.retired: Collection[str] | None = None
+        self.refuses_renaming = False
 
     def decode_json(self, text: str | bytes) -> Any:
         """Return the plain value of JSON, or raise `msgspec.DecodeError`."""
@@ -55,7 +59,6 @@ class Loading:
         return None
 
 
-# All threads share these, so their `is_exact` has no meaning.
 READING: Final = Loading()
 VERIFYING: Final = Loading(checks_limits=True)
 INPUT: Final = Loading(checks_limits=True, is_input=True)

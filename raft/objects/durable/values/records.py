@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
@@ -11,6 +11,7 @@ from msgspec import UNSET
 
 from raft.objects.durable.shapes import Misfit, Part, Release, Shape
 from raft.objects.durable.values.nodes import (
+    READING,
     TAG,
     Dumping,
     Loading,
@@ -170,18 +171,29 @@ class Record(Node):
                     each, count = plain[stored_name], count - 1
                     values[name] = each if type(each) is node.exact else node.load(each, how)
                 elif not (may_be_absent and self._is_dict):
-                    how.is_exact = False
                     self._fill_in(values, Slot(name, stored_name, node, may_be_absent), how)
         except Misfit as error:
             raise error.within(f".{name}") from None
         if how.is_input:
-            return self._constructed(values, plain)
+            return self._constructed(values, plain, how)
+        if count and how.refuses_renaming:
+            self._check_not_renamed(plain)
         made = self.described.restore(values)
-        if count:
-            how.is_exact = False
         if self.foreign and how.unknown is not None:
             how.unknown.note(self, made, plain)
         return made
+
+    def _check_not_renamed(self, plain: dict[str, Any]) -> None:
+        unknown = plain.keys() - self._stored_names - {TAG, *self.described.discriminator}
+        missing = [
+            it.name for it in self.slots if not (it.stored_name in plain or it.may_be_absent)
+        ]
+        if unknown and missing:
+            name = min(map(str, unknown))[:100]
+            raise Misfit(
+                f"it has {name} and lacks {missing[0]}, which may be one field under two names",
+                f"give {self.cls.__name__} both fields until such jobs are done",
+            )
 
     def _with_stored_names(self, plain: Any, how: Loading) -> Any:
         if type(plain) in (list, tuple) and self.described.style == "tuple":
@@ -208,18 +220,38 @@ class Record(Node):
         else:
             raise Misfit("it is missing")
 
-    def _constructed(self, values: dict[str, Any], plain: dict[str, Any]) -> Any:
+    def _constructed(self, values: dict[str, Any], plain: dict[str, Any], how: Loading) -> Any:
         listed, own_tag = plain.get(DEFAULTS), self.described.discriminator
         for name in plain.keys() - self._stored_names - {TAG, DEFAULTS}:
             is_default = isinstance(listed, list | tuple) and name in listed
             if not is_default and own_tag.get(name, UNSET) != plain[name]:
-                raise Misfit(f"{self.cls.__name__} has no field {str(name)[:100]}")
+                self._check_retired(str(name)[:100], how.retired)
         try:
             return self.described.construct(values)
         except Exception as error:
+            if how.retired is not None:
+                return self._restored(values)
             # The text may quote values, but only those that its reader has given.
             text = " ".join(str(error.args[0] if error.args else error).split())[:500]
             raise Misfit(f"{type(error).__name__}: {text}") from error
+
+    def _check_retired(self, name: str, retired: Collection[str] | None) -> None:
+        """Raise `Misfit` for an unknown field, unless it is among the `retired` ones."""
+        problem, classes = f"{self.cls.__name__} has no field {name}", self.head().classes
+        if retired is None:
+            raise Misfit(problem)
+        if not any(f"{each}.{name}" in retired for each in classes):
+            keyword = f"retired=['{classes[0]}.{name}']"
+            raise Misfit(
+                problem, f"if it is deleted for good, write {keyword} in the class statement"
+            )
+
+    def _restored(self, values: dict[str, Any]) -> Any:
+        """Make a record without validators. A model adds its own defaults, which count as unset."""
+        for slot in () if self.described.style == "model" else self.slots:
+            if slot.name not in values:
+                self._fill_in(values, slot, READING)
+        return self.described.restore(values)
 
     def flat_decoder(self) -> Callable[[bytes], Any] | None:
         """Return a faster way to read a row whose fields are all scalars, or None.
