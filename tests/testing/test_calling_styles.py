@@ -91,8 +91,15 @@ def test_a_condition_that_calls_the_cluster_is_evaluated_at_the_timeout(cluster)
         cluster.until(lambda: hall.holder("A2"), timeout=0.2)
 
 
-@pytest.mark.parametrize("seconds", [timedelta(minutes=1), math.nan])
-def test_time_advances_only_by_a_number(cluster, seconds):
+def test_time_advances_by_a_timedelta(cluster):
+    start = cluster.seconds
+    cluster.advance(timedelta(seconds=2))
+    asyncio.run(cluster.advance_async(timedelta(seconds=1)))
+    assert cluster.seconds - start == pytest.approx(3)
+
+
+@pytest.mark.parametrize("seconds", ["60", math.nan])
+def test_time_advances_only_by_a_duration(cluster, seconds):
     with pytest.raises(BadConfiguration, match="give a number of seconds"):
         cluster.advance(seconds)
 

@@ -7,7 +7,7 @@ import os
 import random
 import threading
 from collections.abc import Awaitable, Callable
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any, Final, TypeVar
 
 from twisted.internet.defer import Deferred
@@ -228,12 +228,13 @@ class InProcessCluster:
         if not (run(timeout, is_true) or (not_before and run(0, condition))):
             raise NeverHappened(f"the condition was not met within {timeout:g} s of simulated time")
 
-    def advance(self, seconds: float) -> None:
+    def advance(self, seconds: float | timedelta) -> None:
         """Advance simulated time by `seconds`.
 
         With a `Durable` class, time in which nothing is due is skipped, so a month costs little.
         The `seconds()` of the simulated reactors do not count that time.
         """
+        seconds = seconds.total_seconds() if isinstance(seconds, timedelta) else seconds
         if not self._skips(seconds):
             self._network.run(seconds, lambda: False)
             return
@@ -244,8 +245,9 @@ class InProcessCluster:
         is_long = isinstance(seconds, int | float) and seconds > SKIPPED_SECONDS
         return is_long and self._network.on_call is not None
 
-    async def advance_async(self, seconds: float) -> None:
+    async def advance_async(self, seconds: float | timedelta) -> None:
         """Advance simulated time by `seconds`, while other tasks of the asyncio loop run."""
+        seconds = seconds.total_seconds() if isinstance(seconds, timedelta) else seconds
         end = self.seconds + seconds
         for _ in self._idle.advancing(seconds) if self._skips(seconds) else ():
             # A task may need several turns of the loop to react to what has just happened.
