@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from raft.cli.all_nodes import Row, gather, members_of
-from raft.cli.cluster_options import Cluster, cluster_options
+from raft.cli.cluster_options import DEFAULT_ENDPOINTS, Cluster, cluster_options
 from raft.cli.json_output import to_json
 from raft.cli.tables import print_table, say
 from raft.ops.problems import left_behind, problems, seen_from_outside, verdict
@@ -40,6 +40,9 @@ def status(cluster: Cluster, as_json: bool) -> int:
     if as_json:
         click.echo(as_json_text(rows))
     else:
+        if leader and cluster.endpoints is DEFAULT_ENDPOINTS:
+            # The defaults are those of three nodes, and the cluster may have fewer.
+            rows = [row for row in rows if row.id or row.status or row.foreign]
         say(_verdict(rows), "green" if _writes_work(leader) else "red", bold=True)
         heads = "node role term leader commit applied last members address".split()
         print_table(heads, [_cells(row) for row in rows], [_colour(row) for row in rows])
