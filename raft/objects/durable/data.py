@@ -149,7 +149,7 @@ class Data:
                 shown = to_json(field.key_node, field.key_of(key))
             except Misfit as error:
                 raise field.unreadable(error) from None
-            value = to_json(field.node, field.decode(content))
+            value = _json_of_row(field, shown, content)
             lines.append(_encode({"key": shown, "value": value}))
             size_bytes, last = size_bytes + len(lines[-1]), key
         return [lines, None, transfer.rows.count]
@@ -194,8 +194,19 @@ def change_in(words: list[Any]) -> str:
         case ["set" | "delete" as verb, str(name), str(key), *_]:
             return f"{verb} the row {key[:200]!r} of {name[:100]!r}"
         case ["import", str(name), _, int(count)]:
-            return f"import {count} rows into {name[:100]!r}"
+            return f"import {count} {'row' if count == 1 else 'rows'} into {name[:100]!r}"
     return ""
+
+
+def _json_of_row(field: Field, key: Any, content: bytes) -> Any:
+    """Return the JSON form of a row. An error names the key, which only an admin may see."""
+    try:
+        return to_json(field.node, field.decode(content))
+    except CommandError as error:
+        text = error.detail.replace(field.place, f"{field.name}[{_encode(key).decode()}]", 1)
+        raise CommandError(
+            error.reason, f"{text}, or replace the row with `raft data set`"
+        ) from None
 
 
 def _interrupted() -> CommandError:

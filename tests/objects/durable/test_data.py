@@ -211,6 +211,19 @@ def test_an_export_has_the_rows_of_one_moment(raft, cluster, monkeypatch):
     assert raft("export", "seats").count("old") == 4
 
 
+def test_a_row_that_an_older_release_cannot_read_is_named_and_can_be_corrected(raft, cluster):
+    raft("set", "seats", "A0", '{"name": "Grace"}')
+    older = cluster.code
+    roll_out(cluster, load(PRELUDE + SOURCE.replace("name: str", "name: str | None")).Hall)
+    raft("set", "seats", "A1", '{"name": null}')
+    roll_out(cluster, older)
+    error = raft("scan", "seats", code=1)
+    assert 'seats["A1"].name' in error
+    assert "raft data set" in error
+    raft("set", "seats", "A1", '{"name": "Ada"}')
+    assert "Ada" in raft("scan", "seats")
+
+
 def test_an_older_release_keeps_the_fields_that_it_lacks(raft, cluster, tmp_path):
     older = cluster.code
     newer = load(PRELUDE + SOURCE.replace("Decimal(0)\n\n", "Decimal(0)\n    row: int = 0\n\n", 1))

@@ -215,6 +215,7 @@ def test_an_equal_value_of_another_class_comes_back_as_annotated(hint, given, fo
         ("Decimal", "0.1", "]: expected Decimal, got float"),
         ("date", "datetime(2030, 1, 2, 3)", "]: this datetime would come back as a date"),
         ("Color", "'red'", "]: this str would come back as a Color"),
+        ("Color", "'RED'", "]: it is no member of Color; its values are 'red', "),
         ("Literal['a']", "'b'", "]: it is no member of Literal['a']"),
         ("Loose", "Loose({'price': Decimal(1)})", "].meta.price: this Decimal would come back as"),
         ("Any", "[object()]", "][0]: a object is no plain value; annotate its type"),

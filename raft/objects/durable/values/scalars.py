@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal, InvalidOperation
+from itertools import islice
 from types import NoneType
 from typing import Annotated, Any, Final
 from uuid import UUID
@@ -203,7 +204,9 @@ class Choice(Node):
         raise self._no_member()
 
     def _no_member(self) -> Misfit:
-        return Misfit(f"it is no member of {self.head()}")
+        values = ", ".join(repr(plain) for _, plain in islice(self._by_plain, 10))
+        listed = f"its values {'are' if len(self._by_plain) <= 10 else 'include'} {values}"
+        return Misfit(f"it is no member of {self.head()}", listed if self._class else "")
 
     def head(self) -> Shape:
         """See `Node`."""
