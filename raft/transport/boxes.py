@@ -86,6 +86,11 @@ class BoxParser:
         """Whether part of a box has arrived and its end has not."""
         return bool(self._pending or self._fields)
 
+    @property
+    def position(self) -> tuple[int, int]:
+        """The number of complete boxes, and the bytes of the next. It changes as bytes arrive."""
+        return self.finished, self._base + len(self._pending)
+
     def stop(self) -> None:
         """Deliver nothing more, not even boxes that have already arrived."""
         self._stopped, self.is_between_boxes = True, False

@@ -22,6 +22,7 @@ from raft.transport.client.overlapping_dials import OverlappingDials
 from raft.transport.client.protocol import ClientConnection, Results
 from raft.transport.commands import Leader
 from raft.transport.overload import is_too_much
+from raft.transport.peer.silence import transit_seconds
 from raft.transport.tls.node_side import NodeTls
 
 HOP_SECONDS = 0.05
@@ -73,8 +74,12 @@ class Forwarder:
         lambda self: OverlappingDials(self.context.reactor, DIAL_SECONDS), takes_self=True
     )
     _watch: Any = None
-    _heard_count: int = -1
-    """How many responses the connection had delivered at the last check."""
+    _heard: tuple[int, int] | None = None
+    """How much the connection had delivered at the last check."""
+    _last_arrival: float = 0.0
+    """When the requests sent so far will have arrived over a slow link, or have timed out."""
+    _probe_arrival: float = 0.0
+    """The same for the requests that are ahead of the probe."""
     _silent_checks: int = 0
     _is_dead: bool = False
     """Whether the leader has accepted a new connection while the present one was silent."""
@@ -199,7 +204,7 @@ class Forwarder:
 
     def _connected(self, connection: ClientConnection) -> None:
         self._dialling = None
-        self._connection = connection
+        self._connection, self._heard, self._silent_checks = connection, None, 0
         connection.rests = False
         connection.lost.addCallback(lambda _: self._lost(connection))
         for request in self._taken():
@@ -217,14 +222,17 @@ class Forwarder:
             self._connection = None
 
     def _ask(self, connection: ClientConnection, request: Forwarded) -> None:
-        timeout_ms = max(1, int((request.deadline - self.context.clock()) * 1000))
+        now, was_idle = self.context.clock(), not connection.outstanding
+        timeout_ms = max(1, int((request.deadline - now) * 1000))
         if self.tls is not None:
             name = request.caller.name if request.caller else self.tls.principal
             connection.caller_pair = pair(b"caller", str(name).encode())
         request.ask(connection, timeout_ms)
         if self._watch is None:
-            self._heard_count, self._silent_checks = connection.parser.finished, 0
+            self._heard, self._silent_checks = connection.parser.position, 0
             self._watch = self.context.reactor.callLater(SILENCE_SECONDS, self._check_silence)
+        arrival = min(now + transit_seconds(request.size_bytes), request.deadline)
+        self._last_arrival = arrival if was_idle else max(self._last_arrival, arrival)
 
     def _check_silence(self) -> None:
         """Replace a connection that leads nowhere, as it can behind a proxy.
@@ -236,20 +244,20 @@ class Forwarder:
         if connection is None or not connection.outstanding:
             return
         self._watch = self.context.reactor.callLater(SILENCE_SECONDS, self._check_silence)
-        if connection.parser.finished != self._heard_count:
-            self._heard_count, self._silent_checks = connection.parser.finished, 0
+        if connection.parser.position != self._heard:
+            self._heard, self._silent_checks = connection.parser.position, 0
             return
         self._silent_checks += 1
         if self.leader_address not in ("", self._address):
             self._connection = None
             connection.discard("it does not answer, and another node leads")
         elif self._silent_checks == 1:
-            self._is_dead = False
+            self._is_dead, self._probe_arrival = False, self._last_arrival
             connection.call(Leader, PROBE_SECONDS).addErrback(lambda _: None)
         elif self._is_dead:
             self._connection = None
             connection.abandon("the leader does not answer on it")
-        else:
+        elif self.context.clock() >= self._probe_arrival:
             tested = self._dials.connect(self._address, SILENCE_SECONDS, self._dial)
             tested.addCallbacks(self._tested, lambda _: None)
 

@@ -124,6 +124,7 @@ class Incoming(BoxConnection):
         self.handshake: Handshake | None = None
         self.keepalive_received: Callable[[str], object] = lambda _sender: None
         self.has_answered = False
+        self._checked_position = self.parser.position
         self._hooks = hooks
         self._receive = hooks.events.receive
         self._receive_alone = hooks.events.receive_alone
@@ -140,6 +141,11 @@ class Incoming(BoxConnection):
             self._receive_alone(self.speaker, *parsed, None)
         else:
             super().dataReceived(data)
+
+    def check_arriving(self) -> bool:
+        """Return whether a message is incomplete, and bytes have arrived since the last call."""
+        before, self._checked_position = self._checked_position, self.parser.position
+        return self.parser.unfinished and self._checked_position != before
 
     def box_received(self, box: Box) -> None:
         """Handle the handshake, or pass a later box to `IPeerEvents` with the sender's id.

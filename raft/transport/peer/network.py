@@ -210,7 +210,10 @@ class PeerNetwork:
         if link is None or connection is None or not connection.send(message, records, chunk):
             self.counters.dropped += 1
             return False
-        link.silence.has_asked |= type(message) in REQUESTS
+        silence = link.silence
+        silence.has_asked |= type(message) in REQUESTS
+        if (size_bytes := len(records if chunk is None else chunk.chunk)) > silence.largest_bytes:
+            silence.largest_bytes = size_bytes
         if not self.gathers:
             self._flush_soon()
         self._dirty[peer] = connection
@@ -279,6 +282,7 @@ class PeerNetwork:
     def renew_silent(self, now: float) -> None:
         """Give each peer that answers nothing a new connection. Call it about once per second."""
         answered = set()
+        arriving = {each.speaker for each in self._incoming if each.check_arriving()}
         for each in self._incoming:
             if each.has_answered:
                 each.has_answered = False
@@ -286,6 +290,8 @@ class PeerNetwork:
         for peer, link in self._links.items():
             if peer in answered:
                 link.answered()
+            elif peer in arriving:
+                link.silence.excuse()
             elif link.connection is not None:
                 link.check_silence(now)
 

@@ -1,11 +1,14 @@
 """Nodes and clients on simulated networks whose flows die silently, or whose dials are slow."""
 
+import random
+
 import pytest
 
 from raft.errors import NotAppended, Timeout
 from raft.machines.kv import KeyValueStore
+from raft.node.bounds import Bounds
 from raft.testing import InProcessCluster
-from raft.testing.cluster.hosts import SimulatedHost
+from raft.testing.cluster.hosts import MemorySocket, SimulatedHost
 
 
 @pytest.fixture
@@ -126,6 +129,60 @@ def test_a_write_survives_a_dead_flow_between_a_follower_and_the_leader(cluster,
     assert cluster.run(client.write(["append", "a", 1])) == 1
     lose_flow(cluster.nodes[entry].forwarder._connection)
     assert cluster.run(client.write(["append", "a", 2])) == 2
+
+
+def slow_down_link(monkeypatch, source, target, bytes_per_second):
+    """Limit the rate of each connection from the host `source` to the host `target`."""
+    arrive, free_at, part_bytes = MemorySocket.arrive, {}, 10_000
+
+    def slowly(end, chunk):
+        if chunk is None or (end.other.host, end.host) != (source, target):
+            arrive(end, chunk)
+            return
+        now = target.seconds()
+        for at in range(0, len(chunk), part_bytes):
+            part = chunk[at : at + part_bytes]
+            free_at[end] = max(free_at.get(end, now), now) + len(part) / bytes_per_second
+            target.callLater(free_at[end] - now, arrive, end, part)
+
+    monkeypatch.setattr(MemorySocket, "arrive", slowly)
+
+
+LARGE = random.Random(0).randbytes(600_000)
+
+
+@pytest.mark.parametrize("needs_snapshot", [False, True])
+def test_a_follower_on_a_slow_link_catches_up_over_one_connection(monkeypatch, needs_snapshot):
+    bounds = Bounds(trailing_entries=0, trailing_bytes=0)
+    with InProcessCluster(KeyValueStore, bounds=bounds) as cluster:
+        leader, follower = cluster.nodes[cluster.leader], followers(cluster)[0]
+        cluster.crash(follower)
+        cluster.run(leader.write(["set", "a", LARGE]))
+        index = leader.replica.last_applied
+        if needs_snapshot:
+            cluster.run(leader.take_snapshot())
+        cluster.advance(2)
+        connected = leader.network.counters.connected
+        cluster.restart(follower)
+        slow_down_link(monkeypatch, cluster._hosts[leader.id], cluster._hosts[follower], 40_000)
+        cluster.advance(10)
+        assert cluster.nodes[follower].replica.last_applied < index
+        cluster.until(lambda: cluster.nodes[follower].replica.last_applied >= index, 10)
+        assert leader.network.counters.connected == connected + 1
+
+
+def test_a_large_write_is_forwarded_over_a_slow_link(cluster, monkeypatch):
+    entry = followers(cluster)[0]
+    slow_down_link(monkeypatch, cluster._hosts[entry], cluster._hosts[cluster.leader], 125_000)
+    assert cluster.run(cluster.nodes[entry].write(["append", "a", LARGE], 10)) == 1
+
+
+def test_large_messages_do_not_keep_a_dead_flow_to_a_follower(cluster):
+    leader, follower = cluster.nodes[cluster.leader], followers(cluster)[0]
+    lose_flow(dialled(cluster, leader.id, follower))
+    cluster.run(leader.write(["set", "a", LARGE]))
+    server = leader.context.server
+    cluster.until(lambda: server.match_index(follower) == server.commit_index, 8)
 
 
 CALLS = {
