@@ -167,4 +167,8 @@ class BlockingBulkWrite(_Progress):
         if following is not None and pipeline.has_failed:
             pipeline.settle([NotAppended("an earlier command has failed")] * len(following))
         elif following is not None:
-            self._begun = self._write(following)
+            if (begun := self._write(following)).is_sent:
+                self._begun = begun
+            else:
+                # The caller may leave the loop, and then nothing would send these commands.
+                pipeline.settle(begun.wait())
