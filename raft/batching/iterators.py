@@ -137,7 +137,6 @@ class BlockingBulkWrite(_Progress):
         """Use `write` to begin each chunk. Applications call `write_many` instead."""
         super().__init__(pipeline)
         self._write = write
-        self._begun: Begun | None = None
 
     def __iter__(self) -> Self:
         return self
@@ -147,7 +146,6 @@ class BlockingBulkWrite(_Progress):
             try:
                 self._advance()
             except BaseException:
-                self._begun = None
                 self._pipeline.interrupted()
                 raise
             if not self._ready:
@@ -156,19 +154,17 @@ class BlockingBulkWrite(_Progress):
         return self._ready.popleft()
 
     def _advance(self) -> None:
-        """Complete one chunk. While the nodes work on it, encode the next, and then send that."""
-        pipeline, begun, self._begun = self._pipeline, self._begun, None
-        if begun is None:
-            if (payloads := pipeline.take()) is None:
-                return
-            begun = self._write(payloads)
+        """Write a chunk, and a second one if that can be encoded while the first is in flight.
+
+        Nothing stays in flight, because no thread would complete it if the caller left its loop.
+        """
+        pipeline = self._pipeline
+        if (payloads := pipeline.take()) is None:
+            return
+        begun = self._write(payloads)
         following = pipeline.take() if begun.is_sent else None
         pipeline.settle(begun.wait())
         if following is not None and pipeline.has_failed:
             pipeline.settle([NotAppended("an earlier command has failed")] * len(following))
         elif following is not None:
-            if (begun := self._write(following)).is_sent:
-                self._begun = begun
-            else:
-                # The caller may leave the loop, and then nothing would send these commands.
-                pipeline.settle(begun.wait())
+            pipeline.settle(self._write(following).wait())

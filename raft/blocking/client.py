@@ -419,13 +419,10 @@ class BlockingClient:
         """Close the connections, and also the session unless `keep_session` is true.
 
         Calls in other threads fail: a write that was already sent with `OutcomeUnknown`, and all
-        others with `NotAppended`. The commands in flight of a `write_many` whose loop was left are
-        completed first.
+        others with `NotAppended`.
         """
         state, was_closed, self._is_closed = self._state, self._is_closed, True
         try:
-            if not was_closed:
-                state.writes.finish_posted(self._timeout_seconds)
             if not (keep_session or was_closed):
                 state.writes.close()
         finally:

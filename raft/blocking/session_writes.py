@@ -35,7 +35,6 @@ from raft.errors import (
 )
 from raft.interfaces import Indexed
 from raft.numbering import FIRST_SEQUENCE, SavedSession, SessionCall
-from raft.runtime.clock import elapsed_seconds
 from raft.transport.arguments import pack_sessions
 from raft.transport.client.boxes import (
     node_timeout_ms,
@@ -192,22 +191,6 @@ class SessionWrites:
             else each.outcome or _unanswered(last_error, each.in_doubt)
             for each in writes
         ]
-
-    def finish_posted(self, seconds: float) -> None:
-        """Complete a posted batch for which nobody waits, as after a loop that was left."""
-        sender, deadline = writes_of([b""], False)[0], elapsed_seconds() + seconds
-        try:
-            with self._mutex:
-                batch = self._batch
-                if batch is None or self._sender is not None or batch.posted is None:
-                    return
-                self._sender_thread, self._sender = threading.get_ident(), sender
-            while any(each.is_open for each in batch.writes) and elapsed_seconds() < deadline:
-                run(self._send(sender, lambda: deadline - elapsed_seconds()))
-        except RaftError as error:
-            pass_on(error)
-        finally:
-            self._leave(sender)
 
     def _leave_all(self, writes: list[Write]) -> None:
         with self._mutex:
