@@ -133,6 +133,8 @@ class ITimerMachine(IClassMachine):
 
 TYPES: Final = "$types"
 """The table whose only row holds the types that a `Durable` class has stored."""
+TIMERS: Final = "_raft_timers"
+"""The table that holds the commands of its timers."""
 
 Write = tuple[str, bytes, bytes | None]
 """A table, a key, and the new row or None."""
@@ -219,11 +221,14 @@ class IOutcomeMachine(ITimerMachine):
     def restoring_backup(chunks: Iterator[bytes]) -> Iterator[None]:
         """Restore like `restoring`, and convert the backup of a former base class."""
 
-    def check_types(recorded: bytes | None, schema: bytes) -> None:
+    def check_types(
+        recorded: bytes | None, schema: bytes, timers: dict[bytes, bytes | None]
+    ) -> None:
         """Raise `BadConfiguration` unless this code can read or migrate the stored types.
 
         `recorded` is their last record in the unapplied entries, if those have one, and `schema` is
-        the last schema.
+        the last schema. New code must also fit the pending timers; `timers` has the rows of
+        `TIMERS` that those entries write.
         """
 
 

@@ -51,7 +51,7 @@ from attrs import Factory, define
 from raft.errors import CommandError
 from raft.formats.records import Kind, Record, SessionLimits
 from raft.interfaces import Context
-from raft.internal_interfaces import TYPES, IOutcomeMachine, Write
+from raft.internal_interfaces import TIMERS, TYPES, IOutcomeMachine, Write
 from raft.replica.outcomes import Result
 from raft.replica.sessions import Session
 
@@ -111,6 +111,15 @@ def recorded_types(records: Iterable[Record], found: list[bytes]) -> Iterator[Re
         elif record.kind == Kind.SCHEMA:
             found += staged
             staged = []
+        yield record
+
+
+def written_timers(records: Iterable[Record], found: dict[bytes, bytes | None]) -> Iterator[Record]:
+    """Pass `records` on, and keep in `found` the last row that they write for each timer."""
+    for record in records:
+        if record.kind == Kind.OUTCOME and TIMERS.encode() in record.payload:
+            writes = decode(record.payload).writes
+            found.update((key, row) for table, key, row in writes if table == TIMERS)
         yield record
 
 

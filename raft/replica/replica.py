@@ -747,9 +747,11 @@ class Replica:
         """
         if self.schemas is not None:
             types: list[bytes] = []
+            timers: dict[bytes, bytes | None] = {}
+            records = chain.written_timers(records, timers)
             last = schemas.check_log(self.schemas, chain.recorded_types(records, types), skipped)
             if self.chain is not None and last and not is_joining:
-                self.chain.machine.check_types(types[-1] if types else None, last)
+                self.chain.machine.check_types(types[-1] if types else None, last, timers)
             if self.class_machine is not None:
                 self.class_machine.check_start(b"" if is_joining else last)
 

@@ -35,7 +35,7 @@ from raft.objects.durable.served import Served
 from raft.objects.durable.store import Store
 from raft.objects.durable.timer_claims import CLAIM, TimerClaims
 from raft.objects.durable.values import pack
-from raft.objects.durable.values.nodes import INPUT, Loading
+from raft.objects.durable.values.nodes import INPUT
 from raft.objects.methods import Refusal
 from raft.objects.timer_batches import TimerBatches
 from raft.objects.timers import CANCEL, RESUME, TIMER
@@ -99,8 +99,6 @@ class Commands:
         self._operations: list[Any] = []
         self._migration: Migration | None = None
         self._applied = served.unit.store
-        self._timer_input = Loading(is_input=True)
-        self._timer_input.retired = served.kind._retired
         self._run: RunContext
         self._lines = RateLimitedLog(_log, lambda: self.clock())
 
@@ -225,7 +223,7 @@ class Commands:
             if method is None:
                 result = given()
             else:
-                how = self._timer_input if timer else INPUT
+                how = self._served.timer_input if timer else INPUT
                 result = method.invoke(self._served.instance, given, how)
             changed = unit.changes()
             if method is None:

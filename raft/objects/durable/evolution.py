@@ -15,6 +15,7 @@ from raft.objects.durable.store import TYPES, Store, Write
 from raft.objects.durable.values import pack
 from raft.objects.table import MISSING
 
+SIGNATURES: Final = "$commands"
 _ALL_NAMES: Final = ""
 _decode: Final = msgspec.msgpack.Decoder(Recorded).decode
 
@@ -31,8 +32,8 @@ class Evolution:
         renamings: the problems of fields that may have been renamed, which no migration solves.
     """
 
-    def __init__(self, fields: list[Field], retired: Collection[str]) -> None:
-        self._fields, self._retired = fields, retired
+    def __init__(self, fields: list[Field], retired: Collection[str], signatures: str) -> None:
+        self._fields, self._retired, self._signatures = fields, retired, signatures
         self._own = {each.stored_name: Part(each.shape, names=(each.name,)) for each in fields}
         self._content: object = None
         self._wanted = b""
@@ -48,6 +49,7 @@ class Evolution:
         recorded = recorded_in(content)
         renamed = compatibility.renamed_fields(recorded.fields, self._own, (), self._retired)
         number = _position(recorded, _ALL_NAMES, fingerprint(sorted(self._own)))
+        _position(recorded, SIGNATURES, self._signatures)
         self.renamings = []
         for field in self._fields:
             field.is_recorded = field.stored_name in recorded.fields

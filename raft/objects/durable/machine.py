@@ -14,7 +14,7 @@ import msgspec
 
 from raft.errors import CommandError
 from raft.interfaces import Context, Value
-from raft.internal_interfaces import DATA, NO_CALL, NewerState, Write
+from raft.internal_interfaces import DATA, NO_CALL, TIMERS, NewerState, Write
 from raft.machines.coordination import checks
 from raft.objects import changes
 from raft.objects.changes import Change, ChangeLog
@@ -24,6 +24,7 @@ from raft.objects.durable.commands import Commands, Version
 from raft.objects.durable.dated_timers import REACH
 from raft.objects.durable.fields import Field
 from raft.objects.durable.jobs import Jobs
+from raft.objects.durable.pending_timers import pending
 from raft.objects.durable.served import Served
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.store import FIELDS, TYPES, Head, Opened, Store
@@ -202,10 +203,13 @@ class DurableMachine:
                 "run that release, or restore a backup from before the migration"
             )
 
-    def check_types(self, recorded: bytes | None, schema: bytes) -> None:
+    def check_types(
+        self, recorded: bytes | None, schema: bytes, timers: dict[bytes, bytes | None] | None = None
+    ) -> None:
         """See `IOutcomeMachine`."""
         if (recorded := recorded or self.store[TYPES].get(b"")) is not MISSING:
-            self.served.check_types(recorded, version_in(schema or self.schema).version)
+            waiting = () if timers is None else pending(self.store[TIMERS], timers)
+            self.served.check_types(recorded, version_in(schema or self.schema).version, waiting)
 
     def switch_to(self, schema: bytes, context: Context | None) -> None:
         """See `IClassMachine`. The writes of a migration come with `put`."""

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from raft.errors import BadConfiguration, CommandError
+from raft.objects.durable import pending_timers
 from raft.objects.durable.declaration import decorated_defaults, own_classes
-from raft.objects.durable.evolution import Evolution
+from raft.objects.durable.evolution import SIGNATURES, Evolution, recorded_in
 from raft.objects.durable.fields import Field
 from raft.objects.durable.local_state import LocalState, no_field
 from raft.objects.durable.operations import Operation
@@ -17,6 +18,7 @@ from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.store import Store
 from raft.objects.durable.tables import ServedTable
 from raft.objects.durable.unit import Unit
+from raft.objects.durable.values.nodes import Loading
 from raft.objects.durable.values.record_classes import cached_names
 from raft.objects.table import MISSING
 
@@ -28,6 +30,7 @@ class Served:
         kind: the application's class. The object has a subclass of it while it is served.
         fields: the application's fields.
         hidden: an object with the fields that txraft keeps for itself, in the same store.
+        timer_input: how the stored arguments of a timer are read.
     """
 
     def __init__(self, instance: Any, hidden: type, store: Store) -> None:
@@ -37,7 +40,11 @@ class Served:
         self.plan = plan = plan_of(self.kind)
         self.unit = Unit(store)
         self.fields = plan.new_fields()
-        self.evolution = Evolution(self.fields, self.kind._retired)
+        self.timer_input = Loading(is_input=True)
+        self.timer_input.retired = self.kind._retired
+        self._commands = [each for each in plan.operations.values() if each.is_command]
+        self._signatures = pending_timers.signatures(self._commands)
+        self.evolution = Evolution(self.fields, self.kind._retired, self._signatures)
         members: dict[str, Any] = {it.name: self._member(it, instance) for it in self.fields}
         caches = dict(_cached_properties(self.kind))
         members = {at: self._per_call(it) for at, it in caches.items()} | members
@@ -113,14 +120,20 @@ class Served:
         self.unit.store = store
         self.evolution.follow(store)
 
-    def check_types(self, recorded: bytes, version: int) -> None:
+    def check_types(
+        self, recorded: bytes, version: int, timers: Iterable[pending_timers.Timer]
+    ) -> None:
         """Raise `BadConfiguration` if this code cannot read the data of that `version`.
 
         A migration that is still to run may convert what does not fit, or else it fails.
+        Commands that have led before need not fit the `timers`, so that a rollback starts.
         """
         problems = self.evolution.compare(recorded)
         if any(each > version for each in self.plan.migrations):
             problems = self.evolution.renamings
+        elif self._signatures not in recorded_in(recorded).accepted.get(SIGNATURES, ()):
+            retired = self.kind._retired
+            problems += pending_timers.problems(timers, self._commands, retired, self.timer_input)
         self.show(self.unit.store)
         if problems:
             raise BadConfiguration(

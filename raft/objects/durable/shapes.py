@@ -10,7 +10,8 @@ The row of `$types` is a MessagePack map. Here and within it, a key with an empt
 
     fields     the first name of each field of the class -> its part
     accepted   that name -> the fingerprints of its shapes, in the order of their releases;
-               under the empty name, those of the sets of all names
+               under the empty name, those of the sets of all names; under "$commands", those of the
+               commands' signatures
 
 A *part* describes a field of the class or of a record:
 

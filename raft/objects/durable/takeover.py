@@ -213,9 +213,11 @@ class Takeover:
                     "and then change only the base class"
                 )
 
-    def check_types(self, recorded: bytes | None, schema: bytes) -> None:
+    def check_types(
+        self, recorded: bytes | None, schema: bytes, timers: dict[bytes, bytes | None] | None = None
+    ) -> None:
         """See `IOutcomeMachine`."""
-        self.new.check_types(recorded, schema)
+        self.new.check_types(recorded, schema, timers)
 
     def switch_schema(self, schema: bytes) -> None:
         """See `ISchemaStateMachine`."""

@@ -2,7 +2,9 @@
 
 import pytest
 
+from raft.errors import BadConfiguration
 from raft.objects.durable.job_values import JobType, plain_job
+from raft.testing import InProcessCluster
 from tests.objects.durable.releases import Release, module_of, with_keywords
 
 SOURCE = """
@@ -47,3 +49,50 @@ def test_a_renamed_field_of_a_job_does_not_get_its_default():
         assert JobType(module_of(source).Reminder).typed(job).due == 5
     with pytest.raises(ValueError, match="it has note and lacks text"):
         JobType(module_of(SOURCE.replace("note:", "text:")).Reminder).typed(job)
+
+
+TIMED = """
+class App(Durable):
+    sent: list[int] = []
+    @command
+    def start(self) -> None:
+        self.start_timer("a", 3600, self.send, 5)
+    @command
+    def send(self, number: int) -> None:
+        self.sent.append(number)
+"""
+RENAMED = TIMED.replace("send", "mail")
+
+
+@pytest.fixture
+def cluster():
+    found = InProcessCluster(module_of(TIMED).App)
+    found.run(found.client().write(["start"]))
+    found.advance(1)
+    yield found
+    found.close()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_snapshot", [False, True])
+def test_a_release_that_cannot_run_a_pending_timer_does_not_start(cluster, has_snapshot):
+    for id in cluster.nodes if has_snapshot else ():
+        cluster.run(cluster.client().take_snapshot(id))
+    longer = TIMED.replace("number: int", "number: int, text: str")
+    for source, remedy in (RENAMED, "renamed="), (longer, "a default"):
+        with pytest.raises(BadConfiguration, match=f"the timer 'a' .*{remedy}"):
+            cluster.deploy(module_of(source).App)
+    cluster.deploy(module_of(with_keywords(RENAMED, renamed={"mail": "send"})).App)
+    cluster.advance(3700)
+    assert cluster.nodes[cluster.leader].status()["timer_count"] == 0
+    cluster.deploy(module_of(longer).App)
+
+
+@pytest.mark.slow
+def test_a_rollback_starts_whatever_timers_the_newer_release_has_left(cluster):
+    cluster.advance(3700)
+    cluster.deploy(module_of(RENAMED).App)
+    cluster.run(cluster.client().write(["start"]))
+    cluster.advance(1)
+    cluster.deploy(module_of(TIMED).App)
+    assert cluster.nodes[cluster.leader].status()["timer_count"] == 1
