@@ -50,6 +50,11 @@ def dev(machine: str, directory: Path, base_port: int) -> None:
     The node listens on the loopback interface, and keeps its data from one run to the next. It is
     restarted when a Python file in or below the current directory changes. Ctrl-C stops it.
     """
+    file, _, name = machine.partition(":")
+    if file.endswith(".py") and os.path.isfile(file):
+        module = os.path.relpath(file).removesuffix(".py").replace(os.sep, ".")
+        advice = f"it names a module and not a file; write {module}:{name or 'ClassName'}"
+        raise click.BadParameter(advice, param_hint="MACHINE")
     try:
         machine = as_machine(machine)
     except ValueError as error:

@@ -154,7 +154,7 @@ def content(
 ) -> str:
     """Return one node's file; `everyone` lists the first members, and is empty for a joining node.
 
-    `settings` has further values for the tables `node`, `timings` and `limits`, and `tls.access`.
+    `settings` has further values for `node`, `listen`, `timings`, `limits` and `tls.access`.
     """
     settings = settings or {}
     beyond = not tls and any(not is_loopback(other.host) for other in (place, *everyone))
@@ -181,7 +181,7 @@ def content(
         cluster=cluster,
         start=start,
         node=_keys(NodeTable, {**node, **settings.get("node", {})}),
-        listen=_keys(ListenTable, listen),
+        listen=_keys(ListenTable, {**listen, **settings.get("listen", {})}),
         timings=_keys(TimingsTable, settings.get("timings", {})),
         limits=_keys(LimitsTable, settings.get("limits", {})),
         peers=_toml(place.peers),

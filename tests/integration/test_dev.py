@@ -4,10 +4,12 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 
 from raft.blocking import BlockingClient
+from raft.cli import main as cli
 from raft.testing.ports import free_base_port
 from tests.contract.callers import until
 
@@ -46,6 +48,8 @@ def test_it_restarts_after_an_edit_and_waits_after_a_refused_one(tmp_path):
     try:
         with BlockingClient(f"127.0.0.1:{port + 1001}", timeout_seconds=30) as client:
             assert client.write(["add"]) == 1
+            with urlopen(f"http://127.0.0.1:{port + 2001}/v1/openapi.json", timeout=30) as answer:
+                assert b"/add" in answer.read()
             other = subprocess.run(words, cwd=tmp_path, capture_output=True, text=True, timeout=30)
             assert "--base-port" in other.stderr
             refusal = edit(SOURCE.replace("total: int = 0", "total: str = ''"), "Waiting for")
@@ -60,3 +64,11 @@ def test_it_restarts_after_an_edit_and_waits_after_a_refused_one(tmp_path):
         process.wait()
     assert "Traceback" not in output.read_text()
     assert (tmp_path / ".raft-dev" / ".gitignore").exists()
+
+
+def test_a_file_name_in_place_of_the_module_is_refused(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "hall.py").write_text(SOURCE)
+    # With this port, no node starts if the name is accepted.
+    assert cli.run(["dev", "hall.py:Hall", "--base-port", "65535"])
+    assert "write hall:Hall" in capsys.readouterr().err
