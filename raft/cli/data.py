@@ -163,12 +163,14 @@ _prefix: Final = click.option(
 )
 
 
-def _pages(requests: _Requests, name: str, prefix: str | None) -> Iterator[tuple[list[bytes], int]]:
+def _pages(
+    requests: _Requests, name: str, prefix: str | None, verb: str = "rows"
+) -> Iterator[tuple[list[bytes], int]]:
     """Yield the lines of the table as it was at the first request, and its number of rows."""
-    lines, after, count = requests.ask("rows", name, prefix, None, requests.id)
+    lines, after, count = requests.ask(verb, name, prefix, None, requests.id)
     yield lines, count
     while after is not None:
-        lines, after, count = requests.ask("rows", name, prefix, after, requests.id)
+        lines, after, count = requests.ask(verb, name, prefix, after, requests.id)
         yield lines, count
 
 
@@ -206,7 +208,7 @@ def export(cluster: Cluster, as_json: bool, name: str, file: str, prefix: str | 
     """
     rows, is_shown = 0, file != "-" or not sys.stdout.isatty()
     with _transfer(cluster, False) as requests, output_file(file) as output:
-        pages = _pages(requests, name, prefix)
+        pages = _pages(requests, name, prefix, "export")
         lines, count = next(pages)
         with progress("Exporting", None if prefix else count, is_shown, "rows") as done:
             while lines:

@@ -20,9 +20,9 @@ from raft.objects.durable.fields import LARGE_ROW_BYTES, Field, key_parts
 from raft.objects.durable.served import Served
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.store import FIELDS
-from raft.objects.durable.values import check, unpack
+from raft.objects.durable.values import check
 from raft.objects.durable.values.json_forms import JsonInput, to_json
-from raft.objects.durable.values.nodes import INPUT, Node
+from raft.objects.durable.values.nodes import Node
 from raft.objects.table import MISSING, SortedRows
 
 T = TypeVar("T")
@@ -72,8 +72,14 @@ class Data:
                 return self._tables()
             case ["get", str(name), str() | None as key]:
                 return self._get(self._field(name), key)
-            case ["rows", str(name), str() | None as prefix, bytes() | None as after, bytes(id)]:
-                return self._rows(self._table(name), prefix, after, id)
+            case [
+                "rows" | "export",
+                str(name),
+                str() | None as prefix,
+                bytes() | None as after,
+                bytes(id),
+            ]:
+                return self._rows(self._table(name), prefix, after, id, words[0] == "export")
             case ["set", str(name), str() | None as key, str(text)]:
                 field = self._field(name)
                 at, value = _place(field, key), _given(field.node, text, "the value")
@@ -134,7 +140,9 @@ class Data:
         found.used_at = self._time
         return found
 
-    def _rows(self, field: Field, prefix: str | None, after: bytes | None, id: bytes) -> list[Any]:
+    def _rows(
+        self, field: Field, prefix: str | None, after: bytes | None, id: bytes, is_exact: bool
+    ) -> list[Any]:
         """Return lines, the key after which more follow or None, and the size of the table."""
         transfer, lines, size_bytes = self._transfer(field, id, after is None), list[bytes](), 0
         if after is None:
@@ -149,7 +157,7 @@ class Data:
                 shown = to_json(field.key_node, field.key_of(key))
             except Misfit as error:
                 raise field.unreadable(error) from None
-            value = _json_of_row(field, shown, content)
+            value = _json_of_row(field, shown, content, is_exact)
             lines.append(_encode({"key": shown, "value": value}))
             size_bytes, last = size_bytes + len(lines[-1]), key
         return [lines, None, transfer.rows.count]
@@ -198,10 +206,14 @@ def change_in(words: list[Any]) -> str:
     return ""
 
 
-def _json_of_row(field: Field, key: Any, content: bytes) -> Any:
+def _json_of_row(field: Field, key: Any, content: bytes, is_exact: bool) -> Any:
     """Return the JSON form of a row. An error names the key, which only an admin may see."""
     try:
-        return to_json(field.node, field.decode(content))
+        return to_json(field.node, field.decode(content), is_exact)
+    except Misfit as error:
+        error.remedy = "JSON cannot hold it; annotate its type, or use `raft backup`"
+        place = f"{field.name}[{_encode(key).decode()}]"
+        raise CommandError("bad-value", error.at(place)) from None
     except CommandError as error:
         text = error.detail.replace(field.place, f"{field.name}[{_encode(key).decode()}]", 1)
         raise CommandError(
@@ -244,13 +256,11 @@ def _given(node: Node, text: str, place: str) -> Any:
 def _row(node: Node, reader: JsonInput, given: Any) -> tuple[Any, bytes]:
     """Return a validated row with its bytes, or raise `Misfit`.
 
-    An exported row has passed its converters already. So, as with an argument, they must not change
-    their own result.
+    An exported row has passed its converters already. So each given field is stored as it is.
     """
-    content = check.encoded(node, value := node.load(given, reader))
-    if (plain := unpack(content)) != given:
-        check.compare(value, node.load(plain, INPUT))
-    return value, content
+    reader.keeps_given = True
+    value = node.load(given, reader)
+    return value, check.encoded(node, value)
 
 
 def _parsed(text: str, place: str, convert: Callable[[JsonInput, Any], T]) -> T:

@@ -41,7 +41,7 @@ class Served:
         self.unit = Unit(store)
         self.fields = plan.new_fields()
         self.timer_input = Loading(is_input=True)
-        self.timer_input.retired = self.kind._retired
+        self.timer_input.retired, self.timer_input.keeps_given = self.kind._retired, True
         self._commands = [each for each in plan.operations.values() if each.is_command]
         self._signatures = pending_timers.signatures(self._commands)
         self.evolution = Evolution(self.fields, self.kind._retired, self._signatures)

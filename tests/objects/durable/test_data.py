@@ -239,23 +239,28 @@ def test_an_older_release_keeps_the_fields_that_it_lacks(raft, cluster, tmp_path
     assert [(each["name"], each["row"]) for each in rows] == [("imported", 7), ("set", 7)]
 
 
-def test_a_converter_may_normalize_a_row_but_not_change_an_exported_one_again():
+def test_given_fields_are_stored_as_they_are_and_an_export_is_exact():
     source = """
+from typing import Any
 @dataclass
-class User:
-    secret: str
+class Stock:
+    total: int
+    left: int = 0
+    more: Any = None
     def __post_init__(self):
-        self.secret = self.secret.lower()
+        self.left = self.total
 class App(Durable):
-    users: Table[int, User]
+    items: Table[int, Stock]
 """
-    (release := Release(source)).write(["$data", "set", "users", "1", '{"secret": "A"}'])
-    assert release.see("self.users[1].secret") == "a"
-    release = release.then(source.replace("lower()", "encode().hex()"))
-    (line,), *_ = release.write(["$data", "rows", "users", None, None, b"out"])
-    for words in (
-        ["stage", "users", b"in", True, [[1, line]]],
-        ["set", "users", "1", '{"secret": "a"}'],
-    ):
-        with pytest.raises(CommandError, match="secret: this str would come back with another"):
-            release.write(["$data", *words])
+    (release := Release(source)).write(["$data", "set", "items", "1", '{"total": 10}'])
+    release.do("self.items[1].left -= 3")
+    (line,), *_ = release.write(["$data", "export", "items", None, None, b"out"])
+    release.do("self.items.clear()")
+    release.write(["$data", "stage", "items", b"in", True, [[1, line]]])
+    release.write(["$data", "import", "items", b"in", 1])
+    assert release.see("self.items[1].left") == 7
+    for value in "b'x'", "{1: 2}":
+        release.do(f"self.items[1].more = {value}")
+        assert release.write(["$data", "rows", "items", None, None, b"out"])[0]
+        with pytest.raises(CommandError, match=r"items\[1\].more.*JSON cannot hold it"):
+            release.write(["$data", "export", "items", None, None, b"out"])

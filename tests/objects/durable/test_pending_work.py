@@ -38,6 +38,10 @@ def test_a_timer_runs_although_a_validator_wants_its_date_to_be_in_the_future(so
     assert sent_by(source, now=5) == [5]
 
 
+def test_a_new_converter_does_not_change_the_argument_of_a_pending_timer():
+    assert sent_by(SOURCE.replace("assert self.due > NOW[0]", "self.due += 1")) == [5]
+
+
 def test_a_timer_drops_a_field_of_its_argument_only_if_that_is_retired():
     assert sent_by(WITHOUT_NOTE) == []
     assert sent_by(with_keywords(WITHOUT_NOTE, retired=["Reminder.note"])) == [5]

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from raft.objects.durable.values.check import dumped, encoded
+from raft.objects.durable.values.check import compare, dumped, encoded
 from raft.objects.durable.values.nodes import Dumping, Loading, Node
 
 
@@ -48,10 +48,16 @@ def _noted(numbers: dict[int, tuple[float, str]], text: str) -> float:
     return number
 
 
-def to_json(node: Node, value: Any) -> Any:
-    """Return a value as one that any JSON encoder accepts, or raise `Misfit`."""
+def to_json(node: Node, value: Any, is_exact: bool = False) -> Any:
+    """Return a value as one that any JSON encoder accepts, or raise `Misfit`.
+
+    With `is_exact` it must come back equal, which bytes without an annotation would not.
+    """
     (how := Dumping()).is_json = True
-    return _spelled_out(dumped(node, value, how))
+    found = _spelled_out(dumped(node, value, how))
+    if is_exact and how.has_any:
+        compare(value, node.load(found, Loading(is_json=True)))
+    return found
 
 
 def _spelled_out(plain: Any) -> Any:

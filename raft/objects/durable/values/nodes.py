@@ -38,9 +38,18 @@ class Loading:
         retired: for the stored arguments of a timer, the names in the class statement. Those fields
             are left out, and no validator refuses what it accepted when the timer was started.
         refuses_renaming: whether a record must not both lack a field and have an unknown one.
+        keeps_given: whether validators only check, because the value may have passed them before.
     """
 
-    __slots__ = ("checks_limits", "is_input", "is_json", "refuses_renaming", "retired", "unknown")
+    __slots__ = (
+        "checks_limits",
+        "is_input",
+        "is_json",
+        "keeps_given",
+        "refuses_renaming",
+        "retired",
+        "unknown",
+    )
 
     def __init__(
         self, checks_limits: bool = False, is_input: bool = False, is_json: bool = False
@@ -48,7 +57,7 @@ class Loading:
         self.checks_limits, self.is_input, self.is_json = checks_limits, is_input, is_json
         self.unknown: FieldKeeper | None = None
         self.retired: Collection[str] | None = None
-        self.refuses_renaming = False
+        self.refuses_renaming = self.keeps_given = False
 
     def decode_json(self, text: str | bytes) -> Any:
         """Return the plain value of JSON, or raise `msgspec.DecodeError`."""
@@ -74,9 +83,10 @@ class Dumping:
         is_argument: whether the value is an argument. The node will run its validators, and its
             records list the fields that have their defaults.
         is_json: whether the value is for people, who know fields by their present names.
+        has_any: becomes true if a part has no annotated type.
     """
 
-    is_doubtful = is_argument = is_json = False
+    is_doubtful = is_argument = is_json = has_any = False
     unknown: FieldKeeper | None = None
 
 
@@ -153,7 +163,7 @@ class Anything(Node):
 
     def dump(self, value: Any, how: Dumping, old: Any) -> Any:
         """See `Node`."""
-        how.is_doubtful = True
+        how.is_doubtful = how.has_any = True
         return value
 
     def load(self, plain: Any, how: Loading) -> Any:

@@ -227,13 +227,18 @@ class Record(Node):
             if not is_default and own_tag.get(name, UNSET) != plain[name]:
                 self._check_retired(str(name)[:100], how.retired)
         try:
-            return self.described.construct(values)
+            made = self.described.construct(values)
         except Exception as error:
             if how.retired is not None:
                 return self._restored(values)
             # The text may quote values, but only those that its reader has given.
             text = " ".join(str(error.args[0] if error.args else error).split())[:500]
             raise Misfit(f"{type(error).__name__}: {text}") from error
+        if how.keeps_given and not self._is_dict:
+            found = {each.name: getattr(made, each.name, UNSET) for each in self.slots}
+            if (kept := found | values) != found:
+                return self.described.restore(kept)
+        return made
 
     def _check_retired(self, name: str, retired: Collection[str] | None) -> None:
         """Raise `Misfit` for an unknown field, unless it is among the `retired` ones."""
