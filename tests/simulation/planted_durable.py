@@ -90,7 +90,7 @@ def leader_does_not_wait_for_a_restore(patch):
     patch.setattr(Evaluation, "_propose_barrier", hurried)
 
 
-@injected("C1", where=restores)
+@injected("C1", "I16", where=restores)
 def durable_restores_keep_the_basis(patch):
     """[C5]."""
     cut = Chain.cut
