@@ -200,7 +200,8 @@ class DurableMachine:
         if found.version > own:
             raise NewerState(
                 f"{name} has version {own}, and the data was migrated to version {found.version}: "
-                "run that release, or restore a backup from before the migration"
+                "run that release. To go back, start a new cluster with empty data directories, "
+                "and restore a backup from before the migration"
             )
 
     def check_types(
