@@ -5,13 +5,15 @@ from __future__ import annotations
 import warnings
 from collections import deque
 from collections.abc import Awaitable, Callable, Generator
-from typing import Any, NamedTuple, Self
+from typing import Any, Self
 
 from raft.batching.pipeline import Pipeline
 from raft.errors import BulkWriteStopped, NotAppended
 
 Wait = Callable[[], Awaitable[list[Any]]]
 """Waits for the outcomes of a chunk. Cancelling ends only the wait, which may be repeated."""
+Post = Callable[[list[bytes]], Callable[[], list[Any]] | None]
+"""Sends a chunk without waiting, and returns the call that waits; None if it was not sent."""
 
 
 class _Progress:
@@ -119,13 +121,6 @@ class BulkWrite(_Progress):
         return True
 
 
-class Begun(NamedTuple):
-    """A chunk of a blocking client: the call that completes it, and whether it is already sent."""
-
-    wait: Callable[[], list[Any]]
-    is_sent: bool
-
-
 class BlockingBulkWrite(_Progress):
     """The outcomes of `BlockingClient.write_many`, for a `for` loop in one thread.
 
@@ -133,10 +128,15 @@ class BlockingBulkWrite(_Progress):
     `KeyboardInterrupt` have an unknown outcome.
     """
 
-    def __init__(self, pipeline: Pipeline, write: Callable[[list[bytes]], Begun]) -> None:
-        """Use `write` to begin each chunk. Applications call `write_many` instead."""
+    def __init__(
+        self,
+        pipeline: Pipeline,
+        write: Callable[[list[bytes]], list[Any]],
+        _post: Post = lambda _: None,
+    ) -> None:
+        """Use `write` to write each chunk. Applications call `write_many` instead."""
         super().__init__(pipeline)
-        self._write = write
+        self._write, self._post = write, _post
 
     def __iter__(self) -> Self:
         return self
@@ -161,10 +161,12 @@ class BlockingBulkWrite(_Progress):
         pipeline = self._pipeline
         if (payloads := pipeline.take()) is None:
             return
-        begun = self._write(payloads)
-        following = pipeline.take() if begun.is_sent else None
-        pipeline.settle(begun.wait())
+        if (wait := self._post(payloads)) is None:
+            pipeline.settle(self._write(payloads))
+            return
+        following = pipeline.take()
+        pipeline.settle(wait())
         if following is not None and pipeline.has_failed:
             pipeline.settle([NotAppended("an earlier command has failed")] * len(following))
         elif following is not None:
-            pipeline.settle(self._write(following).wait())
+            pipeline.settle(self._write(following))

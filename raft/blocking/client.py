@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from attrs import evolve, frozen
 
-from raft.batching.iterators import Begun, BlockingBulkWrite
+from raft.batching.iterators import BlockingBulkWrite
 from raft.batching.pipeline import Pipeline, require_session
 from raft.blocking import batches
 from raft.blocking.connections import Channels, run
@@ -183,13 +183,15 @@ class BlockingClient:
                 each.after(seconds, "write") if type(each) is Timeout else each for each in outcomes
             ]
 
-        def begin(payloads: list[bytes]) -> Begun:
+        def write(payloads: list[bytes]) -> list[Any]:
+            return wait(self._state.writes, writes_of(payloads, self._is_monotonic), False)
+
+        def post(payloads: list[bytes]) -> Callable[[], list[Any]] | None:
             session, writes = self._state.writes, writes_of(payloads, self._is_monotonic)
-            is_posted = session.post(writes, seconds)
-            return Begun(partial(wait, session, writes, is_posted), is_posted)
+            return partial(wait, session, writes, True) if session.post(writes, seconds) else None
 
         pipeline = Pipeline(commands, self._codec.encode, elapsed_seconds, seconds, typed)
-        return BlockingBulkWrite(pipeline, begin)
+        return BlockingBulkWrite(pipeline, write, post)
 
     def read(
         self,
