@@ -80,7 +80,8 @@ def test_a_member_that_only_sends_does_not_count_as_up(cluster, monkeypatch):
     own = cluster._hosts[leader]
     with monkeypatch.context() as patch:
         slow_down_dials(patch, 1e6, lambda host, port: host is own)
-        cluster.advance(6)
+        # The leader's wait begins again if the follower renews its own connection first.
+        cluster.advance(12)
         status = cluster.nodes[leader].status()
     assert status["voters_up"] == 2
     cluster.until(lambda: cluster.nodes[leader].status()["voters_up"] == 3, 5)
