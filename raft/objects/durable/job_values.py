@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Iterator
 from functools import lru_cache
-from typing import Any
+from typing import Any, get_args
 
 from raft.codec import DEPTH_LIMIT, nests_deeper
 from raft.errors import BadCommand, BadConfiguration
+from raft.objects.base import ClusterObject
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.values import check, unpack
 from raft.objects.durable.values.annotations import node_of
@@ -17,9 +20,30 @@ from raft.objects.durable.values.records import Record
 _ANY = Anything()
 
 
+def _subclasses(cls: type[ClusterObject]) -> Iterator[type[ClusterObject]]:
+    for each in cls.__subclasses__():
+        yield each
+        yield from _subclasses(each)
+
+
+def _renamed_for(hint: Any) -> dict[str, str]:
+    """Return `renamed` of the replicated classes whose modules define or import a job's class.
+
+    So nodes and workers agree on the first names of its fields, as they do for a row.
+    """
+    found = {at: it for each in get_args(hint) for at, it in _renamed_for(each).items()}
+    if isinstance(hint, type) and record_class(hint) is not None:
+        home = sys.modules.get(hint.__module__, hint)
+        for cls in _subclasses(ClusterObject):
+            members = list(getattr(sys.modules.get(cls.__module__), "__dict__", {}).values())
+            if cls._renamed and any(each is hint or each is home for each in members):
+                found |= cls._renamed
+    return found
+
+
 @lru_cache(maxsize=256)
 def _node_of_class(cls: Any) -> Node:
-    return _ANY if record_class(cls) is None else node_of(cls, {})
+    return _ANY if record_class(cls) is None else node_of(cls, _renamed_for(cls))
 
 
 def plain_job(value: object, node: Node | None = None) -> Any:
@@ -48,7 +72,7 @@ class JobType:
     def __init__(self, hint: Any) -> None:
         """Raise `BadConfiguration` if values of that type cannot be stored."""
         try:
-            self._node = node_of(hint, {})
+            self._node = node_of(hint, _renamed_for(hint))
         except Misfit as error:
             raise BadConfiguration(error.at("item_type")) from error
 
@@ -61,7 +85,7 @@ class JobType:
 
     def typed(self, plain: Any) -> Any:
         """Return the value of a stored item; raise ValueError if it has another type."""
-        # A worker does not know `renamed`, and would give a renamed field its default.
+        # Without an entry in `renamed`, a renamed field would get its default.
         (how := Loading()).refuses_renaming = True
         if isinstance(self._node, Record) and type(plain) is dict and TAG in plain:
             # The class may have another name by now, or in the worker's own code.

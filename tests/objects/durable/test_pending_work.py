@@ -55,6 +55,13 @@ def test_a_renamed_field_of_a_job_does_not_get_its_default():
         JobType(module_of(SOURCE.replace("note:", "text:")).Reminder).typed(job)
 
 
+def test_renamed_applies_to_waiting_jobs_in_a_deploy_and_in_a_rollback():
+    source = with_keywords(SOURCE.replace("note:", "text:"), renamed={"Reminder.text": "note"})
+    old, new = module_of(SOURCE).Reminder, module_of(source).Reminder
+    assert JobType(new | None).typed(plain_job(old(5, "call"))) == new(5, "call")
+    assert JobType(old).typed(plain_job(new(5, "call"))) == old(5, "call")
+
+
 TIMED = """
 class App(Durable):
     sent: list[int] = []

@@ -192,7 +192,8 @@ class Record(Node):
             name = min(map(str, unknown))[:100]
             raise Misfit(
                 f"it has {name} and lacks {missing[0]}, which may be one field under two names",
-                f"give {self.cls.__name__} both fields until such jobs are done",
+                "name it in `renamed` of the Durable class, and import that class in the worker. "
+                f"Or give {self.cls.__name__} both fields until such jobs are done",
             )
 
     def _with_stored_names(self, plain: Any, how: Loading) -> Any:
