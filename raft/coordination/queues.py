@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, MutableMapping
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -9,7 +10,6 @@ from typing import TYPE_CHECKING, Any, Generic, Self
 
 from attrs import define, field
 from twisted.internet.defer import Deferred, fail
-from twisted.logger import Logger
 
 from raft.coordination.access import Access
 from raft.coordination.blocks import ErrorType
@@ -31,7 +31,8 @@ else:
 
     V = TypeVar("V")
 
-_log = Logger()
+_log = logging.getLogger(__name__)
+"""Unlike Twisted's log, it reaches standard error in a worker that has configured nothing."""
 
 
 def job_type(hint: object) -> JobType | None:
@@ -184,8 +185,8 @@ class WorkQueue(Generic[V]):
                 item.value = item.value if self._type is None else self._type.typed(item.value)
             except ValueError as error:
                 # A worker of a newer release may know its type. If none does, it ends as failed.
-                text = "Item {id} of the queue {queue} has another type, and is put back: {error}"
-                _log.warn(text, id=item.id, queue=self.name, error=error)
+                text = "Item %s of the queue %r has another type, and is put back: %s"
+                _log.warning(text, item.id, self.name, error)
                 await item.back(backoff_seconds(item.attempt))
             else:
                 return item

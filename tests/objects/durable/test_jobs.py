@@ -73,7 +73,7 @@ def test_the_worker_s_class_may_have_another_name_and_other_fields(raft_cluster)
     assert job.value == Payment(Decimal("19.90"))
 
 
-def test_a_job_of_another_type_is_put_back_and_ends_as_failed(raft_cluster, logged_texts):
+def test_a_job_of_another_type_is_put_back_and_ends_as_failed(raft_cluster, caplog):
     queue = raft_cluster.blocking_coordination().queue("money", Charge)
     raft_cluster.blocking_coordination().queue("money").put("text", attempts=1)
     queue.put(CHARGE, attempts=1)
@@ -81,7 +81,7 @@ def test_a_job_of_another_type_is_put_back_and_ends_as_failed(raft_cluster, logg
     assert job.value == CHARGE
     job.back()
     assert [value for _, value in queue.failed()] == ["text", CHARGE]
-    assert any("has another type" in each for each in logged_texts)
+    assert "has another type" in caplog.text
 
 
 def test_what_would_not_come_back_is_refused(raft_cluster):
