@@ -64,6 +64,8 @@ async def test_what_hangs_or_leaves_a_mess_fails_and_nothing_else(
 ) -> None:
     """sc-P9."""
     shutil.copy(Path(__file__).parent.parent / "conftest.py", tmp_path)
+    # That file imports other modules of the tests, which a wheel does not contain.
+    (tmp_path / "tests").symlink_to(Path(__file__).parent.parent)
     (tmp_path / "test_bad.py").write_text(BAD)
     program = programs.python("-m", "pytest", "-p", "no:cacheprovider", "-rA", "test_bad.py")
     assert await program.ended == 1
