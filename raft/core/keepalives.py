@@ -34,7 +34,7 @@ def due(server: Server, busy_seconds: float, wait_seconds: float = 0.0) -> list[
 
     This changes no state. No keepalives are sent after `busy_timeout_seconds`, so that a stuck
     leader is replaced, nor while they would reveal a term that is not saved yet [RULES E1]. A
-    leader's keepalives ask for `wait_seconds` of further patience [RULES E12].
+    leader's keepalives ask for `wait_seconds` of additional time [RULES E12].
     """
     if busy_seconds >= server.options.busy_timeout_seconds:
         return []

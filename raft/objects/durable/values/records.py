@@ -249,7 +249,7 @@ class Record(Node):
         if not any(f"{each}.{name}" in retired for each in classes):
             keyword = f"retired=['{classes[0]}.{name}']"
             raise Misfit(
-                problem, f"if it is deleted for good, write {keyword} in the class statement"
+                problem, f"if it is not needed again, write {keyword} in the class statement"
             )
 
     def _restored(self, values: dict[str, Any]) -> Any:

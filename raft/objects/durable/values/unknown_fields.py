@@ -111,7 +111,7 @@ class UnknownFields:
                 raise Misfit(
                     f"this command would drop {name}, which a newer release has stored",
                     "run that release, or change the record in place instead of copying it. If the "
-                    f"field is deleted for good, write retired=['{name}'] in the class statement",
+                    f"field is not needed again, write retired=['{name}'] in the class statement",
                 ).within(new.place)
 
 
