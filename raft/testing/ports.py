@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import socket
+from collections import deque
 from collections.abc import Sequence
 from typing import Final
 
@@ -16,6 +17,13 @@ EPHEMERAL_FROM: Final = 32_768
 
 A node's ports must be below it. Otherwise an outgoing connection could be assigned one of them
 while the node is down, and on loopback could even connect to itself.
+"""
+MOST_RESERVED: Final = 100
+
+_reservations: deque[int] = deque()
+"""The descriptors of UDP sockets with the numbers of the ports that this process chose last.
+
+Nothing listens on the port of a node that is starting or down, so a parallel test could choose it.
 """
 
 
@@ -30,7 +38,7 @@ def free_base_port(nodes: int, above: Sequence[int], rng: random.Random | None =
     rng = rng or random.SystemRandom()
     for _ in range(200):
         base = rng.randrange(FIRST_PORT, EPHEMERAL_FROM - max(above) - nodes)
-        if taken_port(base, nodes, above) is None:
+        if all(_is_free(port) and _reserve(port) for port in _needed(base, nodes, above)):
             return base
     raise BadConfiguration(
         f"no free ports were found from {FIRST_PORT} to {EPHEMERAL_FROM}; stop some of the "
@@ -40,8 +48,23 @@ def free_base_port(nodes: int, above: Sequence[int], rng: random.Random | None =
 
 def taken_port(base: int, nodes: int, above: Sequence[int]) -> int | None:
     """Return a port that the nodes would need with this `base` and that is in use, or None."""
-    needed = (base + more + n for more in above for n in range(1, nodes + 1))
-    return next((port for port in needed if not _is_free(port)), None)
+    return next((port for port in _needed(base, nodes, above) if not _is_free(port)), None)
+
+
+def _needed(base: int, nodes: int, above: Sequence[int]) -> list[int]:
+    return [base + more + n for more in above for n in range(1, nodes + 1)]
+
+
+def _reserve(port: int) -> bool:
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as reservation:
+        try:
+            reservation.bind((HOST, port))
+        except OSError:
+            return False
+        _reservations.append(reservation.detach())
+    if len(_reservations) > MOST_RESERVED:
+        socket.close(_reservations.popleft())
+    return True
 
 
 def _is_free(port: int) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import socket
 from pathlib import Path
 
@@ -18,13 +19,13 @@ pytestmark = pytest.mark.integration
 
 
 class Drawn:
-    """Draws what it is told to draw."""
+    """Draws the given numbers first."""
 
     def __init__(self, *numbers: int) -> None:
         self.numbers = list(numbers)
 
     def randrange(self, first: int, end: int) -> int:
-        return self.numbers.pop(0)
+        return self.numbers.pop(0) if self.numbers else random.randrange(first, end)
 
 
 def test_the_files_are_those_of_init_with_the_settings_given(tmp_path: Path) -> None:
@@ -59,14 +60,15 @@ def test_an_unknown_node_is_named_with_those_that_there_are(tmp_path: Path) -> N
         cluster.kill("node4")
 
 
-def test_ports_in_use_are_not_chosen() -> None:
+def test_ports_that_are_in_use_or_were_chosen_before_are_not_chosen() -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
         port = taken.getsockname()[1]
-        free = free_base_port(3, PORTS_ABOVE)
-        drawn = Drawn(port - 1, port - 2 - CLIENTS_ABOVE_PEERS, free)
-        assert free_base_port(3, PORTS_ABOVE, drawn) == free  # type: ignore[arg-type]
+        chosen = free_base_port(3, PORTS_ABOVE)
+        unfit = port - 1, port - 2 - CLIENTS_ABOVE_PEERS, chosen, chosen + 2 - CLIENTS_ABOVE_PEERS
+        drawn = Drawn(*unfit)
+        assert free_base_port(3, PORTS_ABOVE, drawn) not in unfit
         assert drawn.numbers == []
 
 
