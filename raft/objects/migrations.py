@@ -25,12 +25,13 @@ _DECLARED: Final = "_raft_declared_migrations"
 def migration(version: int) -> Callable[[Function], Function]:
     """Mark a method that changes the stored data for `version` of the class.
 
-    It runs once on every node, when the cluster switches from a lower version, and must be
-    deterministic. It can read the fields that this release retires. If it raises, all its changes
-    are undone and the switch does not happen.
+    It takes effect once, when the cluster switches from a lower version. It can read the fields
+    that this release retires. If it raises, all its changes are undone and the switch does not
+    happen. In a `Durable` class only the leader runs it, and like a command, it may run more often.
 
-    Never remove the method. Once each node has a snapshot from after the switch, its body may
-    become `raise NotImplementedError`. Such code refuses data of a lower version.
+    In a `Replicated` or `Coordinated` class it runs on every node, must be deterministic, and is
+    never removed. Once each node has a snapshot from after the switch, its body may become
+    `raise NotImplementedError`. Such code refuses data of a lower version.
     """
     if type(version) is not int or version < 2:
         raise BadConfiguration("write @migration(2), with the version for which it runs")

@@ -517,8 +517,8 @@ def _unusable_fields(status: Facts) -> Problem:
     return _problem(
         "unusable-fields",
         "",
-        f"The leader's code has other types for {', '.join(status['unusable_fields'])} than the "
-        "stored data, which is unchanged.",
+        f"The leader's code expects {', '.join(status['unusable_fields'])} in another form than "
+        "the stored one. The data is unchanged.",
         ("Once every node has the release with their migration, run it:", "raft upgrade finalize"),
         ("Or restart the nodes with the release that stored the data.", ""),
     )

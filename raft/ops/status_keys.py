@@ -82,8 +82,8 @@ KEYS: Final[Mapping[str, str]] = {
     "class_version": "The `version` of a replicated class that is in force; null for other state "
     "machines.",
     "code_version": "The `version` of that class in this node's code.",
-    "unusable_fields": "The fields of a `Durable` class whose stored types this node's code cannot "
-    "read, as before their migration; null for other state machines.",
+    "unusable_fields": "The fields of a `Durable` class that this node's code cannot "
+    "use, as before their migration; null for other state machines.",
     "takeover": "For a class that has become `Durable`: `waiting` until the switch, `unsaved` "
     "until this node has a snapshot from after it, and otherwise empty.",
     "timer_count": "The number of timers of a class; null for a state machine without timers.",

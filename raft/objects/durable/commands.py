@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, NamedTuple
@@ -34,6 +35,7 @@ from raft.objects.durable.operations import Operation
 from raft.objects.durable.served import Served
 from raft.objects.durable.store import Store
 from raft.objects.durable.timer_claims import CLAIM, TimerClaims
+from raft.objects.durable.trial import Trial, on_a_sample
 from raft.objects.durable.values import pack
 from raft.objects.durable.values.nodes import INPUT
 from raft.objects.methods import Refusal
@@ -84,7 +86,6 @@ class Commands:
     is_coordinated = True
 
     def __init__(self, served: Served, coordination: Jobs, active: Version) -> None:
-        self.active = active
         self.context: Context | None = None
         self.log_exception: Callable[[BaseException], None] = lambda _: None
         self.timers = DatedTimers(served.hidden)
@@ -101,6 +102,7 @@ class Commands:
         self._applied = served.unit.store
         self._run: RunContext
         self._lines = RateLimitedLog(_log, lambda: self.clock())
+        self.switch_to(active)
 
     # What the node calls.
 
@@ -177,26 +179,56 @@ class Commands:
 
     def migrate(self) -> list[Write]:
         """See `CommandRunner`."""
-        served, before = self._served, self.active
-        due = [each for at, each in served.plan.migrations.items() if at > before.version]
-        self.active = before._replace(version=served.kind._version)
-        self._conditions, self._operations = None, []
+        self._conditions = None
         try:
-            self._migration = migration = Migration(served)
-            writes = migration.begin()
-            for function in migration.steps(due):
-                _, more, guard = self._own(function, served.instance)
-                if guard:
-                    text = "a migration cannot enqueue a job; let it start a timer that does"
-                    raise CommandError("bad-command", text)
-                writes += more
-            return writes + migration.end()
+            with self._migrating() as migration:
+                writes = migration.begin()
+                for function in migration.steps():
+                    _, more, guard = self._own(function, self._served.instance)
+                    if guard:
+                        text = "a migration cannot enqueue a job; let it start a timer that does"
+                        raise CommandError("bad-command", text)
+                    writes += more
+                return writes + migration.end()
         except BaseException as error:
-            found = self._error_for(error)
+            found = error if type(error) is CommandError else self._error_for(error)
             reason = found if isinstance(found, CommandError) else class_name(error)
             raise MigrationFailed(f"{reason}, in {where(error, OWN_FILES)}") from error
+
+    # Versions.
+
+    def switch_to(self, active: Version) -> None:
+        """Take the schema that is in force from now on."""
+        self.active = active
+        self._due = [it for at, it in self._served.plan.migrations.items() if at > active.version]
+        self._trial: Trial | None = None
+
+    def version_for_application(self) -> int:
+        """See `Durable.active_version`."""
+        if self._trial is not None:
+            self._trial.knows_version = True
+        return self.active.version if self._migration is None else int(self._served.kind._version)
+
+    @property
+    def unusable_fields(self) -> list[str]:
+        """See `IOutcomeMachine`."""
+        refused = self._trial.refused if self._trial else ()
+        return [each.name for each in self._served.fields if each.problem or each in refused]
+
+    @contextmanager
+    def _migrating(self) -> Iterator[Migration]:
+        operations, self._operations = self._operations, []
+        self._migration = Migration(self._served, self._due)
+        try:
+            yield self._migration
         finally:
-            self.active, self._migration = before, None
+            self._migration, self._operations = None, operations
+
+    def _tried(self) -> Trial:
+        if self._trial is None:
+            with on_a_sample(self._served), self._migrating() as migration:
+                self._trial = Trial(self._served, migration)
+        return self._trial
 
     # Units of work.
 
@@ -214,7 +246,8 @@ class Commands:
 
     def _atomically(self, method: Operation | None, given: Any, timer: str = "") -> Ran:
         """Run `method` with its plain arguments, or else the function `given`."""
-        unit = self._unit
+        unit, trial = self._unit, self._tried() if self._due and method else None
+        how = self._served.timer_input if timer else INPUT
         unit.begin()
         try:
             if timer:
@@ -222,9 +255,11 @@ class Commands:
                 self.timers.cancel(timer)
             if method is None:
                 result = given()
-            else:
-                how = self._served.timer_input if timer else INPUT
+            elif trial is None:
                 result = method.invoke(self._served.instance, given, how)
+            else:
+                with trial.guarding():
+                    result = method.invoke(self._served.instance, given, how)
             changed = unit.changes()
             if method is None:
                 outcome = "", pack(result)
@@ -258,9 +293,8 @@ class Commands:
                 return bad_value(class_name(error), cause)
         if not isinstance(error, CommandError):
             return None
-        is_due = any(each > self.active.version for each in self._served.plan.migrations)
-        if is_due and error.reason == "stored-types":
-            names = ", ".join(each.name for each in self._served.fields if each.problem)
+        if self._due and error.reason == "stored-types":
+            names = ", ".join(self.unusable_fields)
             text = f"the migration of {names} has not run; `raft status` says what it waits for"
             return CommandError(error.reason, text)
         return error

@@ -214,7 +214,8 @@ class DurableMachine:
 
     def switch_to(self, schema: bytes, context: Context | None) -> None:
         """See `IClassMachine`. The writes of a migration come with `put`."""
-        self.commands.active, self.active_schema = version_in(schema or self.schema), schema
+        self.commands.switch_to(version_in(schema or self.schema))
+        self.active_schema = schema
 
     # Queries.
 

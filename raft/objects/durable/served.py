@@ -120,6 +120,19 @@ class Served:
         self.unit.store = store
         self.evolution.follow(store)
 
+    def check_migrations(self, version: int) -> None:
+        """Raise `BadConfiguration` if a migration for data of that version may have been deleted.
+
+        The oldest ones are deleted first, so a later version without one has never had one.
+        """
+        own, following = self.kind._version, version + 1
+        if version < own and not any(each <= following for each in self.plan.migrations):
+            raise BadConfiguration(
+                f"the data has version {version}, and {self.plan.name} of version {own} has no "
+                f"migration for it. Put the deleted migrations back, or if there was none, add an "
+                f"empty method with @migration({following})"
+            )
+
     def check_types(
         self, recorded: bytes, version: int, timers: Iterable[pending_timers.Timer]
     ) -> None:
@@ -128,6 +141,8 @@ class Served:
         A migration that is still to run may convert what does not fit, or else it fails.
         Commands that have led before need not fit the `timers`, so that a rollback starts.
         """
+        if self.plan.migrations:
+            self.check_migrations(version)
         problems = self.evolution.compare(recorded)
         if any(each > version for each in self.plan.migrations):
             problems = self.evolution.renamings

@@ -82,7 +82,7 @@ class Takeover:
     @property
     def unusable_fields(self) -> list[str]:
         """See `IOutcomeMachine`."""
-        return [each.name for each in self.new.served.fields if each.problem]
+        return self.commands.unusable_fields
 
     @property
     def class_versions(self) -> tuple[int, int]:
@@ -180,7 +180,9 @@ class Takeover:
         """See `IClassMachine`."""
         if self.old is not None:
             raise BadConfiguration("finish the upgrade to Durable before a restore")
-        head, store = yield from self._loading(Opened.of(chunks))
+        head, store = yield from self._loading(opened := Opened.of(chunks))
+        if opened.is_durable and head.schema:
+            self.new.served.check_migrations(version_in(head.schema).version)
         if (recorded := store[TYPES].get(b"")) is not MISSING:
             self.new.check_types(recorded, head.schema)
 

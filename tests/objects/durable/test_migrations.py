@@ -2,9 +2,9 @@
 
 import pytest
 
-from raft.errors import CommandFailed
+from raft.errors import BadConfiguration, CommandFailed
 from raft.internal_interfaces import MigrationFailed
-from tests.objects.durable.releases import Release, with_keywords
+from tests.objects.durable.releases import Release, refusal, with_keywords
 
 FIRST = """
 @dataclass
@@ -207,3 +207,106 @@ def test_a_former_row_has_the_fields_that_the_migrating_release_renames_or_delet
     source = FIRST.replace("price: str", "cost: str | None")
     source = migrating(source, body, renamed={"Line.cost": "price"})
     assert migrated(second, source).see("self.total") == "['3', 5]"
+
+
+SHOP = """
+@dataclass
+class Order:
+    price: int
+    day: str = "31.12.2020"
+    cents: int | None = None
+class App(Durable):
+    orders: Table[int, Order]
+    refunds: Table[int, Order]
+    counts: Table[int, int]
+    total: int = 0
+    visits: int = 0
+"""
+EACH = "for key, it in self.orders.items(): "
+TO_CENTS = EACH + "it.price *= 100"
+FILL_CENTS = EACH + "it.cents = it.price * 100"
+PLACE = "self.orders[-1] = Order(700, cents=70000)"
+
+
+def deployed(*bodies, rows=2):
+    """Return a release that leads before its migrations have run."""
+    first = Release(SHOP).do(f"self.orders.update((n, Order(15)) for n in range({rows}))")
+    return first.then(migrating(SHOP, *bodies))
+
+
+@pytest.mark.parametrize(
+    ("body", "code"),
+    [
+        (TO_CENTS, PLACE),
+        (TO_CENTS, "self.orders[0].price += 50"),
+        (TO_CENTS, "self.visits = self.orders[0].price"),
+        (TO_CENTS, "assert self.orders[0].price > 100"),
+        (TO_CENTS + "; 1 / (1 - key)", PLACE),
+        ("for k, it in self.former('orders'): self.orders[k] = Order(it['price'] * 100)", PLACE),
+        (EACH + "d, m, y = it.day.split('.'); it.day = f'{y}-{m}-{d}'", PLACE),
+        (EACH + "it.price *= 100 if key < 0 else 1", PLACE),
+        (EACH + "self.counts[0] = self.counts.get(0, 0) + 1", "self.counts[0] = 1"),
+        ("self.total *= 100", "self.total += 50"),
+        (
+            FILL_CENTS + "\n        for it in self.refunds.values(): it.price *= 100",
+            "self.refunds[0] = Order(700)",
+        ),
+    ],
+)
+def test_a_command_cannot_use_what_is_still_to_be_converted_in_place(body, code):
+    second = deployed(body)
+    assert "has not run" in second.failure(code)
+    assert second.machine.unusable_fields
+    assert second.do("self.visits += 1").see("self.visits, self.orders[0].price") == (1, 15)
+
+
+@pytest.mark.parametrize("bodies", [(TO_CENTS,), (FILL_CENTS, TO_CENTS), (TO_CENTS, "pass")])
+def test_each_price_is_converted_once(bodies):
+    second = deployed(*bodies)
+    second.do(
+        "self.orders[2] = Order(700); self.orders[2].price //= 100 ** (self.active_version < 2)"
+    )
+    assert not second.machine.unusable_fields
+    assert "the migration of orders has not run" in second.failure(PLACE)
+    second.migrate()
+    assert second.do(PLACE).see("[it.price for it in self.orders.values()]") == [
+        700,
+        1500,
+        1500,
+        700,
+    ]
+    assert not second.machine.unusable_fields
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        FILL_CENTS,
+        FILL_CENTS + "; 1 / (1 - key)",
+        FILL_CENTS + "; self.start_timer(str(key), 5, self.do, str(uuid4()))",
+        EACH + "self.counts[key] = it.price",
+        "self.total = sum(it.price for it in self.orders.values())",
+    ],
+)
+def test_commands_go_on_before_a_migration_that_only_fills_fields(body):
+    second = deployed(body).do(PLACE)
+    assert [table for table, _, _ in second.last_writes] == ["orders"]
+    assert second.see("self.orders[0].cents, len(self.counts), self.total") == (None, 0, 0)
+
+
+def test_a_migration_is_tried_once_and_on_a_sample(monkeypatch):
+    monkeypatch.setattr("raft.objects.durable.trial.SAMPLE_ROWS", 3)
+    second = deployed(FILL_CENTS + "; SEEN.append(key)", rows=10)
+    second.do("assert len(list(self.orders)) == 10 and self.orders[0].cents is None").do(PLACE)
+    assert second.module.SEEN == [0, 1, 2] * 2
+
+
+def test_data_whose_migration_was_deleted_is_refused(first):
+    both = migrating(FIRST, DOUBLE, "pass")
+    later = both.replace("@migration(2)", "")
+    assert "@migration(2)" in refusal(later, first)
+    migrated(migrated(first, migrating(FIRST, DOUBLE)), later)
+    for source in (later, with_keywords(FIRST, version=2)):
+        with pytest.raises(BadConfiguration, match="Put the deleted migrations back"):
+            list(Release(source).machine.checking(first.machine.snapshot()))
+    list(Release(both.replace("@migration(3)", "")).machine.checking(first.machine.snapshot()))

@@ -15,6 +15,7 @@ from raft.errors import (
     ResultDropped,
 )
 from raft.formats.records import SessionLimits
+from raft.internal_interfaces import DATA
 from raft.node.bounds import Bounds
 from raft.node.requests.evaluation.queue import Evaluation
 from raft.node.watchdog.calls import Call
@@ -261,7 +262,9 @@ def test_a_failed_migration_logs_nothing_and_finalize_tries_it_again(cluster):
     with pytest.raises(Refused, match="ZeroDivisionError"):
         cluster.run(cluster.caller.finalize_upgrade())
     assert cluster.states() == before
-    cluster.bank.pay("a", 2)
+    with pytest.raises(CommandError, match="the migration of accounts has not run"):
+        cluster.bank.pay("a", 2)
+    cluster.write([DATA, "set", "accounts", "a", "2"])
     assert cluster.run(cluster.caller.finalize_upgrade())
     assert (cluster.bank.balance("a"), cluster.problems()) == (100, [])
 

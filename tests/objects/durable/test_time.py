@@ -223,12 +223,14 @@ def test_a_release_is_deployed_rolled_back_and_migrated_in_a_line_each(raft_clus
     with pytest.raises(BadConfiguration, match=r"n1 does not start: .*rung"):
         raft_cluster.deploy(load(SOURCE.replace("tuple[str, datetime]] =", "int] =")).Shop)
     raft_cluster.deploy(second)
-    shop.ring("b")
     raft_cluster.deploy(Shop)
+    shop.ring("b")
     raft_cluster.deploy(second)
     with pytest.raises(Refused, match="ZeroDivisionError"):
         raft_cluster.migrate()
+    raft_cluster.deploy(Shop)
     shop.ring("c")
+    raft_cluster.deploy(second)
     raft_cluster.migrate()
     with pytest.raises(BadConfiguration, match="migrated to version 2"):
         raft_cluster.deploy(Shop)

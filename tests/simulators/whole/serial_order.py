@@ -75,6 +75,8 @@ def releases_of(runs: list[Run]) -> tuple[type, ...]:
         first_version: int = 1
 
         def _ran(self, kind: str, has_bulk: bool = False, **facts: Any) -> None:
+            # Reading the version lets a command use the fields that the migration changes.
+            assert self.active_version in (1, 2)
             runs.append(Run(kind, self.last, **facts))
             self.last = len(runs) - 1
             for key in range(BULK_ROWS * has_bulk):
