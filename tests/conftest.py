@@ -33,6 +33,8 @@ def pytest_configure() -> None:
     for name in (*names.split(), "TOKEN_FILE"):
         os.environ.pop(f"RAFT_{name}", None)
     os.environ["RAFT_CONTEXTS_FILE"] = os.path.join(os.devnull, "contexts.toml")
+    # Its plugin is not used, and would triple the start of each pytest that a test runs.
+    os.environ["PYTEST_ADDOPTS"] = os.environ.get("PYTEST_ADDOPTS", "") + " -p no:schemathesis"
 
 
 def pytest_sessionstart() -> None:
