@@ -4,7 +4,8 @@
 
 Each side has three nodes and a client process, and they take short turns. The other side has the
 base class `--base`, and runs the code of `--against`. The load `echo` is a bare Twisted server with
-a blocking socket as its client, which is the least that any request costs.
+a blocking socket as its client, which is the least that any request costs. `--sell` writes with
+a command that returns its row, which has a UUID and a date.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -36,6 +38,7 @@ from raft.blocking import BlockingClient
 from raft.testing.processes import ProcessCluster
 
 HERE = Path(__file__).parent
+NOW = datetime.now(UTC)
 LOADS = "echo local read write read-32 write-32 clients-50 at-once-1000 write-many".split()
 Load = Callable[[float], Awaitable[int]]
 """Works until the given time, and returns the number of calls."""
@@ -53,17 +56,21 @@ def in_threads(call: Callable[[], object], count: int = 1) -> Load:
     return lambda until: deferToThread(lambda: sum(pool.map(repeat, [until] * count)))
 
 
-def loads_of(addresses: list[str], client: BlockingClient, echo: socket.socket) -> dict[str, Load]:
+def loads_of(
+    addresses: list[str], client: BlockingClient, echo: socket.socket, sells: bool
+) -> dict[str, Load]:
     hall, seats = BlockingHall(client), itertools.count()
     proxies = [DeferredHall(RaftClient(addresses, timeout_seconds=60)) for _ in range(50)]
 
     def book(proxy: Any = hall) -> Any:
+        if sells:
+            return proxy.sell(str(next(seats)), PRICE, NOW)
         return proxy.book(next(seats), "name", PRICE)
 
     async def repeat(proxy: DeferredHall, until: float) -> int:
         done = 0
         while time.monotonic() < until:
-            done += await book(proxy)
+            done += bool(await book(proxy))
         return done
 
     def in_tasks(callers: list[DeferredHall]) -> Load:
@@ -74,9 +81,12 @@ def loads_of(addresses: list[str], client: BlockingClient, echo: socket.socket) 
     def write_many(until: float) -> int:
         in_time = itertools.takewhile(lambda _: time.monotonic() < until, seats)
         calls = (["book", {"seat": each, "name": "name", "price": "12.50"}] for each in in_time)
-        return sum(client.write_many(calls))
+        if sells:
+            rest = {"price": "12.50", "at": NOW.isoformat()}
+            calls = (["sell", {"seat": str(each), **rest}] for each in in_time)
+        return sum(not isinstance(each, Exception) for each in client.write_many(calls))
 
-    book()
+    hall.book(next(seats), "name", PRICE)
     return {
         "echo": in_threads(lambda: (echo.sendall(bytes(100)), echo.recv(100))),
         "local": in_threads(lambda: client.read(["find", {"seat": 0}], consistency="local")),
@@ -90,7 +100,7 @@ def loads_of(addresses: list[str], client: BlockingClient, echo: socket.socket) 
     }
 
 
-async def side(_: object, seconds: float) -> None:
+async def side(_: object, seconds: float, sells: bool) -> None:
     """Run the load that each line of input names, and print its rate and its CPU times."""
     with ExitStack() as stack:
         directory = stack.enter_context(tempfile.TemporaryDirectory())
@@ -102,7 +112,7 @@ async def side(_: object, seconds: float) -> None:
         stack.callback(server.kill)
         echo = socket.create_connection(("127.0.0.1", int(server.stdout.readline())))
         client = stack.enter_context(BlockingClient(cluster.addresses, timeout_seconds=60))
-        loads = loads_of(cluster.addresses, client, stack.enter_context(echo))
+        loads = loads_of(cluster.addresses, client, stack.enter_context(echo), sells)
         while name := (await deferToThread(sys.stdin.readline)).strip():
             pid = server.pid if name == "echo" else cluster.node(client.leader()[0]).process.pid
             began, own, other = time.monotonic(), time.process_time(), cpu_seconds(pid)
@@ -132,18 +142,20 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=0.4)
     parser.add_argument("--against", metavar="COMMIT")
     parser.add_argument("--base", default="Replicated", choices=["Replicated", "Durable"])
+    parser.add_argument("--sell", action="store_true")
     parser.add_argument("--side", action="store_true", help=argparse.SUPPRESS)
     given = parser.parse_args()
     if unknown := set(given.loads) - set(LOADS):
         parser.error(f"no load {', '.join(sorted(unknown))}")
     if given.side:
-        react(side, [given.seconds])
+        react(side, [given.seconds, given.sell])
     with ExitStack() as stack:
         other, sides = stack.enter_context(tempfile.TemporaryDirectory()), []
         if given.against:
             archive = subprocess.check_output(["git", "-C", HERE.parent, "archive", given.against])
             subprocess.run(["tar", "x", "-C", other], input=archive, check=True)
         words = [sys.executable, __file__, "--side", "--seconds", str(given.seconds)]
+        words += ["--sell"] * given.sell
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
         for base, path in ("Durable", f"{HERE}"), (given.base, f"{other}{os.pathsep}{HERE}"):
             environment = {**os.environ, "BOOKING_BASE": base, "PYTHONPATH": path}

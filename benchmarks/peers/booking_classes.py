@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+from datetime import datetime
 from decimal import Decimal
+from uuid import UUID
 
 from attrs import Factory, define, frozen
 
@@ -21,10 +23,19 @@ class Booking:
     price: Decimal
 
 
+@frozen
+class Ticket:
+    id: UUID
+    price: Decimal
+    at: datetime
+
+
 @define
 class Hall(Base):
     seats: Table[int, Booking] = Factory(Table)
     takings: Table[int, Decimal] = Factory(Table)
+    tickets: Table[str, Ticket] = Factory(Table)
+    total: Decimal = Decimal(0)
 
     @command
     def book(self, seat: int, name: str, price: Decimal) -> bool:
@@ -33,6 +44,15 @@ class Hall(Base):
         self.seats[seat] = Booking(name, price)
         self.takings[seat % SHOWS] = self.takings.get(seat % SHOWS, Decimal(0)) + price
         return True
+
+    @command
+    def sell(self, seat: str, price: Decimal, at: datetime) -> Ticket:
+        """The command of `../objects.py`, which returns its row."""
+        if seat in self.tickets:
+            raise KeyError(seat)
+        ticket = self.tickets[seat] = Ticket(self.context.uuid(), price, at)
+        self.total += price
+        return ticket
 
     @query
     def find(self, seat: int) -> Booking | None:
