@@ -18,8 +18,9 @@ from raft.internal_interfaces import DATA, NO_CALL, TIMERS, NewerState, Write
 from raft.machines.coordination import checks
 from raft.objects import changes
 from raft.objects.changes import Change, ChangeLog
-from raft.objects.coordination import BothViews
+from raft.objects.coordination import VERBS, BothViews
 from raft.objects.durable import keys
+from raft.objects.durable.buffered_rows import BufferedStore
 from raft.objects.durable.commands import Commands, Version
 from raft.objects.durable.dated_timers import REACH
 from raft.objects.durable.fields import Field
@@ -95,7 +96,7 @@ class DurableMachine:
 
     def fork(self) -> Store:
         """See `IOutcomeMachine`."""
-        return self.store.fork()
+        return BufferedStore.of(self.store)
 
     def put(self, parts: Iterable[list[Write]], guard: bytes, context: Context) -> None:
         """See `IOutcomeMachine`."""
@@ -221,11 +222,12 @@ class DurableMachine:
 
     def query(self, words: Any) -> Value:
         """Answer a query of the class, about its changes or timers, or of coordination."""
+        is_call = type(words) is list and len(words) == 2 and type(words[1]) is dict
+        if is_call and words[0] != "limits":
+            return self._answer(*words)
         if self.commands.is_for_all(words):
             return self.coordination.query(words)
         match words:
-            case [name, dict(given)]:
-                return self._answer(name, given)
             case [name]:
                 return self._answer(name, {})
             case [changes.QUERY, int(revision), int(history)]:
@@ -249,6 +251,8 @@ class DurableMachine:
 
     def prepare(self, query: Value, may_work: bool) -> bool:
         """See `IPreparingStateMachine`."""
+        if type(query) is list and query and type(query[0]) is str and query[0] not in VERBS:
+            return True
         return not self.commands.is_for_all(query) or self.coordination.prepare(query, may_work)
 
     def awaits(self, query: Value) -> Collection[str]:

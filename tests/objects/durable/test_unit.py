@@ -10,7 +10,7 @@ import pytest
 from raft.errors import CommandFailed
 from raft.objects import Table
 from raft.objects.durable import unit
-from raft.objects.table import MISSING, SortedRows
+from raft.objects.table import MISSING
 from tests.objects.durable.releases import Release
 from tests.tiers import ci_and_deep
 
@@ -148,15 +148,16 @@ pad({spare_frames})
 @pytest.mark.parametrize("failing_call", range(1, 6))
 def test_a_memory_error_after_any_change_of_the_store_leaves_no_trace(failing_call, monkeypatch):
     release = Release(SOURCE).do("self.rows[0], self.rows[1] = Row([]), Row([])")
-    before, calls, exchange = rows_after(release, "raise KeyError"), [], SortedRows.exchange
+    before, calls = rows_after(release, "raise KeyError"), []
+    exchange = (table := release.machine.fork()["rows"]).exchange
 
-    def failing(rows, key, row):
-        calls.append(exchange(rows, key, row))
+    def failing(key, row):
+        calls.append(exchange(key, row))
         if len(calls) == failing_call:
             raise MemoryError
         return calls[-1]
 
-    monkeypatch.setattr(SortedRows, "exchange", failing)
+    monkeypatch.setattr(table, "exchange", failing)
     code = "self.rows[0].count = 1; self.rows[2] = self.rows.pop(1)"
     assert rows_after(release, code) == before
 

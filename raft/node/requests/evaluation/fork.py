@@ -22,9 +22,10 @@ ENTRY_BYTES: Final = 1 << 20
 """An entry ends at this size, and the writes of a command with twice as much go into parts."""
 RESULT_BYTES: Final = 8 << 20
 """The largest result that is logged for a retry, whatever the limit of the sessions is."""
-FORK_ROWS: Final = 100_000
+FORK_ROWS: Final = 30_000
 FORK_BYTES: Final = 64 << 20
-"""The fork has its own copy of each changed row, so it is made anew after so many rows or bytes."""
+"""The fork is made anew after so many changed rows or bytes. It has its own copy of them, and a
+scan must first sort them."""
 WRITE_BYTES: Final = 24
 """An estimate of the size of a write, without its key and row."""
 

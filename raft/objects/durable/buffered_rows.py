@@ -1,0 +1,46 @@
+"""The leader's copy of a table, which sorts its changes only if a command needs their order."""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+from raft.objects.durable.store import Store
+from raft.objects.table import SortedRows
+
+
+class BufferedRows:
+    """Behaves like a fork of `SortedRows`. Until a scan or a count, its changes are in a dict."""
+
+    def __init__(self, rows: SortedRows) -> None:
+        self._rows, self._changed = rows.fork(), dict[bytes, Any]()
+        self.exchange: Any = self._changed.__setitem__
+
+    def get(self, key: bytes) -> Any:
+        """See `SortedRows`."""
+        return self._rows.get(key) if (row := self._changed.get(key)) is None else row
+
+    def _sorted(self) -> SortedRows:
+        rows = self._rows
+        for key, row in self._changed.items():
+            rows.exchange(key, row)
+        self._changed.clear()
+        self.exchange = rows.exchange
+        return rows
+
+    count = property(lambda self: self._sorted().count)
+    forwards = property(lambda self: self._sorted().forwards)
+    backwards = property(lambda self: self._sorted().backwards)
+    fork = property(lambda self: self._sorted().fork)
+    frozen = property(lambda self: self._sorted().frozen)
+
+
+class BufferedStore(Store):
+    """A store of such tables."""
+
+    @classmethod
+    def of(cls, store: Store) -> Store:
+        """Return an independent copy of `store`."""
+        return cls({name: cast("SortedRows", BufferedRows(rows)) for name, rows in store.items()})
+
+    def __missing__(self, name: str) -> SortedRows:
+        return self.setdefault(name, cast("SortedRows", BufferedRows(SortedRows())))
