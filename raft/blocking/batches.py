@@ -36,6 +36,7 @@ from raft.transport.client.boxes import (
     request_box,
     results_in,
     session_pairs,
+    values_in,
 )
 
 T = TypeVar("T")
@@ -138,11 +139,11 @@ async def _read_at(
 
 def read_plainly(
     channels: Channels, channel: Channel, payloads: list[bytes], consistency: str, seconds: float
-) -> Coroutine[Any, Any, Results]:
+) -> Coroutine[Any, Any, list[Any]]:
     """Send the queries of different callers once. A long one among them is refused."""
     head, count = PLAIN_READS[consistency] + _timeout_pair(seconds), len(payloads)
     body = close_box(head if count == 1 else head + _SHARED, b"queries", pack_commands(payloads))
-    return channel.ask(body, partial(results_in, count=count), False, seconds, channels.watchdog)
+    return channel.ask(body, partial(values_in, count), False, seconds, channels.watchdog)
 
 
 async def wait(
@@ -229,7 +230,8 @@ def check_size(payload: bytes, channel: Channel) -> None:
 
 
 def _timeout_pair(seconds: float) -> bytes:
-    return pair(b"timeout_ms", b"%d" % node_timeout_ms(seconds))
+    text = b"%d" % node_timeout_ms(seconds)
+    return b"\0\x0atimeout_ms\0%c%b" % (len(text), text)
 
 
 def _only(results: Results) -> Any:

@@ -253,7 +253,8 @@ class Channel:
             return
         try:
             self._is_transferring = True
-            self._write()
+            if self._unsent:
+                self._write()
             if reads:
                 self._read()
             self._is_transferring = False

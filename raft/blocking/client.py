@@ -68,7 +68,8 @@ class _Deadline:
         return self.at - elapsed_seconds()
 
     def __enter__(self) -> Remaining:
-        self._remaining()
+        if self._client._is_closed:
+            raise NotAppended("the client is closed")
         return self._remaining
 
     def __exit__(self, _kind: object, error: object, _traceback: object) -> None:

@@ -63,14 +63,32 @@ class SharedReads:
             return ALONE
         if not (channel.leads or (self.consistency and channel.serves)):
             return ALONE
-        if len(payload) > min(QUERY_BYTES, channel.command_bytes):
+        if len(payload) > QUERY_BYTES or len(payload) > channel.command_bytes:
             return ALONE
+        if not (self._in_flight or self._queue or self._wakeups):
+            return self._read_at_once(payload, channel, deadline)
         self._queue.append(own := _Read(payload))
         try:
             return self._wait(own, channel, deadline)
         finally:
             own.has_left = True
             self._wakeups.wake_next()
+
+    def _read_at_once(self, payload: bytes, channel: Channel, deadline: float) -> Any:
+        """Send a read that has no other to wait for or to take along."""
+        if (now := elapsed_seconds()) >= deadline:
+            return ALONE
+        self._busy_until = now + JOIN_SECONDS
+        try:
+            self._in_flight.append(None)
+            (result,) = self._results(channel, [payload], now, deadline - now)
+            self._wake_sender()
+        except BaseException:
+            self._wake_sender()
+            raise
+        if isinstance(result, RaftError):
+            raise result
+        return result
 
     def _wait(self, own: _Read, channel: Channel, deadline: float) -> Any:
         while (result := own.result) is _PENDING:
@@ -96,7 +114,8 @@ class SharedReads:
         try:
             self._in_flight.append(None)
             self._take(reads)
-            self._end(reads, self._results(channel, reads, seconds) if reads else [])
+            payloads = [each.payload for each in reads]
+            self._end(reads, self._results(channel, payloads, now, seconds) if reads else [])
         except BaseException:
             self._end(reads, [ALONE] * len(reads))
             raise
@@ -111,8 +130,9 @@ class SharedReads:
         except IndexError:
             return
 
-    def _results(self, channel: Channel, reads: list[_Read], seconds: float) -> list[Any]:
-        payloads, began = [each.payload for each in reads], elapsed_seconds()
+    def _results(
+        self, channel: Channel, payloads: list[bytes], began: float, seconds: float
+    ) -> list[Any]:
         try:
             results = run(
                 batches.read_plainly(self.channels, channel, payloads, self.consistency, seconds)
@@ -120,25 +140,28 @@ class SharedReads:
         except RaftError as error:
             pass_on(error)
             is_over = elapsed_seconds() - began >= ANSWER_SHARE * seconds - JOIN_SECONDS
-            if is_over and len(reads) == 1 and type(error) is Timeout:
+            if is_over and len(payloads) == 1 and type(error) is Timeout:
                 return [Timeout.because(error)]
-            return [ALONE] * len(reads)
-        return [
-            ALONE if isinstance(each, RaftError) and not isinstance(each, _FINAL) else each
-            for each in results
-        ]
+            return [ALONE] * len(payloads)
+        for at, each in enumerate(results):
+            if isinstance(each, RaftError) and not isinstance(each, _FINAL):
+                results[at] = ALONE
+        return results
 
     def _end(self, reads: list[_Read], results: list[Any]) -> None:
         """Wake the next sender first, so that its request overlaps the work of these callers."""
+        self._wake_sender()
+        for read, result in zip(reads, results, strict=True):
+            read.result = result
+        self._wakeups += reads
+
+    def _wake_sender(self) -> None:
         del self._in_flight[-1:]
         try:
             if self._queue:
                 self._queue[0].notify()
         except IndexError:
-            pass
-        for read, result in zip(reads, results, strict=True):
-            read.result = result
-        self._wakeups += reads
+            return
 
 
 _FINAL: Final = (CommandError, CommandFailed)

@@ -18,7 +18,7 @@ from raft.core import events as ev
 from raft.core import messages as ms
 from raft.core.server import Server
 from raft.errors import BadCommand, NodeStopped, RaftError, cause_of
-from raft.interfaces import IStorage, Recovered
+from raft.interfaces import IStorage, Recovered, Stated
 from raft.node.settings import NodeSettings
 from raft.node.watchdog.calls import MachineCalls
 from raft.replica import Replica
@@ -72,11 +72,13 @@ class TurnQueue:
         is_due: whether a turn is already scheduled.
         is_held: whether a newly scheduled turn waits for `release`, which the holder calls shortly.
         is_taking: whether a turn is running that has yet to flush the answers to clients.
+        may_answer: whether `answer` may be called. That is so once for each chunk from a client,
+            so that pipelined reads are subject to the limits of the queue.
         review_at: the first turn from this time on takes a full step, after which all components
             run their checks. They do not run after a fast-path turn.
         wake_at: a turn runs by this time even if there are no events.
         take: runs a turn. Its argument says whether the sockets have been read after a stall.
-        answer: answers the queued local reads, without a step of the core.
+        answer: answers a local read without a turn, and returns whether it could.
         may_go: returns whether requests are queued and nothing is in flight.
         fail: stops the node because of an error.
     """
@@ -87,14 +89,14 @@ class TurnQueue:
     is_due: bool = False
     is_held: bool = False
     is_taking: bool = False
+    may_answer: bool = False
     review_at: float = -math.inf
     wake_at: float = math.inf
     take: Callable[[bool], None] = field(init=False)
-    answer: Callable[[], None] = field(init=False)
+    answer: Callable[[list[bytes], Callable[[Stated], None]], bool] = field(init=False)
     may_go: Callable[[], bool] = bool
     fail: Callable[[BaseException], None] = field(init=False)
     _call: Any = None
-    _has_local_reads: bool = False
 
     def post(self, event: ev.Event) -> None:
         """Queue an event for the core's next step, and schedule a turn."""
@@ -111,13 +113,6 @@ class TurnQueue:
             self.is_due = True
             if not self.is_held:
                 self._call = self.reactor.callLater(0, self._take, has_read)
-
-    def schedule_local_reads(self) -> None:
-        """Let the next `release` answer the queued local reads, or else the next turn."""
-        if self.is_held and not self.is_taking:
-            self._has_local_reads = True
-        else:
-            self.schedule()
 
     def review(self) -> None:
         """Schedule a turn that bypasses the fast path, so that all components run their checks.
@@ -136,13 +131,7 @@ class TurnQueue:
 
     def release(self, at_once: bool = True) -> None:
         """Allow turns again by clearing `is_held`, and run or schedule a turn that became due."""
-        self.is_held = False
-        if self._has_local_reads:
-            self._has_local_reads = False
-            if at_once and self.is_open and not self.is_due:
-                self.answer()
-            else:
-                self.schedule()
+        self.is_held = self.may_answer = False
         if self.is_due and self._call is None:
             self.is_due = False
             if at_once and self.may_go():

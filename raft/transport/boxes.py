@@ -112,13 +112,12 @@ class BoxParser:
             octets = b"".join((pending, octets))
             self._pending = b""
         start, position, end = -self._base, 0, len(octets)
-        fields = self._fields
-        while end - position >= 2:
+        fields, last = self._fields, end - 1
+        while position < last:
             key_length = octets[position + 1]
             if octets[position]:
-                # The key is too long. `_check` reports that below.
-                key_length |= octets[position] << 8
-            if key_length == 0:
+                self._check(0, 0, key_length | octets[position] << 8)
+            if not key_length:
                 position += 2
                 if position - start > self.limit_bytes or len(fields) > self.limit_keys:
                     self._check(position - start, len(fields))
@@ -132,9 +131,9 @@ class BoxParser:
                 continue
             value_at = stop = position + key_length + 4
             if value_at <= end:
-                stop += (octets[value_at - 2] << 8) | octets[value_at - 1]
-            if stop > end or key_length > KEY_BYTES:
-                self._check(stop - start, len(fields), key_length)
+                stop += octets[value_at - 2] * 256 + octets[value_at - 1]
+            if stop > end:
+                self._check(stop - start, len(fields))
                 self._needed = stop - position
                 break
             fields[octets[position + 2 : value_at - 2]] = octets[value_at:stop]
@@ -215,14 +214,14 @@ def close_box(head: bytes, key: bytes, value: Buffer) -> bytes:
     return b"".join(cut_box(head, key, value))
 
 
-def answer_box(ask: bytes, results: bytes) -> bytes:
-    """Return the response box with the results of a batch, for the request tagged `ask`."""
+def answer_box(ask: bytes, results: bytes, more: bytes = b"") -> bytes:
+    """Return the response box for the request `ask`, with `more` pairs and a batch's results."""
     size = len(results)
     if size > CHUNK_BYTES:
-        return close_box(pair(b"_answer", ask), b"results", results)
+        return close_box(pair(b"_answer", ask) + more, b"results", results)
     # The same encoding in one step, because this runs once for every unbatched write.
-    tail = (len(ask), ask, size >> 8, size & 255, results)
-    return b"\0\x07_answer\0%c%b\0\x07results%c%c%b\0\0" % tail
+    tail = (len(ask), ask, more, size >> 8, size & 255, results)
+    return b"\0\x07_answer\0%c%b%b\0\x07results%c%c%b\0\0" % tail
 
 
 def cut_box(head: bytes, key: bytes, value: Buffer) -> list[Buffer]:

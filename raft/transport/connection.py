@@ -212,7 +212,7 @@ class BoxConnection(Protocol):
             self._change_reading()
         try:
             self.parser.feed(data, self.box_received)
-            if self.sweep is not None and self.parser.unfinished:
+            if self.sweep is not None and not self.parser.is_between_boxes:
                 self.sweep.wake()
         except (BadBox, BadMessage) as error:
             self.counters.malformed += 1

@@ -37,3 +37,20 @@ def test_one_that_must_wait_is_answered_or_ended_by_a_later_turn(cluster):
     cluster.advance(0.1)
     cluster.run(client.write(["set", "k", 2]))
     assert cluster.run(waiting) == 2
+
+
+def test_its_age_stays_low_with_a_quorum_and_grows_without_one(cluster):
+    client = cluster.client()
+    index = cluster.run(client.write_indexed(["set", "k", 1])).index
+
+    def age_after(seconds):
+        cluster.advance(seconds)
+        for _ in range(3):
+            found = cluster.run(client.read_indexed(["get", "k"], consistency="local"))
+            assert (found.value, found.index >= index) == (1, True)
+        return found.age_seconds
+
+    assert max(age_after(1), age_after(5)) < 0.5
+    for id in set(cluster.nodes) - {cluster.leader}:
+        cluster.crash(id)
+    assert 5 <= age_after(5) < 6

@@ -240,6 +240,10 @@ class ClientRequests:
         if not accepted:
             packing(answer)([refused[at] for at in sorted(refused)])
             return
+        turns, has_limit = self.context.turns, terms.min_index or terms.max_age_seconds is not None
+        is_simple = terms.consistency == "local" and not (has_limit or refused)
+        if is_simple and turns.may_answer and turns.answer(accepted, answer):
+            return
 
         def notify(result: list[Outcome] | RaftError) -> None:
             if isinstance(result, RaftError):

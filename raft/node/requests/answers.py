@@ -56,6 +56,8 @@ def pack_outcomes(outcomes: list[Outcome], unfit: Outcome = DROPPED) -> bytes:
 
 
 def _packed(outcomes: list[Outcome]) -> bytes:
+    if len(outcomes) == 1 and not outcomes[0][0]:
+        return b"\x91\x92\xa0" + outcomes[0][1]
     return pack_array(
         [
             b"\x92\xa0" + encoded if not code else b"\x92" + _encode(code) + encoded

@@ -171,10 +171,7 @@ class PendingRequests:
             batch.finish(Overloaded(text))
         else:
             self.reads.queue(batch)
-            if batch.terms.is_local:
-                context.turns.schedule_local_reads()
-            else:
-                context.turns.schedule()
+            context.turns.schedule()
 
     def is_read_queue_full(self, batch: ReadBatch) -> bool:
         """Return whether `batch` would exceed the size limit for waiting queries."""

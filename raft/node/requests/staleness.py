@@ -40,6 +40,7 @@ class Staleness:
     """(commit index, term, time) of the announcements that have not been applied yet."""
     turned_at: float = -math.inf
     """The time of the last turn. The caller sets it directly if nothing has `arrived`."""
+    _computed_at: float = math.nan
 
     def heard(self, sender: str, message: ms.AppendEntries) -> None:
         """Keep a message until `record_arrivals` checks, after the step, that its sender leads."""
@@ -70,6 +71,13 @@ class Staleness:
             self._record(server.commit_index, server.current_term, contact)
         self._settle(replica)
         return max(0.0, now - self.known_at)
+
+    def age_between_steps(self, server: Server, replica: Replica, now: float) -> float:
+        """Return `age_seconds`, whose inputs are read only once after each step of the core."""
+        if self._computed_at == server.now and now >= self.known_at:
+            return now - self.known_at
+        self._computed_at = server.now
+        return self.age_seconds(server, replica, now)
 
     def _settle(self, replica: Replica) -> None:
         announcements = self._announcements

@@ -9,8 +9,10 @@ from attrs import define
 
 from raft.core.roles import Follower
 from raft.errors import InvariantViolated
+from raft.interfaces import Stated
 from raft.node.context import NodeContext
 from raft.node.log.node_log import NodeLog
+from raft.node.requests.answers import TOO_LARGE, pack_outcomes
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.staleness import Staleness
 from raft.node.snapshots.snapshots import Snapshots
@@ -124,16 +126,21 @@ class Applying:
         if may_go_on or reads.queued or released or is_working:
             context.turns.schedule()
 
-    def answer_if_current(self) -> None:
-        """Answer the local reads between two turns, unless a turn would first change the state."""
+    def answer_if_current(self, queries: list[bytes], now: float) -> Stated | None:
+        """Answer quick queries between two turns, unless a turn would first change the state."""
         context, replica = self.context, self.context.replica
-        if not (
+        if (
             context.server.apply_end > replica.last_applied + 1
             or replica.is_diverged
+            or context.settings.hold
             or self.snapshots.installing.is_active
-            or self.pending.reads.confirmed
         ):
-            self._answer_reads(replica.last_applied)
+            return None
+        results = context.calls.run("query", replica.answers, queries, False, True)
+        if results is None or LONG in results:
+            return None
+        age_seconds = self.staleness.age_between_steps(context.server, replica, now)
+        return Stated(pack_outcomes(results, TOO_LARGE), replica.last_applied, age_seconds)
 
     def _answer_committed(self) -> None:
         """Answer the committed writes on a node that the setting `hold` keeps from applying."""

@@ -30,6 +30,7 @@ from raft.core import ordinary
 from raft.core import outputs as out
 from raft.errors import RaftError, StorageDamaged
 from raft.formats.records import BadRecord
+from raft.interfaces import Stated
 from raft.node.context import NodeContext
 from raft.node.log.node_log import NodeLog
 from raft.node.requests.evaluation.queue import SLICE_SECONDS
@@ -83,7 +84,7 @@ class Turn:
         """Create the components, and attach this object to the context's turn queue."""
         context = self.context
         context.turns.take, context.turns.fail = self._turn, self.fail
-        context.turns.may_go, context.turns.answer = self._may_go, self._answer_local_reads
+        context.turns.may_go, context.turns.answer = self._may_go, self._answer_locally
         self._sending = Sending(context, self.log, self.snapshots.receiving.received_bytes)
         self.alarm = Alarm(context.reactor, context.clock, self._ring, self.stalled)
 
@@ -218,25 +219,29 @@ class Turn:
             _log.failure("The node is stopping because of an unexpected error; this is a bug")
         self.fail(error)
 
-    def _answer_local_reads(self) -> None:
-        """Answer local reads at once if nothing else is due. A turn handles any that are left."""
-        turns, pending = self.context.turns, self.pending
+    def _answer_locally(self, queries: list[bytes], answer: Callable[[Stated], None]) -> bool:
+        """Answer a local read at once, or return False if it needs a turn."""
+        context, turns = self.context, self.context.turns
+        turns.may_answer, now = False, context.clock()
         # A deadline, such as that of a heartbeat, must not wait for the reads of all connections.
         if (
-            self.context.clock() < min(self.alarm.deadline, turns.review_at)
-            and not pending.answers.due
+            turns.is_due
+            or not turns.is_open
+            or now >= self.alarm.deadline
+            or now >= turns.review_at
         ):
-            turns.is_held = turns.is_taking = True
-            try:
-                self.applying.answer_if_current()
-                pending.answers.give()
+            return False
+        turns.is_taking = True
+        try:
+            if (stated := self.applying.answer_if_current(queries, now)) is not None:
+                answer(stated)
                 self.flush()
-            except Exception as error:
-                self._fail_in_turn(error)
-            finally:
-                turns.is_held = turns.is_taking = False
-        if pending.reads.waiting_bytes:
-            turns.schedule()
+                return True
+        except Exception as error:
+            self._fail_in_turn(error)
+        finally:
+            turns.is_taking = False
+        return False
 
     def _step(self, now: float, offered: ev.Event | None) -> None:
         context, pending = self.context, self.pending

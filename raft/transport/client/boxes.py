@@ -164,11 +164,17 @@ def opened_session(answer: dict[str, Any]) -> OpenedSession:
     return OpenedSession(session, seconds, results, answer["results_bytes"])
 
 
-def results_in(box: Box, count: int) -> Results:
+def values_in(count: int, box: Box) -> list[Any]:
     """Decode the response to a batch; raise `BadValue` unless it has exactly `count` results."""
-    results = Results(unpack_results(gather(box, b"results")))
+    results = unpack_results(gather(box, b"results"))
     if len(results) != count:
         raise BadValue(f"the response has {len(results)} results for {count} items")
+    return results
+
+
+def results_in(box: Box, count: int) -> Results:
+    """Return what `values_in` does, with the index and the age of the state."""
+    results = Results(values_in(count, box))
     if index := box.get(b"index"):
         results.last_index = _parse_integer(index)
         age_ms = box.get(b"age_ms")

@@ -240,8 +240,8 @@ class ClientServer(ThrottledConnection):
             if isinstance(outcome, bytes):
                 self._answer(answer_box(ask, outcome), not is_read)
             elif isinstance(outcome, Stated):
-                head = pair(b"_answer", ask) + (_statement(outcome) if stated else b"")
-                self._answer(close_box(head, b"results", outcome.results), not is_read)
+                more = _statement(outcome) if stated else b""
+                self._answer(answer_box(ask, outcome.results, more), not is_read)
             else:
                 self._answer_error(ask, outcome)
             if is_read:
@@ -476,11 +476,12 @@ def _text(error: Exception) -> str:
 
 def _statement(stated: Stated) -> bytes:
     """Encode the index and the age of the state that a response reflects."""
-    index = pair(b"index", b"%d" % stated.index)
+    index = b"%d" % stated.index
     if stated.age_seconds == math.inf:
-        return index
+        return pair(b"index", index)
     # Round up, so that the response never understates the age.
-    return index + pair(b"age_ms", b"%d" % math.ceil(stated.age_seconds * 1000))
+    age = b"%d" % math.ceil(stated.age_seconds * 1000)
+    return b"\0\5index\0%c%b\0\6age_ms\0%c%b" % (len(index), index, len(age), age)
 
 
 _NAMED_TERMS: Final = {it.encode(): ReadTerms(it) for it in ("linearizable", "lease", "local")}

@@ -26,6 +26,7 @@ class NodeTurns(Protocol):
 
     is_due: bool
     is_held: bool
+    may_answer: bool
     is_taking: bool
 
     def release(self) -> None:
@@ -116,7 +117,7 @@ class ThrottledConnection(BoxConnection):
             if node is None or node.is_held or node.is_due:
                 super().dataReceived(data)
                 return
-            node.is_held = True
+            node.is_held = node.may_answer = True
             try:
                 super().dataReceived(data)
             finally:
