@@ -89,7 +89,6 @@ class JobType:
         (how := Loading()).refuses_renaming = True
         if isinstance(self._node, Record) and type(plain) is dict and TAG in plain:
             # The class may have another name by now, or in the worker's own code.
-            how.refuses_renaming = plain[TAG] == self._node.tag
             plain = {name: each for name, each in plain.items() if name != TAG}
         try:
             return self._node.load(plain, how)

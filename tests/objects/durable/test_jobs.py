@@ -12,6 +12,7 @@ from pydantic import BaseModel
 from raft.aio import AsyncCoordination
 from raft.errors import BadCommand, BadConfiguration, CommandError, Timeout
 from raft.objects import BlockingProxy, Durable, command
+from raft.objects.durable.job_values import JobType, plain_job
 from raft.testing import check_determinism
 
 
@@ -29,7 +30,13 @@ class Refund(BaseModel):
 @dataclass
 class Payment:
     amount: Decimal
-    note: str = "none"
+
+
+@dataclass
+class Renamed:
+    id: UUID
+    due: datetime
+    total: Decimal = Decimal(0)
 
 
 CHARGE = Charge(UUID(int=7), Decimal("19.90"), datetime(2030, 1, 1, tzinfo=UTC))
@@ -67,10 +74,15 @@ def test_a_worker_of_each_kind_gets_the_record_back(raft_cluster):
     assert asyncio.run(take()) == [CHARGE, REFUND]
 
 
-def test_the_worker_s_class_may_have_another_name_and_other_fields(raft_cluster):
+def test_the_worker_s_class_may_have_another_name_and_fewer_fields(raft_cluster):
     Remote(raft_cluster).put(CHARGE)
     job = raft_cluster.blocking_coordination().queue("money", Payment).get()
     assert job.value == Payment(Decimal("19.90"))
+
+
+def test_a_field_that_is_renamed_with_its_class_does_not_get_its_default():
+    with pytest.raises(ValueError, match="it has amount and lacks total"):
+        JobType(Renamed).typed(plain_job(CHARGE))
 
 
 def test_a_job_of_another_type_is_put_back_and_ends_as_failed(raft_cluster, caplog):
