@@ -189,6 +189,13 @@ async def require_serving(channels: Channels, channel: Channel, seconds: float) 
         channel.serves = True
 
 
+def avoid(channels: Channels, channel: Channel) -> None:
+    """Stop trying a node first, because it has not answered a request."""
+    channel.leads = False
+    if channels.kept is channel:
+        channels.kept = None
+
+
 def with_backoff(
     channels: Channels, step: Callable[[Channel, float], Awaitable[T]]
 ) -> Callable[[Channel, float], Awaitable[T]]:
@@ -212,9 +219,7 @@ def with_backoff(
                 channels.kept = channel
                 raise
             except RaftError:
-                channel.leads = False
-                if channels.kept is channel:
-                    channels.kept = None
+                avoid(channels, channel)
                 raise
             else:
                 channels.kept = channel

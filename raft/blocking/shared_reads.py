@@ -19,9 +19,8 @@ from raft.blocking.channel import Channel
 from raft.blocking.connections import Channels, run
 from raft.blocking.interrupts import pass_on
 from raft.blocking.wakeups import POLL_SECONDS, Caller, Wakeups
-from raft.errors import CommandError, CommandFailed, RaftError, Timeout
+from raft.errors import CommandError, CommandFailed, Overloaded, RaftError, Refused, Timeout
 from raft.runtime.clock import elapsed_seconds
-from raft.transport.client.boxes import ANSWER_SHARE
 from raft.transport.client.failures import plain_address
 
 JOIN_SECONDS: Final = 0.003
@@ -81,7 +80,7 @@ class SharedReads:
         self._busy_until = now + JOIN_SECONDS
         try:
             self._in_flight.append(None)
-            (result,) = self._results(channel, [payload], now, deadline - now)
+            (result,) = self._results(channel, [payload], deadline - now)
             self._wake_sender()
         except BaseException:
             self._wake_sender()
@@ -115,7 +114,7 @@ class SharedReads:
             self._in_flight.append(None)
             self._take(reads)
             payloads = [each.payload for each in reads]
-            self._end(reads, self._results(channel, payloads, now, seconds) if reads else [])
+            self._end(reads, self._results(channel, payloads, seconds) if reads else [])
         except BaseException:
             self._end(reads, [ALONE] * len(reads))
             raise
@@ -130,18 +129,16 @@ class SharedReads:
         except IndexError:
             return
 
-    def _results(
-        self, channel: Channel, payloads: list[bytes], began: float, seconds: float
-    ) -> list[Any]:
+    def _results(self, channel: Channel, payloads: list[bytes], seconds: float) -> list[Any]:
         try:
             results = run(
                 batches.read_plainly(self.channels, channel, payloads, self.consistency, seconds)
             )
         except RaftError as error:
             pass_on(error)
-            is_over = elapsed_seconds() - began >= ANSWER_SHARE * seconds - JOIN_SECONDS
-            if is_over and len(payloads) == 1 and type(error) is Timeout:
-                return [Timeout.because(error)]
+            if not isinstance(error, Refused | Overloaded):
+                batches.avoid(self.channels, channel)
+                self.channels.search.refused(channel, error)
             return [ALONE] * len(payloads)
         for at, each in enumerate(results):
             if isinstance(each, RaftError) and not isinstance(each, _FINAL):

@@ -36,6 +36,8 @@ def test_a_chunk_is_applied_while_the_next_is_taken(client):
         deadline = time.monotonic() + 30
         while len(client.read(["get", "posted"])) < 15:
             assert time.monotonic() < deadline
+        client.read(["count"])
+        assert not client._state.channels.kept._pending
 
     assert len(list(client.write_many(appends(client, wait)))) == 45
     assert client.read(["get", "posted"]) == list(range(45))

@@ -7,6 +7,7 @@ import pytest
 
 from raft import errors
 from raft.blocking import BlockingClient, batches, shared_reads
+from raft.runtime.clock import elapsed_seconds
 from raft.testing.processes import ProcessCluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(120)]
@@ -93,6 +94,21 @@ def test_the_reads_of_a_request_that_fails_are_repeated_alone(client, monkeypatc
     sender, *others = held.together(*[[["get", "no such key"]]] * 4)
     assert [each.result() for each in others] == [None] * 3
     assert sender.exception() is (error if isinstance(error, KeyboardInterrupt) else None)
+
+
+def test_a_node_that_lets_a_read_time_out_is_not_asked_first_again(client, monkeypatch):
+    query, channels, kept = ["get", "no such key"], client._state.channels, []
+    client.read(query)
+    alone = batches.read
+
+    def timing_out(_channels, _channel, _payloads, _consistency, seconds):
+        monkeypatch.setattr(shared_reads, "elapsed_seconds", lambda: elapsed_seconds() + seconds)
+        raise errors.Timeout(False)
+
+    monkeypatch.setattr(batches, "read_plainly", timing_out)
+    monkeypatch.setattr(batches, "read", lambda *it: kept.append(channels.kept) or alone(*it))
+    assert client.read(query) is None
+    assert kept == [None]
 
 
 def test_a_long_query_does_not_delay_the_reads_that_share_its_request(tmp_path, monkeypatch):

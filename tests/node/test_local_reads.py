@@ -1,5 +1,8 @@
 """A local read is answered as it arrives, without a step of the core."""
 
+import itertools
+
+import msgpack
 import pytest
 
 from raft.errors import Timeout
@@ -26,6 +29,19 @@ def test_it_takes_no_turn_unless_one_is_due(cluster):
     before, turns.review_at = len(taken), 0
     assert cluster.run(client.read(["get", "k"], consistency="local")) == 1
     assert len(taken) > before
+
+
+def test_slow_ones_wait_for_a_turn(cluster):
+    client, node = cluster.client(), cluster.nodes[cluster.leader]
+    cluster.run(client.write(["set", "k", 1]))
+    turns, context, times = node.turns, node.context, itertools.count()
+    while turns.is_due or node.turn.alarm.deadline < context.clock() + 0.02:
+        cluster.advance(0.001)
+    clock, answers = context.clock, []
+    context.clock = lambda: clock() + 0.006 * (next(times) % 2)
+    taken = [turns.answer([msgpack.packb(["get", "k"])], answers.append) for _ in range(3)]
+    context.clock = clock
+    assert (taken, len(answers)) == ([True, True, False], 2)
 
 
 def test_one_that_must_wait_is_answered_or_ended_by_a_later_turn(cluster):

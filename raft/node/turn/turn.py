@@ -46,6 +46,8 @@ _log = Logger()
 
 REVIEW_SECONDS: Final = 1.0
 """The longest time between two full steps, because some components must run periodically."""
+LOCAL_READ_SECONDS: Final = 0.01
+"""After so much time for local reads, the next ones wait for a turn, so that peers are heard."""
 
 
 @define(eq=False)
@@ -77,6 +79,7 @@ class Turn:
     stalled: Callable[[float], object]
     bad_record_count: int = 0
     took_fast_path: bool = False
+    _local_read_seconds: float = 0.0
     _sending: Sending = field(init=False)
     alarm: Alarm = field(init=False)
 
@@ -204,6 +207,7 @@ class Turn:
             turns.schedule(has_read=True)
             return
         turns.is_held = turns.is_taking = True
+        self._local_read_seconds = 0.0
         try:
             self._step(now, offered)
         except Exception as error:
@@ -229,6 +233,7 @@ class Turn:
             or not turns.is_open
             or now >= self.alarm.deadline
             or now >= turns.review_at
+            or self._local_read_seconds >= LOCAL_READ_SECONDS
         ):
             return False
         turns.is_taking = True
@@ -236,6 +241,7 @@ class Turn:
             if (stated := self.applying.answer_if_current(queries, now)) is not None:
                 answer(stated)
                 self.flush()
+                self._local_read_seconds += context.clock() - now
                 return True
         except Exception as error:
             self._fail_in_turn(error)

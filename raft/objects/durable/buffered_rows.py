@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, cast
 
 from raft.objects.durable.store import Store
-from raft.objects.table import SortedRows
+from raft.objects.table import MISSING, SortedRows
 
 
 class BufferedRows:
@@ -18,6 +18,11 @@ class BufferedRows:
     def get(self, key: bytes) -> Any:
         """See `SortedRows`."""
         return self._rows.get(key) if (row := self._changed.get(key)) is None else row
+
+    def deleted(self, key: bytes) -> None:
+        """Forget a key that was only ever in the dict. No entry would count its memory."""
+        if self._rows.get(key) is MISSING:
+            self._changed.pop(key, None)
 
     def _sorted(self) -> SortedRows:
         rows = self._rows
@@ -41,6 +46,11 @@ class BufferedStore(Store):
     def of(cls, store: Store) -> Store:
         """Return an independent copy of `store`."""
         return cls({name: cast("SortedRows", BufferedRows(rows)) for name, rows in store.items()})
+
+    def deleted(self, name: str, key: bytes) -> None:
+        """See `Store`."""
+        if isinstance(rows := cast("object", self[name]), BufferedRows):
+            rows.deleted(key)
 
     def __missing__(self, name: str) -> SortedRows:
         return self.setdefault(name, cast("SortedRows", BufferedRows(SortedRows())))

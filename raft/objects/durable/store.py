@@ -96,6 +96,9 @@ class Store(dict[str, SortedRows]):
         for name, key, row in writes:
             self[name].exchange(key, MISSING if row is None else row)
 
+    def deleted(self, name: str, key: bytes) -> None:
+        """Note that a command has deleted a row, or that its new row was undone."""
+
     def snapshot(self, head: Head) -> Iterator[bytes]:
         """Return the chunks of the present state, which do not depend on where leaves end."""
         tables = {name: rows.frozen() for name, rows in sorted(self.items())}

@@ -204,6 +204,8 @@ class Unit:
         if field.is_table and (value is MISSING) != (present is MISSING):
             try:
                 table.exchange(key, MISSING if value is MISSING else _PENDING)
+                if value is MISSING:
+                    self.store.deleted(field.table, key)
             except BaseException:
                 row.value = _INTERRUPTED
                 raise
@@ -290,6 +292,8 @@ class Unit:
     def _put_back(self, field: Field, key: bytes, content: Any) -> None:
         if (table := self.store[field.table]).get(key) is not content:
             table.exchange(key, content)
+            if content is MISSING:
+                self.store.deleted(field.table, key)
 
     def _end(self) -> None:
         self.rows = self._unknown = None

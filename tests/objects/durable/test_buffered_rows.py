@@ -7,6 +7,7 @@ import pytest
 from raft.objects.durable.buffered_rows import BufferedStore
 from raft.objects.durable.store import Store
 from raft.objects.table import MISSING
+from tests.objects.durable.releases import Release
 
 
 @pytest.mark.parametrize("seed", range(12))
@@ -25,11 +26,21 @@ def test_random_changes_agree_with_a_dict(seed):
         key, row = bytes([random.randrange(100)]), random.choice([MISSING, b"", b"%d" % step])
         assert rows.get(key) == model.pop(key, MISSING)
         rows.exchange(key, row)
-        if row is not MISSING:
+        if row is MISSING:
+            rows.deleted(key)
+        else:
             model[key] = row
         if step % 100 == 0:
             assert checks[(seed + step // 100) % 4]()
     assert dict(store["t"].forwards(MISSING)) == first
+
+
+def test_rows_that_no_entry_has_take_no_memory():
+    release = Release("class App(Durable):\n    rows: Table[int, int]")
+    fork = release.machine.fork()
+    release.machine.fork = lambda: fork
+    release.do("self.rows[1] = 1; del self.rows[1]").failure("self.rows[2] = 'no int'")
+    assert not fork["rows"]._changed
 
 
 def test_a_scan_sees_what_changes_meanwhile():
