@@ -63,6 +63,8 @@ class Comparison:
         for name in moved:
             what = "position" if old.kind == "tuple" else "value"
             yield f"{path}: {name} had the {what} {old.members[name]!r}: give it that {what} again"
+        if old.kind != "tuple" and not moved:
+            yield from _reused_numbers(old, new, path)
         kept = [(type(each), each) for each in new.values]
         for value in () if moved else old.values:
             if (type(value), value) not in kept:
@@ -93,6 +95,19 @@ class Comparison:
                     "every row: give it a constant default in one release, and delete it in the "
                     f"next. Or {self._migrate}"
                 )
+
+
+def _reused_numbers(old: Shape, new: Shape, path: str) -> Iterator[str]:
+    """Yield a problem for each member with the number of a deleted one, as `auto()` assigns it."""
+    kept = [value for name, value in old.members.items() if name in new.members]
+    gone = {it: name for name, it in old.members.items() if type(it) is int and it not in kept}
+    for name, value in new.members.items():
+        if value in gone:
+            yield (
+                f"{path}: rows that hold {gone[value]} would be read as {name}. If it was renamed, "
+                f"add the line `{gone[value]} = {name}` at the end of {new} for one release. "
+                f"Otherwise keep {gone[value]}, and give {name} another value"
+            )
 
 
 def _key_types(shape: Shape) -> object:

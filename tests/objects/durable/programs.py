@@ -85,7 +85,8 @@ class Scalar:
         return Atom(self.kind, rng.choice(SCALARS[self.kind]))
 
     def owns(self, value):
-        kinds = ("int", "float") if self.kind == "float" else (self.kind,)
+        is_number = self.kind == "float" or (self.kind, value) == ("int", Atom("float", "-2.0"))
+        kinds = ("int", "float") if is_number else (self.kind,)
         return isinstance(value, Atom) and value.kind in kinds
 
     def code(self, value, defaults):

@@ -72,7 +72,7 @@ def assert_rolls_back(second):
         (("@dataclass\nclass User:", "class User(pydantic.BaseModel):"), "self.users[1].age", 31),
         (("@dataclass\nclass User:", "class User(Struct):"), "self.users[1].age", 31),
         (("PAID = enum.auto()", "PAID = enum.auto()\n    SENT = enum.auto()"), "self.total", 7),
-        (("PAID", "SETTLED"), "self.users[1].state.name", "SETTLED"),
+        (("PAID = enum.auto()", "SETTLED = PAID = 2"), "self.users[1].state.name", "SETTLED"),
         (("age: int", "age: float"), "repr(self.users[1].age)", "31.0"),
         (("age: int", "age: int | str | None"), "self.users[1].age", 31),
         (("born: date", "born: str | date"), "self.users[1].born.year", 1),
@@ -305,3 +305,13 @@ class App(Durable):
     older = newer.do("self.entries.update({1: Payment(5), 2: Refund(5)})").then(source)
     assert older.see("self.entries[1] == Payment(5)")
     assert older.failure("self.entries[2]").startswith("unreadable-row")
+
+
+def test_a_new_member_does_not_take_over_the_rows_of_a_deleted_one():
+    source = "class State(enum.Enum):\n    {}\nclass App(Durable):\n    states: Table[int, State]"
+    first = Release(source.format("PAID = enum.auto()")).do("self.states[1] = State.PAID")
+    assert "`PAID = SETTLED`" in refusal(last := source.format("SETTLED = enum.auto()"), first)
+    third = first.then(source.format("SETTLED = enum.auto(); PAID = SETTLED")).then(last)
+    assert third.see("self.states[1].name") == "SETTLED"
+    assert third.then(first.source).see("self.states[1].name") == "PAID"
+    Release(source.format("PAID = 'paid'")).then(source.format("SETTLED = 'paid'"))
