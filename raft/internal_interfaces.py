@@ -159,6 +159,8 @@ class CommandRunner(Protocol):
     """Runs the code of a `Durable` class on the leader. All but `is_for_all` need `begin`."""
 
     log_exception: Callable[[BaseException], None]
+    needs_migration: bool
+    """Whether the last command that failed did so because a migration has not run."""
 
     def begin(self, fork: Any, context: RunContext) -> None:
         """Let the object show `fork` in place of the applied state."""

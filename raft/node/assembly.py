@@ -392,6 +392,13 @@ def _build_health_checks(node: Components) -> None:
     node.unfit_leader = UnfitLeader(
         context, outages.own_fault, outages.can_lead, node.transfer_leadership
     )
+    upgrades = node.versions.upgrades
+    node.unmigrated_leader = UnfitLeader(
+        context,
+        upgrades.unmigrated_fields,
+        lambda id: upgrades.runs_active_schema(id) and outages.can_lead(id),
+        node.transfer_leadership,
+    )
 
 
 def _identity_for_clients(node: Components, identity: Identity) -> Identity:

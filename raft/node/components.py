@@ -105,6 +105,7 @@ class Components:
     copied_state: CopiedState
     replay: StartReplay
     unfit_leader: UnfitLeader
+    unmigrated_leader: UnfitLeader
     slowness: SlownessWatch
     slow_calls: SlowCalls
     self_check: SelfCheck
@@ -172,6 +173,8 @@ class Components:
                 self.versions.update()
                 self.self_check.memory.update()
                 self.unfit_leader.update()
+                if replica.chain is not None:
+                    self.unmigrated_leader.update()
                 self.copied_state.update()
                 self.divergence.turned()
             elif self.replica.last_applied >= self.divergence.due_index:

@@ -187,7 +187,8 @@ def verdict(status: Facts) -> str:
     ):
         return "This node serves no writes or reads."
     if _writes_work(status):
-        return "Writes and reads work."
+        is_limited = status.get("unusable_fields") and status.get("role") == "leader"
+        return "Some calls of the class fail." if is_limited else "Writes and reads work."
     return "Writes fail; reads work." if status.get("reads_work") else "Writes and reads fail."
 
 
@@ -521,6 +522,7 @@ def _unusable_fields(status: Facts) -> Problem:
         "the stored one. The data is unchanged.",
         ("Once every node has the release with their migration, run it:", "raft upgrade finalize"),
         ("Or restart the nodes with the release that stored the data.", ""),
+        ("To keep serving during such a deploy, see docs/howto/migrations.md.", ""),
     )
 
 

@@ -4,12 +4,13 @@ import os
 import subprocess
 import sys
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
 import pytest_twisted
 
-from raft.errors import CommandError, RaftError
+from raft.errors import RaftError
 from raft.testing.processes import ProcessCluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(120)]
@@ -115,7 +116,8 @@ async def test_a_timer_that_kills_its_process_ends_one_leader(cluster):
 @pytest_twisted.ensureDeferred
 async def test_a_rolling_deploy_converts_each_value_once(cluster, tmp_path):
     await cluster.start()
-    await cluster.until(lambda: cluster.status("node3"), 30, "node3 has not loaded the class")
+    for id in cluster.nodes:
+        await cluster.until(partial(cluster.status, id), 30, f"{id} has not loaded the class")
     client, count = cluster.client(timeout_seconds=30), ["count", {"name": "a"}]
     second = SOURCE.replace("(Durable)", "(Durable, version=2)").replace("0) + 1", "0) + 100")
     migration = MIGRATION.replace('["share"] = 6 // {divisor}', '["a"] *= 100')
@@ -130,20 +132,11 @@ async def test_a_rolling_deploy_converts_each_value_once(cluster, tmp_path):
 
         await cluster.until(leads, 30, f"{id} does not lead")
 
-    async def has_migrated():
-        with suppress(RaftError):
-            await client.finalize_upgrade()
-        return await client.read(["row", {"name": "a"}]) != 2
-
     await cluster.restart("node1")
     await lead("node1")
-    with pytest.raises(CommandError, match="the migration of rows has not run"):
-        await client.write(count)
-    await lead("node3")
     assert await client.write(count) == 2
     for id in ("node2", "node3"):
         await cluster.restart(id)
-    await cluster.until(has_migrated, 30, "the migration did not run")
     assert await client.write(count) == 300
     await client.close()
 

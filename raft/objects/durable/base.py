@@ -82,7 +82,7 @@ class Durable(ClusterObject):
     def active_version(self) -> int:
         """The `version` of the stored data, which is the previous one until the migration.
 
-        A command that reads it may use a field that the migration is still to convert in place.
+        A command that reads it may use the fields of a migration that has not run yet.
         A proxy has only the version of its own code; ask the cluster through a query.
         """
         if ask := getattr(self._machine, "version_for_application", None):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import signal
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, NamedTuple
@@ -27,6 +26,7 @@ from raft.internal_interfaces import (
 from raft.objects.coordination import VERBS, checked_name, checked_seconds, is_for_coordination
 from raft.objects.durable.data import Data, change_in
 from raft.objects.durable.dated_timers import REACH, DatedTimers
+from raft.objects.durable.due_migrations import DueMigrations
 from raft.objects.durable.fields import bad_value
 from raft.objects.durable.job_values import plain_job
 from raft.objects.durable.jobs import JOB_BYTES, MOST_JOBS, Jobs
@@ -35,7 +35,6 @@ from raft.objects.durable.operations import Operation
 from raft.objects.durable.served import Served
 from raft.objects.durable.store import Store
 from raft.objects.durable.timer_claims import CLAIM, TimerClaims
-from raft.objects.durable.trial import Trial, on_a_sample
 from raft.objects.durable.values import pack
 from raft.objects.durable.values.nodes import INPUT
 from raft.objects.methods import Refusal
@@ -84,8 +83,11 @@ class Commands:
     """
 
     is_coordinated = True
+    active: Version
+    _due: DueMigrations | None
 
     def __init__(self, served: Served, coordination: Jobs, active: Version) -> None:
+        self.needs_migration = False
         self.context: Context | None = None
         self.log_exception: Callable[[BaseException], None] = lambda _: None
         self.timers = DatedTimers(served.hidden)
@@ -150,7 +152,11 @@ class Commands:
                 return self._atomically(self.operation(words[0], True), words[1])
             return self._run_other(words)
         except BaseException as error:
-            return encoded_error(self._error_for(error)), [], b""
+            found = self._error_for(error)
+            self.needs_migration = (
+                bool(self._due) and getattr(found, "reason", "") == "stored-types"
+            )
+            return encoded_error(found), [], b""
 
     def _run_other(self, words: Any) -> Ran:
         match words:
@@ -179,56 +185,49 @@ class Commands:
 
     def migrate(self) -> list[Write]:
         """See `CommandRunner`."""
-        self._conditions = None
+        served, before = self._served, self.active
+        if not (due := self._due.functions if self._due else []):
+            text = (
+                "Version {version} has no migration; one that you add later needs a higher version"
+            )
+            _log.warn(text, version=served.kind._version)
+        self.active = before._replace(version=served.kind._version)
+        self._conditions, self._operations = None, []
         try:
-            with self._migrating() as migration:
-                writes = migration.begin()
-                for function in migration.steps():
-                    _, more, guard = self._own(function, self._served.instance)
-                    if guard:
-                        text = "a migration cannot enqueue a job; let it start a timer that does"
-                        raise CommandError("bad-command", text)
-                    writes += more
-                return writes + migration.end()
+            self._migration = migration = Migration(served)
+            writes = migration.begin()
+            for function in migration.steps(due):
+                _, more, guard = self._own(function, served.instance)
+                if guard:
+                    text = "a migration cannot enqueue a job; let it start a timer that does"
+                    raise CommandError("bad-command", text)
+                writes += more
+            return writes + migration.end()
         except BaseException as error:
-            found = error if type(error) is CommandError else self._error_for(error)
+            found = self._error_for(error)
             reason = found if isinstance(found, CommandError) else class_name(error)
             raise MigrationFailed(f"{reason}, in {where(error, OWN_FILES)}") from error
+        finally:
+            self.active, self._migration = before, None
 
     # Versions.
 
     def switch_to(self, active: Version) -> None:
         """Take the schema that is in force from now on."""
-        self.active = active
-        self._due = [it for at, it in self._served.plan.migrations.items() if at > active.version]
-        self._trial: Trial | None = None
+        due = [each for at, each in self._served.plan.migrations.items() if at > active.version]
+        self.active, self._due = active, DueMigrations(self._served, due) if due else None
 
     def version_for_application(self) -> int:
         """See `Durable.active_version`."""
-        if self._trial is not None:
-            self._trial.knows_version = True
-        return self.active.version if self._migration is None else int(self._served.kind._version)
+        if self._due is not None:
+            self._due.knows_version = True
+        return self.active.version
 
     @property
     def unusable_fields(self) -> list[str]:
         """See `IOutcomeMachine`."""
-        refused = self._trial.refused if self._trial else ()
+        refused = self._due.refused if self._due else ()
         return [each.name for each in self._served.fields if each.problem or each in refused]
-
-    @contextmanager
-    def _migrating(self) -> Iterator[Migration]:
-        operations, self._operations = self._operations, []
-        self._migration = Migration(self._served, self._due)
-        try:
-            yield self._migration
-        finally:
-            self._migration, self._operations = None, operations
-
-    def _tried(self) -> Trial:
-        if self._trial is None:
-            with on_a_sample(self._served), self._migrating() as migration:
-                self._trial = Trial(self._served, migration)
-        return self._trial
 
     # Units of work.
 
@@ -246,8 +245,7 @@ class Commands:
 
     def _atomically(self, method: Operation | None, given: Any, timer: str = "") -> Ran:
         """Run `method` with its plain arguments, or else the function `given`."""
-        unit, trial = self._unit, self._tried() if self._due and method else None
-        how = self._served.timer_input if timer else INPUT
+        unit, how = self._unit, self._served.timer_input if timer else INPUT
         unit.begin()
         try:
             if timer:
@@ -255,10 +253,10 @@ class Commands:
                 self.timers.cancel(timer)
             if method is None:
                 result = given()
-            elif trial is None:
+            elif self._due is None:
                 result = method.invoke(self._served.instance, given, how)
             else:
-                with trial.guarding():
+                with self._due.guarding():
                     result = method.invoke(self._served.instance, given, how)
             changed = unit.changes()
             if method is None:
@@ -293,7 +291,7 @@ class Commands:
                 return bad_value(class_name(error), cause)
         if not isinstance(error, CommandError):
             return None
-        if self._due and error.reason == "stored-types":
+        if self._due and self._migration is None and error.reason == "stored-types":
             names = ", ".join(self.unusable_fields)
             text = f"the migration of {names} has not run; `raft status` says what it waits for"
             return CommandError(error.reason, text)

@@ -6,9 +6,8 @@ end, the deleted fields that the class statement calls `retired` are erased.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
-from itertools import islice
-from typing import Any
+from collections.abc import Collection, Iterator, Sequence
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
@@ -21,6 +20,8 @@ from raft.objects.durable.shapes import Part, Recorded, Shape
 from raft.objects.durable.store import FIELDS, TYPES, Store, Write
 from raft.objects.durable.values import pack, unpack
 from raft.objects.table import MISSING, SortedRows
+
+T = TypeVar("T")
 
 
 class _Version:
@@ -40,14 +41,14 @@ class _Version:
 class Migration:
     """One switch to a higher version, on the leader's copy of the state."""
 
-    def __init__(self, served: Served, due: Sequence[Callable[[Any], None]]) -> None:
+    def __init__(self, served: Served) -> None:
         self._served, self._fork, self._retired = served, served.unit.store, served.kind._retired
         self._unfit: dict[Field, str] = {}
         """The fields whose types have changed, with their problems."""
         self._taken_in: dict[Field, int] = {}
         """The number of the migration that has asked for the former rows of such a field."""
         self._read: set[str] = set()
-        self._due, self._step = due, 0
+        self._step = 0
 
     def begin(self) -> list[Write]:
         """Empty each field that does not fit the stored data, and record this code's types."""
@@ -72,26 +73,19 @@ class Migration:
         self._fork.put(writes)
         return writes + self._served.evolution.record(self._fork)
 
-    def steps(self) -> Iterator[Callable[[Any], None]]:
+    def steps(self, due: Sequence[T]) -> Iterator[T]:
         """Yield the migrations that are due, each after the preparation for it."""
-        for step, each in enumerate(self._due):
-            self._step = step
-            self.renew_former()
+        for self._step, each in enumerate(due):
+            self._latest = _Version(self._fork)
             for field in self._unfit.keys() - self._taken_in.keys():
                 # An earlier migration would find it empty, and so leave its rows as they were.
-                field.problem = "" if self._step == len(self._due) - 1 else _too_many(field)
+                field.problem = "" if self._step == len(due) - 1 else _too_many(field)
             yield each
-
-    def renew_former(self) -> None:
-        """Let `former` yield the present rows of the fields whose types have not changed."""
-        self._latest = _Version(self._fork)
 
     def former(self, name: str) -> Iterator[tuple[Any, Any]]:
         """See `Durable.former`."""
         field = next((each for each in self._served.fields if each.name == name), None)
         stored_name, version = field.stored_name if field else self._stored_name(name), self._latest
-        if field is not None:
-            field.was_used = True
         field = next((it for it in self._unfit if it.stored_name == stored_name), None)
         if field is not None:
             if self._taken_in.setdefault(field, self._step) != self._step:
@@ -112,8 +106,7 @@ class Migration:
     def _rows(self, version: _Version, name: str) -> Iterator[tuple[Any, Any]]:
         (table, rows), shape = version.place(name), version.fields[name].shape
         shape = shape if table == FIELDS else shape.items[1]
-        pairs = islice(rows.forwards(MISSING), self._served.unit.scan_limit)
-        for count, (key, row) in enumerate(pairs, 1):
+        for count, (key, row) in enumerate(rows.forwards(MISSING), 1):
             self._served.unit.progress += 1
             if count == rows.count and version is self._first:
                 self._read.add(name)

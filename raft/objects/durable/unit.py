@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from itertools import islice
 from typing import Any, Final
 from weakref import ref
 
@@ -80,7 +79,6 @@ class Unit:
         rows: those of the running command, or None.
         copies: the fields other than tables that the running query has read, or None.
         guard: watches the attributes that are no fields, if any can change in place.
-        scan_limit: the number of rows after which a scan ends, in the trial of a migration.
     """
 
     def __init__(self, store: Store) -> None:
@@ -88,7 +86,6 @@ class Unit:
         self.rows: dict[Place, Row] | None = None
         self.copies: dict[Field, Any] | None = None
         self.guard: LocalState | None = None
-        self.scan_limit: int | None = None
         self._unknown: UnknownFields | None = None
         self._savepoints: list[ref[Savepoint]] = []
         self._journal: list[tuple[Place, Row | None]] = []
@@ -132,7 +129,7 @@ class Unit:
         Otherwise a loop that moves each row to a later key would never end.
         """
         began = self.progress
-        for pair in islice(pairs, self.scan_limit):
+        for pair in pairs:
             row = self.rows.get((field, pair[0])) if pair[1] is _PENDING and self.rows else None
             if row is None or row.stored is not MISSING or row.assigned_at <= began:
                 yield pair

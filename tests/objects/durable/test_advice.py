@@ -4,7 +4,7 @@ import pytest
 
 from raft.errors import CommandError
 from raft.objects import BlockingProxy, Durable, command, migration
-from raft.ops.problems import problems
+from raft.ops.problems import problems, verdict
 from raft.testing import InProcessCluster
 
 
@@ -43,6 +43,7 @@ def test_a_failing_timer_needs_no_version_and_an_unmigrated_field_is_named():
         assert "version" not in advice(cluster)["timers"]
         cluster.deploy(Second)
         assert "price" in advice(cluster)["unusable-fields"]
+        assert verdict(cluster.nodes[cluster.leader].status()) == "Some calls of the class fail."
         with pytest.raises(CommandError, match="the migration of price has not run"):
             Remote(cluster).parse()
         cluster.deploy(First)

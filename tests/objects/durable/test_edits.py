@@ -310,7 +310,8 @@ class App(Durable):
 def test_a_new_member_does_not_take_over_the_rows_of_a_deleted_one():
     source = "class State(enum.Enum):\n    {}\nclass App(Durable):\n    states: Table[int, State]"
     first = Release(source.format("PAID = enum.auto()")).do("self.states[1] = State.PAID")
-    assert "`PAID = SETTLED`" in refusal(last := source.format("SETTLED = enum.auto()"), first)
+    last = source.format("SETTLED = enum.auto()")
+    assert "`PAID = SETTLED`" in refusal(last, first)
     third = first.then(source.format("SETTLED = enum.auto(); PAID = SETTLED")).then(last)
     assert third.see("self.states[1].name") == "SETTLED"
     assert third.then(first.source).see("self.states[1].name") == "PAID"

@@ -221,6 +221,15 @@ class App(Durable):
     counts: Table[int, int]
     total: int = 0
     visits: int = 0
+    RATE = 100
+    @command
+    def convert(self, key: int) -> None:
+        self._find(key).price *= self.RATE
+    def _find(this, key):
+        return this.orders[key] if key < 9 else this._find(0)
+    @property
+    def first(self):
+        return self.orders[0]
 """
 EACH = "for key, it in self.orders.items(): "
 TO_CENTS = EACH + "it.price *= 100"
@@ -228,9 +237,9 @@ FILL_CENTS = EACH + "it.cents = it.price * 100"
 PLACE = "self.orders[-1] = Order(700, cents=70000)"
 
 
-def deployed(*bodies, rows=2):
+def deployed(*bodies):
     """Return a release that leads before its migrations have run."""
-    first = Release(SHOP).do(f"self.orders.update((n, Order(15)) for n in range({rows}))")
+    first = Release(SHOP).do("self.orders.update({0: Order(15), 1: Order(15)})")
     return first.then(migrating(SHOP, *bodies))
 
 
@@ -246,6 +255,10 @@ def deployed(*bodies, rows=2):
         (EACH + "d, m, y = it.day.split('.'); it.day = f'{y}-{m}-{d}'", PLACE),
         (EACH + "it.price *= 100 if key < 0 else 1", PLACE),
         (EACH + "self.counts[0] = self.counts.get(0, 0) + 1", "self.counts[0] = 1"),
+        (FILL_CENTS, "self.orders[0].cents = 50"),
+        ("[self.convert(key) for key in (0, 1)]", PLACE),
+        ("list(map(lambda key: self.convert(key), (0, 1)))", PLACE),
+        ("a = 1; self.total = a", "self.total += 50"),
         ("self.total *= 100", "self.total += 50"),
         (
             FILL_CENTS + "\n        for it in self.refunds.values(): it.price *= 100",
@@ -253,7 +266,7 @@ def deployed(*bodies, rows=2):
         ),
     ],
 )
-def test_a_command_cannot_use_what_is_still_to_be_converted_in_place(body, code):
+def test_a_command_cannot_use_the_fields_of_a_migration_that_has_not_run(body, code):
     second = deployed(body)
     assert "has not run" in second.failure(code)
     assert second.machine.unusable_fields
@@ -281,24 +294,15 @@ def test_each_price_is_converted_once(bodies):
 @pytest.mark.parametrize(
     "body",
     [
-        FILL_CENTS,
-        FILL_CENTS + "; 1 / (1 - key)",
-        FILL_CENTS + "; self.start_timer(str(key), 5, self.do, str(uuid4()))",
-        EACH + "self.counts[key] = it.price",
-        "self.total = sum(it.price for it in self.orders.values())",
+        "getattr(self, 'orders')[0].price *= 100",
+        "it = self; it.orders[0].price *= 100",
+        "a = 0; convert(self, a.real)",
+        "self.first.price *= 100",
+        "super().convert(0)",
     ],
 )
-def test_commands_go_on_before_a_migration_that_only_fills_fields(body):
-    second = deployed(body).do(PLACE)
-    assert [table for table, _, _ in second.last_writes] == ["orders"]
-    assert second.see("self.orders[0].cents, len(self.counts), self.total") == (None, 0, 0)
-
-
-def test_a_migration_is_tried_once_and_on_a_sample(monkeypatch):
-    monkeypatch.setattr("raft.objects.durable.trial.SAMPLE_ROWS", 3)
-    second = deployed(FILL_CENTS + "; SEEN.append(key)", rows=10)
-    second.do("assert len(list(self.orders)) == 10 and self.orders[0].cents is None").do(PLACE)
-    assert second.module.SEEN == [0, 1, 2] * 2
+def test_a_migration_that_passes_self_on_counts_as_using_every_field(body):
+    assert "the migration of visits has not run" in deployed(body).failure("self.visits += 1")
 
 
 def test_data_whose_migration_was_deleted_is_refused(first):

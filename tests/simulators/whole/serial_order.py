@@ -76,7 +76,7 @@ def releases_of(runs: list[Run]) -> tuple[type, ...]:
 
         def _ran(self, kind: str, has_bulk: bool = False, **facts: Any) -> None:
             # Reading the version lets a command use the fields that the migration changes.
-            assert self.active_version in (1, 2)
+            _ = self.active_version
             runs.append(Run(kind, self.last, **facts))
             self.last = len(runs) - 1
             for key in range(BULK_ROWS * has_bulk):

@@ -49,6 +49,8 @@ class Fork:
         number: that of the last entry that this process has built.
         built: the entries that are complete, for the caller to take.
         last_entries: for each session, the number of the last entry with one of its commands.
+        may_wait: whether a command that needs a migration is left for later, instead of failing.
+        is_waiting: becomes true when that happens.
     """
 
     replica: Replica
@@ -61,6 +63,8 @@ class Fork:
     number: int
     built: list[Proposal] = Factory(list)
     last_entries: dict[bytes, int] = Factory(dict)
+    may_wait: bool = False
+    is_waiting: bool = False
     _ends: dict[bytes, int] = Factory(dict)
     """For each session, one more than the highest sequence number that has run on this fork."""
     _rows: int = 0
@@ -125,6 +129,9 @@ class Fork:
                 if name == CORRECTION:
                     request.corrections += ((position, runner.change_in(words)),)
             outcome, writes, guard = runner.run(words)
+            if outcome[0] and runner.needs_migration and self.may_wait:
+                self.is_waiting = True
+                break
             outcomes.append(outcome)
             size_bytes = self._size_bytes + len(outcome[1])
             for write in writes:

@@ -17,6 +17,7 @@ import math
 from collections import deque
 from collections.abc import Callable
 from functools import partial
+from itertools import islice
 from random import Random
 from typing import Final
 
@@ -51,6 +52,9 @@ SLICE_SECONDS: Final = 0.02
 UNCOMMITTED_BYTES: Final = 8 << 20
 """No further entries are proposed while this much is uncommitted."""
 TURN_BYTES: Final = 2 << 20
+MIGRATION_WAIT_SECONDS: Final = 10.0
+"""Once in a term, the queue waits for a migration that a command needs: for so long, or for most
+of that command's timeout. This covers the restart of the last node, or a change of the leader."""
 
 _COMMANDS: Final = (Kind.COMMAND, Kind.SESSION_COMMAND)
 _QUEUED: Final = frozenset({*_COMMANDS, Kind.SCHEMA, Kind.RESTORE})
@@ -97,6 +101,8 @@ class Evaluation:
     """Whether all entries in flight must be answered before anything is run, on a new fork."""
     _must_record: bool = False
     _term: int = 0
+    _awaits_switch: bool = False
+    _wait_end: float = math.inf
     _notices: Notices = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -152,7 +158,13 @@ class Evaluation:
             return False
         if self._flights and (self._must_drain or self._answered_number < self._awaited_number):
             return False
+        is_waiting = self._awaits_switch and self.context.clock() < self._wait_end
+        if is_waiting and (self._flights or self._queued_switch() is None):
+            return False
         return self._obstacle() is None and self._room_bytes() > 0
+
+    def _queued_switch(self) -> Request | None:
+        return next((each for each in self._waiting if each.batch.kind == Kind.SCHEMA), None)
 
     def take(self, batches: list[Batch]) -> None:
         """Queue batches that the leader has accepted, or pass on those that need not wait."""
@@ -198,6 +210,7 @@ class Evaluation:
     def give_up(self, error: RaftError) -> None:
         """Drop the fork, and refuse all commands that have not been proposed."""
         self._fork, self._barrier, self._must_drain = None, None, True
+        self._awaits_switch = False
         self.admission.forget()
         if self._waiting or self._started or self._ready:
             self.order.forget(error)
@@ -240,7 +253,12 @@ class Evaluation:
             return
         if self._term != self.context.server.current_term:
             self._term, self._must_record = self.context.server.current_term, True
+            self._wait_end = math.inf
             self._notices.began_term()
+        if self._awaits_switch and not self._flights and (switch := self._queued_switch()):
+            self._waiting.remove(switch)
+            self._waiting.appendleft(switch)
+        self._awaits_switch = False
         if self._must_drain or self._barrier is not None:
             self._fork, self._barrier, self._must_drain = None, None, False
         if not self.chain.machine.logs_outcomes:
@@ -271,6 +289,7 @@ class Evaluation:
     def _propose_barrier(self, batch: Batch) -> None:
         self._ready.append(batch)
         self._barrier, self._must_drain, self._must_record = batch, True, True
+        self._wait_end = math.inf
 
     def _new_fork(self) -> Fork:
         context, machine = self.context, self.chain.machine
@@ -289,6 +308,7 @@ class Evaluation:
             if is_new:
                 fork.record_types()
             self._must_record, deadline = False, context.clock() + SLICE_SECONDS
+            fork.may_wait = deadline < self._wait_end and not self.chain.machine.migration_error
             while self._waiting and self._advance(fork, self._waiting[0], deadline):
                 if context.clock() >= deadline:
                     break
@@ -308,7 +328,13 @@ class Evaluation:
                 self._switch_or_restore(fork, batch)
                 return False
             self._start(request)
-        if not (fork.run(request, deadline) or self._send_to_all(fork, request)):
+        has_run = fork.run(request, deadline)
+        if fork.is_waiting:
+            fork.is_waiting, self._awaits_switch, now = False, True, self.context.clock()
+            seconds = min(MIGRATION_WAIT_SECONDS, 0.9 * (batch.deadline - now))
+            self._wait_end = min(self._wait_end, now + seconds)
+            return False
+        if not (has_run or self._send_to_all(fork, request)):
             return False
         if request.sent == len(request.payloads):
             self._pop()
@@ -413,6 +439,7 @@ class Evaluation:
     def _requeue(self) -> None:
         """Put the commands of stale entries in front of all others, in their order [RULES C1]."""
         for request in reversed(self._started):
-            if not self._waiting or self._waiting[0] is not request:
+            # A switch may have passed the request that waits for it.
+            if request not in islice(self._waiting, 2):
                 self._waiting.appendleft(request)
                 self.waiting_bytes += request.size_bytes
