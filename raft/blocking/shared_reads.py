@@ -85,6 +85,8 @@ class SharedReads:
         except BaseException:
             self._wake_sender()
             raise
+        if result is ALONE and elapsed_seconds() >= deadline:
+            raise _unanswered(channel)
         if isinstance(result, RaftError):
             raise result
         return result
@@ -92,7 +94,7 @@ class SharedReads:
     def _wait(self, own: _Read, channel: Channel, deadline: float) -> Any:
         while (result := own.result) is _PENDING:
             if (now := elapsed_seconds()) >= deadline:
-                raise Timeout(False, f"{plain_address(channel.address)} did not answer")
+                raise _unanswered(channel)
             if own.is_taken:
                 own.wake.acquire(timeout=min(deadline - now, POLL_SECONDS))
             elif self._in_flight and now < (until := self._busy_until):
@@ -101,6 +103,8 @@ class SharedReads:
                 return ALONE
             elif own.result is _PENDING:
                 self._wakeups.wake_next()
+        if result is ALONE and elapsed_seconds() >= deadline:
+            raise _unanswered(channel)
         if isinstance(result, RaftError):
             raise result
         return result
@@ -159,6 +163,10 @@ class SharedReads:
                 self._queue[0].notify()
         except IndexError:
             return
+
+
+def _unanswered(channel: Channel) -> Timeout:
+    return Timeout(False, f"{plain_address(channel.address)} did not answer{channel.remark}")
 
 
 _FINAL: Final = (CommandError, CommandFailed)

@@ -43,7 +43,8 @@ def status(cluster: Cluster, as_json: bool) -> int:
         if leader and cluster.endpoints is DEFAULT_ENDPOINTS:
             # The defaults are those of three nodes, and the cluster may have fewer.
             rows = [row for row in rows if row.id or row.status or row.foreign]
-        say(_verdict(rows), "green" if _writes_work(leader) else "red", bold=True)
+        is_well = _writes_work(leader) and not leader.get("unusable_fields")
+        say(_verdict(rows), "green" if is_well else "red", bold=True)
         heads = "node role term leader commit applied last members address".split()
         print_table(heads, [_cells(row) for row in rows], [_colour(row) for row in rows])
         _print_remarks(rows)
@@ -87,7 +88,8 @@ def _verdict(rows: Sequence[Row]) -> str:
         return "No node has answered."
     if all(row.status.get("members") == [] for row in rows if row.status) and not leader:
         return "No member of a cluster has answered."
-    return verdict({"writes_work": _writes_work(leader), "reads_work": _reads_work(leader)})
+    facts = {key: leader.get(key) for key in ("role", "unusable_fields")}
+    return verdict(facts | {"writes_work": _writes_work(leader), "reads_work": _reads_work(leader)})
 
 
 def _print_remarks(rows: Sequence[Row]) -> None:

@@ -18,16 +18,21 @@ from raft.objects.methods import Remote
 Function = TypeVar("Function", bound=Callable[[Any], None])
 
 _VERSION: Final = "_raft_migration"
+KEEPS_SERVING: Final = "_raft_keeps_serving"
 _DECLARED: Final = "_raft_declared_migrations"
 """A class attribute with the name and version of each migration that the class body has marked."""
 
 
-def migration(version: int) -> Callable[[Function], Function]:
+def migration(version: int, *, keep_serving: bool = False) -> Callable[[Function], Function]:
     """Mark a method that changes the stored data for `version` of the class.
 
     It takes effect once, when the cluster switches from a lower version. It can read the fields
     that this release retires. If it raises, all its changes are undone and the switch does not
-    happen. In a `Durable` class only the leader runs it, and like a command, it may run more often.
+    happen.
+
+    In a `Durable` class only the leader runs it. Until then, this release's commands cannot use the
+    fields that it uses, unless `keep_serving` declares that they are right for the former data too,
+    and that it is right for the rows which they store.
 
     In a `Replicated` or `Coordinated` class it runs on every node, must be deterministic, and is
     never removed. Once each node has a snapshot from after the switch, its body may become
@@ -42,6 +47,7 @@ def migration(version: int) -> Callable[[Function], Function]:
                 f"{function.__name__}() is marked for two versions; write a method for each"
             )
         setattr(function, _VERSION, version)
+        setattr(function, KEEPS_SERVING, keep_serving)
         # A later member of the same name, or a decorator, may replace the function in its class.
         if "__qualname__" in (body := _namespace_of(sys._getframe(1))):
             name = getattr(function, "__name__", "migration")

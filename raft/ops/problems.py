@@ -515,14 +515,14 @@ def _failing_timers(status: Facts, count: int) -> Problem:
 
 
 def _unusable_fields(status: Facts) -> Problem:
+    run = "Once every node has the release with their migration, run it:", "raft upgrade finalize"
     return _problem(
         "unusable-fields",
         "",
         f"The leader's code expects {', '.join(status['unusable_fields'])} in another form than "
         "the stored one. The data is unchanged.",
-        ("Once every node has the release with their migration, run it:", "raft upgrade finalize"),
-        ("Or restart the nodes with the release that stored the data.", ""),
-        ("To keep serving during such a deploy, see docs/howto/migrations.md.", ""),
+        *([] if status.get("migration_error") else [run]),
+        ("To serve without the migration, restart one voter with the former release.", ""),
     )
 
 

@@ -102,13 +102,17 @@ def test_a_node_that_lets_a_read_time_out_is_not_asked_first_again(client, monke
     alone = batches.read
 
     def timing_out(_channels, _channel, _payloads, _consistency, seconds):
-        monkeypatch.setattr(shared_reads, "elapsed_seconds", lambda: elapsed_seconds() + seconds)
+        used = seconds * (1 if kept else 0.96)
+        monkeypatch.setattr(shared_reads, "elapsed_seconds", lambda: elapsed_seconds() + used)
         raise errors.Timeout(False)
 
     monkeypatch.setattr(batches, "read_plainly", timing_out)
     monkeypatch.setattr(batches, "read", lambda *it: kept.append(channels.kept) or alone(*it))
     assert client.read(query) is None
     assert kept == [None]
+    monkeypatch.setattr(shared_reads, "elapsed_seconds", elapsed_seconds)
+    with pytest.raises(errors.Timeout, match="did not answer"):
+        client.read(query)
 
 
 def test_a_long_query_does_not_delay_the_reads_that_share_its_request(tmp_path, monkeypatch):

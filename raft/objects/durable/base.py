@@ -78,17 +78,6 @@ class Durable(ClusterObject):
             return cast("Context", machine.outside)
         return super().context
 
-    @property
-    def active_version(self) -> int:
-        """The `version` of the stored data, which is the previous one until the migration.
-
-        A command that reads it may use the fields of a migration that has not run yet.
-        A proxy has only the version of its own code; ask the cluster through a query.
-        """
-        if ask := getattr(self._machine, "version_for_application", None):
-            return int(ask())
-        return super().active_version
-
     def start_timer(
         self,
         name: str,

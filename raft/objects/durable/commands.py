@@ -26,7 +26,7 @@ from raft.internal_interfaces import (
 from raft.objects.coordination import VERBS, checked_name, checked_seconds, is_for_coordination
 from raft.objects.durable.data import Data, change_in
 from raft.objects.durable.dated_timers import REACH, DatedTimers
-from raft.objects.durable.due_migrations import DueMigrations
+from raft.objects.durable.due_migrations import held_fields, holding
 from raft.objects.durable.fields import bad_value
 from raft.objects.durable.job_values import plain_job
 from raft.objects.durable.jobs import JOB_BYTES, MOST_JOBS, Jobs
@@ -84,7 +84,7 @@ class Commands:
 
     is_coordinated = True
     active: Version
-    _due: DueMigrations | None
+    _due: list[Callable[[Any], None]]
 
     def __init__(self, served: Served, coordination: Jobs, active: Version) -> None:
         self.needs_migration = False
@@ -186,7 +186,7 @@ class Commands:
     def migrate(self) -> list[Write]:
         """See `CommandRunner`."""
         served, before = self._served, self.active
-        if not (due := self._due.functions if self._due else []):
+        if not self._due:
             text = (
                 "Version {version} has no migration; one that you add later needs a higher version"
             )
@@ -196,7 +196,7 @@ class Commands:
         try:
             self._migration = migration = Migration(served)
             writes = migration.begin()
-            for function in migration.steps(due):
+            for function in migration.steps(self._due):
                 _, more, guard = self._own(function, served.instance)
                 if guard:
                     text = "a migration cannot enqueue a job; let it start a timer that does"
@@ -214,20 +214,19 @@ class Commands:
 
     def switch_to(self, active: Version) -> None:
         """Take the schema that is in force from now on."""
-        due = [each for at, each in self._served.plan.migrations.items() if at > active.version]
-        self.active, self._due = active, DueMigrations(self._served, due) if due else None
-
-    def version_for_application(self) -> int:
-        """See `Durable.active_version`."""
-        if self._due is not None:
-            self._due.knows_version = True
-        return self.active.version
+        self.active, migrations = active, self._served.plan.migrations
+        self._due = [each for at, each in migrations.items() if at > active.version]
+        self._held = held_fields(self._served, self._due)
 
     @property
     def unusable_fields(self) -> list[str]:
         """See `IOutcomeMachine`."""
-        refused = self._due.refused if self._due else ()
-        return [each.name for each in self._served.fields if each.problem or each in refused]
+        return [each.name for each in self._served.fields if each.problem or each in self._held]
+
+    @property
+    def awaits_migration(self) -> bool:
+        """Whether some commands would fail only because a migration has not run."""
+        return bool(self._due and self.unusable_fields)
 
     # Units of work.
 
@@ -253,10 +252,10 @@ class Commands:
                 self.timers.cancel(timer)
             if method is None:
                 result = given()
-            elif self._due is None:
+            elif not self._held:
                 result = method.invoke(self._served.instance, given, how)
             else:
-                with self._due.guarding():
+                with holding(self._held):
                     result = method.invoke(self._served.instance, given, how)
             changed = unit.changes()
             if method is None:

@@ -1,8 +1,8 @@
 """Keeps the commands of a new release away from the fields that its migrations are still to use.
 
 During a deploy, the new code can lead before its migration has run. The migration would then
-convert or overwrite what that code has stored. Only the author knows whether a command is right
-for the data of both versions, and says so by reading `active_version` in it.
+convert or overwrite what that code has stored. Only the author knows whether the commands are
+right for the data of both versions, and says so with `keep_serving`.
 """
 
 from __future__ import annotations
@@ -15,41 +15,32 @@ from itertools import pairwise
 from types import CodeType
 from typing import Any, Final
 
-from raft.errors import CommandError
-from raft.objects.durable.fields import WATCHED, Field
+from raft.objects.durable.fields import Field
 from raft.objects.durable.served import Served
+from raft.objects.migrations import KEEPS_SERVING
 
 _ANY: Final = "*"
 _USE_NO_FIELD: Final = frozenset("active_version cancel_timer context former start_timer".split())
 
 
-class DueMigrations:
-    """The migrations of this code that the cluster has not run.
+def held_fields(served: Served, due: Iterable[Any]) -> list[Field]:
+    """Return the fields that commands cannot use until the migrations in `due` have run."""
+    functions = [each for each in due if not getattr(each, KEEPS_SERVING, False)]
+    names = _names_used(served.kind, functions, {each.name for each in served.fields})
+    return [each for each in served.fields if _ANY in names or each.name in names]
 
-    Attributes:
-        refused: the fields because of which a command was refused.
-        knows_version: whether the running command has read `active_version`.
-    """
 
-    def __init__(self, served: Served, functions: list[Any]) -> None:
-        self.functions, self.refused, self.knows_version = functions, set[Field](), False
-        names = _names_used(served.kind, functions, {each.name for each in served.fields})
-        self._fields = [each for each in served.fields if _ANY in names or each.name in names]
-
-    @contextmanager
-    def guarding(self) -> Iterator[None]:
-        """Raise `CommandError` after a command that has used one of their fields."""
-        watched, self.knows_version = [each for each in self._fields if not each.problem], False
-        for field in watched:
-            field.problem, field.was_used = WATCHED, False
-        try:
-            yield
-        finally:
-            for field in watched:
-                field.problem = ""
-            if not self.knows_version and (used := {each for each in watched if each.was_used}):
-                self.refused |= used
-                raise CommandError("stored-types", "a migration has not run")
+@contextmanager
+def holding(fields: list[Field]) -> Iterator[None]:
+    """Make `fields` unusable within the block."""
+    usable = [each for each in fields if not each.problem]
+    for field in usable:
+        field.problem = f"the migration of {field.name} has not run"
+    try:
+        yield
+    finally:
+        for field in usable:
+            field.problem = ""
 
 
 def _names_used(kind: type, functions: Iterable[Any], fields: set[str]) -> set[str]:

@@ -23,8 +23,6 @@ _log = Logger()
 ROW_BYTES: Final = 4 << 20
 LARGE_ROW_BYTES: Final = 256 << 10
 """A larger row is reported, since each change of it decodes, encodes and logs all of it."""
-WATCHED: Final = "watched"
-"""As the `problem` of a field, it records each use and refuses none, so others need no check."""
 
 
 def bad_value(place: str, error: Exception) -> CommandError:
@@ -66,7 +64,7 @@ class Field:
         self.is_tracked, self.lacks_fields = self.node.is_mutable, False
         self.last: tuple[bytes | None, Any] = None, None
         self._decode_flat: Callable[[bytes], Any] | None = None
-        self._is_reported = self.was_used = False
+        self._is_reported = False
 
     def learn(self, recorded: Shape, release: Release) -> None:
         """Prepare to read all that the `recorded` shape of this field covers."""
@@ -78,9 +76,7 @@ class Field:
 
     def check_usable(self) -> None:
         """Raise `CommandError` if this code cannot read what is stored."""
-        if self.problem is WATCHED:
-            self.was_used = True
-        elif self.problem:
+        if self.problem:
             raise CommandError("stored-types", self.problem)
 
     def begin_with(self, value: Any) -> None:

@@ -170,6 +170,8 @@ class DurableMachine:
         runner, is_ready = self.commands, self.coordination.is_ready
         if (unfinished := runner.claims.unfinished(time)) is not None:
             return unfinished
+        if runner.awaits_migration:
+            return [], None
         dated = self.timers.first_date
         if dated is not None and (dated := time + dated - runner.outside.wall_clock()) <= time:
             return [[REACH, []]], None

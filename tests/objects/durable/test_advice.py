@@ -1,10 +1,13 @@
 """What the status advises about a `Durable` class."""
 
+from types import SimpleNamespace
+
 import pytest
 
+from raft.cli.status import _verdict
 from raft.errors import CommandError
 from raft.objects import BlockingProxy, Durable, command, migration
-from raft.ops.problems import problems, verdict
+from raft.ops.problems import problems
 from raft.testing import InProcessCluster
 
 
@@ -43,7 +46,8 @@ def test_a_failing_timer_needs_no_version_and_an_unmigrated_field_is_named():
         assert "version" not in advice(cluster)["timers"]
         cluster.deploy(Second)
         assert "price" in advice(cluster)["unusable-fields"]
-        assert verdict(cluster.nodes[cluster.leader].status()) == "Some calls of the class fail."
+        row = SimpleNamespace(status=cluster.nodes[cluster.leader].status())
+        assert _verdict([row]) == "Some calls of the class fail."
         with pytest.raises(CommandError, match="the migration of price has not run"):
             Remote(cluster).parse()
         cluster.deploy(First)

@@ -23,6 +23,10 @@ class Euros(Durable):
         return self.total * 100
 
     @command
+    def pay_later(self) -> None:
+        self.start_timer("pay", 100, self.pay)
+
+    @command
     def visit(self) -> int:
         self.visits += 1
         return self.visits
@@ -76,25 +80,33 @@ def test_the_former_release_leads_while_a_node_has_it():
         cluster.install(canary := cluster.follower, Cents)
         cluster.advance(2)
         cluster.run(cluster.caller.transfer_leadership(canary))
-        assert (cluster.write(["visit"]), cluster.leader) == (1, canary)
+        assert (cluster.run(cluster.caller.write(["visit"])), cluster.leader) == (1, canary)
         assert cluster.run(cluster.client().write(["pay"], 3)) == 200
         assert cluster.leader != canary
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_only_the_first_command_waits_for_a_migration_that_does_not_come(size):
+def test_commands_wait_for_a_migration_only_briefly_and_timers_until_it_has_run(size):
+    def refused_after(call):
+        began = clock()
+        with pytest.raises(CommandError, match="the migration of total has not run"):
+            cluster.run(call)
+        return round(clock() - began)
+
     with Deployment(Euros, nodes=size) as cluster:
-        cluster.write(["pay"])
+        cluster.write(["pay_later"])
         cluster.deploy(Cents)
-        clock = cluster.nodes[cluster.leader].context.clock
-        for least, most in (2, 3), (0, 0.5):
-            began = clock()
-            with pytest.raises(CommandError, match="the migration of total has not run"):
-                cluster.run(cluster.caller.write(["pay"], 3))
-            assert least <= clock() - began < most
-        assert cluster.write(["visit"]) == 1
+        clock, write = cluster.nodes[cluster.leader].context.clock, cluster.caller.write
+        assert refused_after(write(["pay"], 1.2)) == 1
+        waiting = write(["pay"], 60)
+        cluster.advance(1)
+        assert cluster.run(cluster.client().write(["visit"], 2.6)) == 1
+        assert refused_after(waiting) == 0
+        assert [refused_after(write(["pay"], 60)) for _ in "ab"] == [6, 0]
+        cluster.advance(110)
         cluster.migrate()
-        assert cluster.write(["pay"]) == 200
+        cluster.advance(1)
+        assert (cluster.write(["pay"]), cluster.problems()) == (200, [])
 
 
 def test_a_version_without_a_migration_is_reported(logged_texts):

@@ -276,19 +276,22 @@ def test_a_command_cannot_use_the_fields_of_a_migration_that_has_not_run(body, c
 @pytest.mark.parametrize("bodies", [(TO_CENTS,), (FILL_CENTS, TO_CENTS), (TO_CENTS, "pass")])
 def test_each_price_is_converted_once(bodies):
     second = deployed(*bodies)
-    second.do(
-        "self.orders[2] = Order(700); self.orders[2].price //= 100 ** (self.active_version < 2)"
-    )
-    assert not second.machine.unusable_fields
     assert "the migration of orders has not run" in second.failure(PLACE)
     second.migrate()
-    assert second.do(PLACE).see("[it.price for it in self.orders.values()]") == [
-        700,
-        1500,
-        1500,
-        700,
-    ]
+    assert second.do(PLACE).see("[it.price for it in self.orders.values()]") == [700, 1500, 1500]
     assert not second.machine.unusable_fields
+
+
+def test_keep_serving_holds_only_for_its_own_migration():
+    second, third = (
+        migrating(SHOP, FILL_CENTS, *more).replace("(2)", "(2, keep_serving=True)")
+        for more in ([], [TO_CENTS])
+    )
+    release = Release(SHOP).then(second).do(PLACE)
+    assert not release.machine.unusable_fields
+    assert "has not run" in release.then(third).failure(PLACE)
+    release.migrate()
+    assert "has not run" in release.then(third).failure(PLACE)
 
 
 @pytest.mark.parametrize(
@@ -302,7 +305,7 @@ def test_each_price_is_converted_once(bodies):
     ],
 )
 def test_a_migration_that_passes_self_on_counts_as_using_every_field(body):
-    assert "the migration of visits has not run" in deployed(body).failure("self.visits += 1")
+    assert "visits has not run" in deployed(body).failure("self.visits += 1")
 
 
 def test_data_whose_migration_was_deleted_is_refused(first):

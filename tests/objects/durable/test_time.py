@@ -213,7 +213,7 @@ def test_the_timers_of_coordination_run_during_a_skip(raft_cluster, shop):
 
 def test_a_release_is_deployed_rolled_back_and_migrated_in_a_line_each(raft_cluster, shop):
     migration = """
-    @migration(2)
+    @migration(2, keep_serving=True)
     def reverse(self) -> None:
         self.rung.reverse()
         1 / (len(self.rung) - 2)
@@ -223,14 +223,12 @@ def test_a_release_is_deployed_rolled_back_and_migrated_in_a_line_each(raft_clus
     with pytest.raises(BadConfiguration, match=r"n1 does not start: .*rung"):
         raft_cluster.deploy(load(SOURCE.replace("tuple[str, datetime]] =", "int] =")).Shop)
     raft_cluster.deploy(second)
-    raft_cluster.deploy(Shop)
     shop.ring("b")
+    raft_cluster.deploy(Shop)
     raft_cluster.deploy(second)
     with pytest.raises(Refused, match="ZeroDivisionError"):
         raft_cluster.migrate()
-    raft_cluster.deploy(Shop)
     shop.ring("c")
-    raft_cluster.deploy(second)
     raft_cluster.migrate()
     with pytest.raises(BadConfiguration, match="migrated to version 2"):
         raft_cluster.deploy(Shop)

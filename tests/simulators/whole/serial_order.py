@@ -75,8 +75,6 @@ def releases_of(runs: list[Run]) -> tuple[type, ...]:
         first_version: int = 1
 
         def _ran(self, kind: str, has_bulk: bool = False, **facts: Any) -> None:
-            # Reading the version lets a command use the fields that the migration changes.
-            _ = self.active_version
             runs.append(Run(kind, self.last, **facts))
             self.last = len(runs) - 1
             for key in range(BULK_ROWS * has_bulk):
@@ -110,7 +108,7 @@ def releases_of(runs: list[Run]) -> tuple[type, ...]:
     class Third(Second, version=2):
         first_version: int = 2
 
-        @migration(2)
+        @migration(2, keep_serving=True)
         def rewrite(self) -> None:
             self._ran("migration", True)
 

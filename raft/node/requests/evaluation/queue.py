@@ -53,8 +53,9 @@ UNCOMMITTED_BYTES: Final = 8 << 20
 """No further entries are proposed while this much is uncommitted."""
 TURN_BYTES: Final = 2 << 20
 MIGRATION_WAIT_SECONDS: Final = 10.0
-"""Once in a term, the queue waits for a migration that a command needs: for so long, or for most
-of that command's timeout. This covers the restart of the last node, or a change of the leader."""
+"""Once in a term, the queue waits so long for a migration that its first command needs. This covers
+the restart of the last node, or a change of the leader. The command fails earlier if the timeout of
+any queued one is near."""
 
 _COMMANDS: Final = (Kind.COMMAND, Kind.SESSION_COMMAND)
 _QUEUED: Final = frozenset({*_COMMANDS, Kind.SCHEMA, Kind.RESTORE})
@@ -103,6 +104,7 @@ class Evaluation:
     _term: int = 0
     _awaits_switch: bool = False
     _wait_end: float = math.inf
+    _resume_at: float = math.inf
     _notices: Notices = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -158,7 +160,7 @@ class Evaluation:
             return False
         if self._flights and (self._must_drain or self._answered_number < self._awaited_number):
             return False
-        is_waiting = self._awaits_switch and self.context.clock() < self._wait_end
+        is_waiting = self._awaits_switch and self.context.clock() < self._resume_at
         if is_waiting and (self._flights or self._queued_switch() is None):
             return False
         return self._obstacle() is None and self._room_bytes() > 0
@@ -186,6 +188,8 @@ class Evaluation:
             self._requests_of[session] = self._requests_of.get(session, 0) + 1
             request = Request(batch, batch.payloads, session, size_bytes, self.waiting_bytes, now)
             self._waiting.append(request)
+            if self._awaits_switch:
+                self._resume_at = min(self._resume_at, request.urgent_at)
 
     def _may_overtake(self, batch: Batch, session: bytes) -> bool:
         """Return whether a batch is one command of coordination, with none of its session ahead."""
@@ -330,15 +334,25 @@ class Evaluation:
             self._start(request)
         has_run = fork.run(request, deadline)
         if fork.is_waiting:
-            fork.is_waiting, self._awaits_switch, now = False, True, self.context.clock()
-            seconds = min(MIGRATION_WAIT_SECONDS, 0.9 * (batch.deadline - now))
-            self._wait_end = min(self._wait_end, now + seconds)
-            return False
+            if self._await_switch(fork):
+                return False
+            fork.may_wait = False
+            has_run = fork.run(request, deadline)
+            fork.may_wait = True
         if not (has_run or self._send_to_all(fork, request)):
             return False
         if request.sent == len(request.payloads):
             self._pop()
         return True
+
+    def _await_switch(self, fork: Fork) -> bool:
+        """Begin to wait for a migration; return False if there is no time for that."""
+        fork.is_waiting, now = False, self.context.clock()
+        self._wait_end = min(self._wait_end, now + MIGRATION_WAIT_SECONDS)
+        ends = (each.urgent_at for each in self._waiting if not each.batch.answered)
+        self._resume_at = min([self._wait_end, *ends])
+        self._awaits_switch = now < self._resume_at
+        return self._awaits_switch
 
     def _start(self, request: Request) -> None:
         self.admission.learn(request.ahead_bytes, request.arrived_at, self.context.clock())

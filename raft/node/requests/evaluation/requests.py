@@ -49,6 +49,11 @@ class Request:
         """Whether nothing more will become known."""
         return not self.flights and (self.sent == len(self.payloads) or self.refusal is not None)
 
+    @property
+    def urgent_at(self) -> float:
+        """The time from which it must wait no longer, so that it is answered before its timeout."""
+        return self.arrived_at + 0.8 * (self.batch.deadline - self.arrived_at)
+
     def log_corrections(self) -> None:
         """Say who has changed data, unless the change was certainly not made."""
         caller = self.batch.caller or "A client without a certificate"
