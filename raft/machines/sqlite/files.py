@@ -92,16 +92,19 @@ def remove_database(path: Path) -> None:
 def writing(path: Path, chunks: Iterator[bytes]) -> Iterator[None]:
     """Write a private file, one chunk in each step."""
     unsynced_bytes = 0
-    with open(os.open(path, os.O_CREAT | os.O_WRONLY | os.O_TRUNC, 0o600), "wb") as file:
+    descriptor = os.open(path, os.O_CREAT | os.O_WRONLY | os.O_TRUNC, 0o600)
+    try:
         for chunk in chunks:
-            unsynced_bytes += file.write(chunk)
-            # Flush now: if this generator is abandoned, its late close must not write into the file
-            # of the next restore.
-            file.flush()
+            # No file object outlives a step. If this generator is abandoned, one could write into
+            # the file of the next restore, or be collected first and warn that it is open.
+            with open(descriptor, "wb", closefd=False) as file:
+                unsynced_bytes += file.write(chunk)
             if unsynced_bytes >= SYNC_BYTES:
-                os.fsync(file.fileno())
+                os.fsync(descriptor)
                 unsynced_bytes = 0
             yield
+    finally:
+        os.close(descriptor)
 
 
 def connection(path: Path, any_thread: bool = False) -> sqlite3.Connection:
