@@ -46,7 +46,7 @@ def test_a_failing_timer_needs_no_version_and_an_unmigrated_field_is_named():
         assert "version" not in advice(cluster)["timers"]
         cluster.deploy(Second)
         assert "price" in advice(cluster)["unusable-fields"]
-        row = SimpleNamespace(status=cluster.nodes[cluster.leader].status())
+        row = SimpleNamespace(leads=True, status=cluster.nodes[cluster.leader].status())
         assert _verdict([row]) == "Some calls of the class fail."
         with pytest.raises(CommandError, match="the migration of price has not run"):
             Remote(cluster).parse()
