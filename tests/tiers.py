@@ -26,7 +26,8 @@ TESTS = Path(__file__).parent
 LIST = TESTS / "not_quick.txt"
 QUICK_SECONDS = 0.05
 OTHER_TIERS = {"deep", "integration", "slow"}
-PROCESSES = 2
+PROCESSES = 3
+"""The shares of the files differ in duration, so two processes would leave a core idle."""
 FAILOVER = "integration/test_failover.py"
 
 _measured = defaultdict(list)
