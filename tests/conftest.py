@@ -47,6 +47,16 @@ def pytest_sessionstart() -> None:
             signal.signal(number, lambda *_: None)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Pause the garbage collector, which would take a third of the time for collecting tests."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.enable()
+
+
 def pytest_collection_finish(session: pytest.Session) -> None:
     """Set aside all that collecting made, so that a collection after each test is cheap."""
     gc.collect()

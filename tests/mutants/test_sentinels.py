@@ -99,6 +99,7 @@ def test_each_sentinel_is_killed_by_its_test() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.deep
 @pytest.mark.deadline(300)
 def test_each_watcher_that_is_switched_off_is_missed() -> None:
     """In each place where one speaks, by the test that breaks its promise, and not by another."""

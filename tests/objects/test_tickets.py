@@ -18,6 +18,7 @@ from raft.testing.processes import ProcessCluster
 from tests.contract.callers import until
 from tests.objects.ticket_drill import CoordinatedDrill, DurableDrill
 from tests.objects.ticket_service import TICKETS
+from tests.tiers import ci_and_deep
 
 
 def test_the_service_has_at_most_55_lines():
@@ -31,14 +32,14 @@ def test_the_service_has_at_most_55_lines():
 def test_the_tests_of_an_example_pass(name):
     directory = TICKETS.with_name(name)
     words = ["-c", os.devnull, "--rootdir", directory, "-p", "no:cacheprovider", "-W", "error"]
-    command = [sys.executable, "-B", "-m", "pytest", *words, directory]
+    command = [sys.executable, "-m", "pytest", *words, directory]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
 @pytest.mark.integration
 @pytest.mark.slow
-@pytest.mark.parametrize("drill", [DurableDrill, CoordinatedDrill])
+@pytest.mark.parametrize("drill", ci_and_deep([DurableDrill, CoordinatedDrill], 1))
 def test_each_order_is_paid_or_expires_while_leaders_and_workers_are_killed(tmp_path, drill):
     counts = drill(tmp_path, seed=1).run(seconds=0)
     assert min(counts["paid"], counts["expired"]) > 10, counts
@@ -59,7 +60,7 @@ def shop(tmp_path):
         output, fd = stack.enter_context(log.open("a")), listener.fileno()
         for line in (f"-m gunicorn --preload -w 2 -b fd://{fd} shop.wsgi", "manage.py send_mails"):
             process = subprocess.Popen(
-                [sys.executable, "-B", *line.split()],
+                [sys.executable, *line.split()],
                 cwd=TICKETS,
                 env=os.environ | variables | {"HOME": str(tmp_path)},
                 pass_fds=[fd],
