@@ -69,10 +69,11 @@ class Load:
 
     def told(self, seconds: float) -> dict[str, float]:
         """Return the figures."""
-        ordered = sorted(self.latencies)
+        ordered = sorted(self.latencies) or [seconds]
         shares = {"p50_ms": 0.5, "p99_ms": 0.99, "p999_ms": 0.999}
         found = {key: 1000 * ordered[int(share * len(ordered))] for key, share in shares.items()}
-        return {"ops_per_second": len(ordered) / seconds, "failures": self.failures, **found}
+        rate = len(self.latencies) / seconds
+        return {"ops_per_second": rate, "failures": self.failures, **found}
 
 
 def main() -> None:
