@@ -35,6 +35,7 @@ from raft.errors import (
 )
 from raft.interfaces import Indexed
 from raft.numbering import FIRST_SEQUENCE, SavedSession, SessionCall
+from raft.runtime.clock import elapsed_seconds
 from raft.transport.arguments import pack_sessions
 from raft.transport.client.boxes import (
     node_timeout_ms,
@@ -47,6 +48,8 @@ from raft.transport.client.retry_rules import Meaning, final_error, meaning
 BATCH_BYTES: Final = 256 << 10
 POSTED_WRITES: Final = 200
 """The smallest batch that is posted. A smaller one comes from a slow source, or a slow cluster."""
+GATHER_SECONDS: Final = 0.003
+"""The longest time for which a sender waits for threads that are awake, but do not have the GIL."""
 NONCE_BYTES: Final = 8
 CLOSE_SECONDS: Final = 1.0
 CLOSED_POLL_SECONDS: Final = 0.25
@@ -60,14 +63,15 @@ class Write:
         outcome: the result with its index, or the error; None until there is one.
         in_doubt: whether an earlier attempt may have reached the log.
         is_open: whether its caller still waits.
+        is_single: whether its caller waits for no other write.
     """
 
-    __slots__ = ("in_doubt", "indexed", "is_open", "outcome", "payload", "wake")
+    __slots__ = ("in_doubt", "indexed", "is_open", "is_single", "outcome", "payload", "wake")
 
     def __init__(self, payload: bytes, indexed: bool, wake: threading.Lock) -> None:
         self.payload, self.indexed, self.wake = payload, indexed, wake
         self.outcome: tuple[Any, int] | BaseException | None = None
-        self.in_doubt, self.is_open = False, True
+        self.in_doubt, self.is_open, self.is_single = False, True, False
 
     def end(self, outcome: tuple[Any, int] | BaseException) -> None:
         """Give the caller its outcome, if it still waits."""
@@ -121,10 +125,13 @@ class SessionWrites:
         self._batch: _Batch | None = None
         self._sender: Write | None = None
         self._sender_thread = 0
+        self._returning: set[Write] = set()
+        """The answered single writes whose callers have not returned yet."""
 
     def write(self, payload: bytes, indexed: bool, remaining: Remaining) -> Indexed:
         """Apply a command exactly once. `remaining` raises once the client is closed."""
         write, last_error = Write(payload, indexed, _acquired_lock()), None
+        write.is_single = True
         # This avoids `finally`, whose body a KeyboardInterrupt at its start would skip.
         try:
             with self._mutex:
@@ -209,13 +216,26 @@ class SessionWrites:
                         "cannot write until that one continues; give it a client of its own"
                     )
             if self._sender is write:
+                if self._returning:
+                    self._gather(write, min(left / 2, GATHER_SECONDS))
                 run(self._send(write, remaining))
             else:
                 write.wake.acquire(timeout=min(left, CLOSED_POLL_SECONDS))
 
+    def _gather(self, sender: Write, seconds: float) -> None:
+        """Let the callers of the last batch return, so that their next writes join this one."""
+        end = elapsed_seconds() + seconds
+        while self._returning and (left := end - elapsed_seconds()) > 0:
+            sender.wake.acquire(timeout=left)
+        self._returning.clear()
+
     def _leave(self, write: Write) -> None:
         """Remove a write whose caller is returning, and wake the next sender."""
         with self._mutex:
+            if write in self._returning:
+                self._returning.discard(write)
+                if not self._returning and self._sender is not None:
+                    self._sender.notify()
             batch = self._batch
             if write.is_open:
                 if batch is not None and write in batch.writes and not write.in_doubt:
@@ -339,6 +359,8 @@ class SessionWrites:
         for write, doubt, result in zip(batch.writes, doubts, results, strict=True):
             if not isinstance(result, RaftError):
                 has_results = has_results or write.is_open
+                if write.is_single and write.is_open and write is not self._sender:
+                    self._returning.add(write)
                 write.end((result, index))
                 continue
             has_ended = has_ended or isinstance(result, SessionExpired)
