@@ -191,6 +191,8 @@ class KnownMembers:
         configuration = server.configuration
         beside = self._still_needed(server)
         if configuration is not self._followed or beside != self._beside:
+            if isinstance(server.state, Leader):
+                self._forget_returning(configuration)
             self._followed, self._beside = configuration, beside
             self._check_own_incarnation(configuration)
             self._was_member |= context.id in configuration.ids
@@ -254,6 +256,17 @@ class KnownMembers:
         if leader is None or server.configuration.member(leader) is not None:
             return _NOBODY
         return frozenset((leader,))
+
+    def _forget_returning(self, configuration: Configuration) -> None:
+        """Require a new handshake of each node that is added again while it is still departing.
+
+        Its connections may be dead ones of a process that has been replaced, with a new directory.
+        """
+        ids = {each.id for each in configuration.members if not each.incarnation} & self._beside
+        for id in ids:
+            self.heard.pop(id, None)
+        if ids:
+            self.network.dismiss(ids.__contains__, "this node is being added again")
 
     def _pin(self) -> None:
         """Ask the core to pin the incarnations of the unpinned members that are connected.
