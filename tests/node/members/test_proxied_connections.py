@@ -1,7 +1,10 @@
 """Nodes and clients on simulated networks whose flows die silently, or whose dials are slow."""
 
 import random
+import shutil
+from pathlib import Path
 
+import attrs
 import pytest
 
 from raft.errors import NotAppended, Timeout
@@ -318,3 +321,27 @@ def test_a_node_that_does_not_forward_passes_nothing_on():
         link = cluster.run(client._links.reach(address(entry), 1))
         with pytest.raises(NotAppended, match=f"is for {other}, but it has reached {entry}"):
             cluster.run(link.request("Status", 1, to=other))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_wiped", [True, False])
+def test_a_node_that_is_added_again_behind_dead_flows_is_pinned_as_it_is_now(cluster, is_wiped):
+    leader, id, client = cluster.leader, followers(cluster)[0], cluster.client()
+    server = cluster.nodes[leader].context.server
+    member = attrs.evolve(server.configuration.member(id), incarnation="")
+    lose_flow(dialled(cluster, leader, id))
+    lose_flow(dialled(cluster, id, leader))
+    if is_wiped:
+        cluster.crash(id)
+    cluster.run(client.remove(id))
+    added = client.add(member, 30)
+    cluster.advance(0.5)
+    if is_wiped:
+        shutil.rmtree(Path(cluster._path, id))
+        cluster._disks[id] = type(cluster._disks[id])()
+        cluster._settings.update(first_members=(), cluster_id="")
+        cluster.restart(id)
+    cluster.run(added)
+    cluster.advance(1)
+    own = cluster.nodes[id].context.identity.incarnation
+    assert server.configuration.member(id).incarnation == own
