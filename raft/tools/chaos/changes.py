@@ -85,6 +85,9 @@ async def grow_and_shrink(stage: Stage, rng: random.Random) -> None:
             stage.record("promote", f"{new} is promoted to voter")
             free = stage.free
             gone = free[int(place * len(free))] if free else new
+        # A fault that has chosen the new node needs it until that fault is undone.
+        while gone in stage.busy:
+            await stage.sleep(0.2)
         with stage.held(gone):
             stage.record("remove", f"{gone} is removed")
             await remove(stage, gone)
