@@ -14,10 +14,17 @@ class BufferedRows:
     def __init__(self, rows: SortedRows) -> None:
         self._rows, self._changed = rows.fork(), dict[bytes, Any]()
         self.exchange: Any = self._changed.__setitem__
+        self._is_buffering = True
+        self._last_key: bytes | None = None
+        self._last_row: Any = None
 
     def get(self, key: bytes) -> Any:
-        """See `SortedRows`."""
-        return self._rows.get(key) if (row := self._changed.get(key)) is None else row
+        """See `SortedRows`. A command that reads a row and then writes it searches only once."""
+        if key in self._changed:
+            return self._changed[key]
+        if key != self._last_key or not self._is_buffering:
+            self._last_key, self._last_row = key, self._rows.get(key)
+        return self._last_row
 
     def deleted(self, key: bytes) -> None:
         """Forget a key that was only ever in the dict. No entry would count its memory."""
@@ -25,7 +32,7 @@ class BufferedRows:
             self._changed.pop(key, None)
 
     def _sorted(self) -> SortedRows:
-        rows = self._rows
+        rows, self._is_buffering = self._rows, False
         for key, row in self._changed.items():
             rows.exchange(key, row)
         self._changed.clear()

@@ -94,7 +94,7 @@ class Field:
     def checked_key(self, key: Any) -> bytes:
         """Return the bytes of a key that comes back equal, or raise `Misfit`."""
         content, kind = self.encode_key(key), type(key)
-        if kind is self.key_node.exact and (kind is not int or -(1 << 63) <= key < 1 << 63):
+        if kind is self.key_node.exact and (kind is not int or key.bit_length() < 64):
             return content
         check.packed(self.key_node.dump(key, how := Dumping(), None))
         if not how.is_doubtful:
@@ -117,7 +117,10 @@ class Field:
         if self._decode_flat is not None and (found := self._decode_flat(content)) is not None:
             return found
         plain = unpack(content)
-        return plain if type(plain) is self.node.exact else self.load(plain, how)
+        try:
+            return plain if type(plain) is self.node.exact else self.node.load(plain, how)
+        except Misfit as error:
+            raise self.unreadable(error) from None
 
     def load(self, plain: Any, how: Loading) -> Any:
         """Return a new object for the plain form of a stored row, or raise `CommandError`."""

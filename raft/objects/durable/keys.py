@@ -172,11 +172,11 @@ def encoder(shape: Shape) -> Callable[[Any], bytes]:
             raise Misfit(f"this {type(key).__name__} is no valid key like {shape}") from None
 
     def of_int(key: Any) -> bytes:
-        if type(key) is int and lowest <= key < end:
+        if type(key) is int and key.bit_length() < 64:
             return (key + offset).to_bytes(10)
         return of_scalar(key)
 
-    lowest, end, offset = INTS.start, INTS.stop, int.from_bytes(_int(0))
+    offset = int.from_bytes(_int(0))
     return of_int if encode is _int else of_scalar
 
 

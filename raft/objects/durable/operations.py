@@ -86,7 +86,6 @@ class Operation:
         self.signature = inspect.Signature(parameters := parameters[1:])
         self.hints = {it.name: _hint_for(it, written.get(it.name, Any)) for it in parameters}
         self.arguments = {at: _node(at, it, kind._renamed) for at, it in self.hints.items()}
-        self._names = self.arguments.keys()
         self.result_type = written.get("return", Any)
         self.result = _node("its result", self.result_type, kind._renamed)
         variadic = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
@@ -130,9 +129,11 @@ class Operation:
         """Return plain arguments as their annotated types, which runs their validators."""
         nodes, found, name = self.arguments, {}, ""
         try:
-            if type(given) is not dict or given.keys() != self._names:
+            if type(given) is not dict or len(given) != len(nodes):
                 self._check_names(given)
             for name, plain in given.items():
+                if name not in nodes:
+                    self._check_names(given)
                 node = nodes[name]
                 found[name] = plain if type(plain) is node.exact else node.load(plain, how)
         except Misfit as error:

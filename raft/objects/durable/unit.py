@@ -55,9 +55,9 @@ class Row(msgspec.Struct, eq=False):
     stored: Any
     is_assigned: bool
     scope: int
-    origins: list[Origin] | None = None
-    plain: Any = None
     assigned_at: int = 0
+    plain: Any = None
+    origins: list[Origin] | None = None
 
 
 class Savepoint:
@@ -87,6 +87,7 @@ class Unit:
         self.copies: dict[Field, Any] | None = None
         self.guard: LocalState | None = None
         self._unknown: UnknownFields | None = None
+        self._dumping = Dumping()
         self._savepoints: list[ref[Savepoint]] = []
         self._journal: list[tuple[Place, Row | None]] = []
         """The rows that writes have replaced within inner commands."""
@@ -191,9 +192,10 @@ class Unit:
         self.progress += 1
         table, place = self.store[field.table], (field, key)
         before, present = rows.get(place), table.get(key)
-        row = Row(value, present if before is None else before.stored, True, self._scope)
-        row.plain = before and before.plain
-        row.assigned_at = self.progress if before is None else before.assigned_at
+        if before is None:
+            row = Row(value, present, True, self._scope, self.progress)
+        else:
+            row = Row(value, before.stored, True, self._scope, before.assigned_at, before.plain)
         if self._savepoints and self._live_savepoints():
             self._journal.append((place, before))
         # The row comes first, so that `roll_back` knows the key whatever is raised below.
@@ -239,11 +241,11 @@ class Unit:
         value = row.value
         if value is _INTERRUPTED:
             raise Misfit("its assignment was interrupted by an exception that the command caught")
-        how = Dumping()
         if self._unknown is None and not field.lacks_fields:
+            (how := self._dumping).is_doubtful = False
             content = check.content_of(field.node, value, how)
         else:
-            content = self._content(field, row, how)
+            content = self._content(field, row, how := Dumping())
         if not row.is_assigned and _is_unchanged(field, row, content):
             return row.stored  # type: ignore[no-any-return]
         if how.is_doubtful:

@@ -50,3 +50,13 @@ def test_a_scan_sees_what_changes_meanwhile():
     next(scan := rows.forwards(MISSING))
     rows.exchange(b"b", b"2")
     assert list(scan) == [(b"b", b"2")]
+
+
+def test_a_row_that_was_just_read_shows_each_change_before_and_after_a_scan():
+    rows = BufferedStore()["t"]
+    assert rows.get(b"a") is MISSING
+    for row in (b"1", b"2", MISSING):
+        rows.exchange(b"a", row)
+        assert rows.get(b"a") is row
+        assert rows.count == (row is not MISSING)
+        assert rows.get(b"a") is row

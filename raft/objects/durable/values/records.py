@@ -57,6 +57,8 @@ class Record(Node):
         self.classes = (dict,) if self._is_dict else (cls, origin or cls)
         self.is_mutable, self.is_recursive = not described.is_frozen, False
         self.slots: list[Slot] = []
+        self._slot_tuples: list[tuple[str, str, Node, bool]] = []
+        """The same as plain tuples, which CPython unpacks faster."""
         self.foreign: dict[str, Part] = {}
         self.newer: set[str] = set()
         self._first_defaults: dict[str, bytes] = {}
@@ -74,6 +76,7 @@ class Record(Node):
     def fill(self, slots: list[Slot]) -> None:
         """Take the fields; raise `Misfit` if two are stored under one name."""
         self.slots, self._stored_names = slots, {each.stored_name for each in slots}
+        self._slot_tuples = [each[:] for each in slots]
         self.is_mutable |= any(each.node.is_mutable for each in slots)
         self._is_doubtful = self.is_recursive or self._has_hidden_state
         self._other_names = {
@@ -103,7 +106,7 @@ class Record(Node):
         if old is not None and (type(old) is not dict or not self._is_own(old)):
             old = None
         plain, get = {}, _item if self._is_dict else getattr
-        for name, stored_name, node, may_be_absent in self.slots:
+        for name, stored_name, node, may_be_absent in self._slot_tuples:
             if type(each := get(value, name, UNSET)) is node.exact:
                 plain[stored_name] = each
             elif each is not UNSET:
@@ -166,7 +169,7 @@ class Record(Node):
             raise Misfit(f"expected {self.tag}, got another record")
         values, count = {}, len(plain)
         try:
-            for name, stored_name, node, may_be_absent in self.slots:
+            for name, stored_name, node, may_be_absent in self._slot_tuples:
                 if stored_name in plain:
                     each, count = plain[stored_name], count - 1
                     values[name] = each if type(each) is node.exact else node.load(each, how)

@@ -119,18 +119,24 @@ class Text(Node):
         """See `Node`."""
         if self.reserved and type(plain).__name__ in self.reserved:
             return self.load_other(plain, how)
-        is_float = type(plain) is float and self._class is Decimal and how.is_input
-        if is_float and (plain := how.text_of(plain)) is None:
-            raise Misfit("a float may have lost digits of this Decimal", "give it as a string")
         try:
-            if self._class is Decimal and type(plain) is str:
-                return Decimal(plain)
+            if self._class is Decimal:
+                if type(plain) is str:
+                    return Decimal(plain)
+                if type(plain) is float and how.is_input:
+                    return Decimal(plain := _as_written(plain, how))
             return _convert(plain, self._class)
         except (msgspec.ValidationError, InvalidOperation):
             if type(plain) is str:
                 remedy = f"write it like {_EXAMPLES[self._class]}"
                 raise Misfit(f"this string is no valid {self.kind}", remedy) from None
             return self.load_other(plain, how)
+
+
+def _as_written(number: float, how: Loading) -> str:
+    if (text := how.text_of(number)) is None:
+        raise Misfit("a float may have lost digits of this Decimal", "give it as a string")
+    return text
 
 
 def _with_whole_minutes(value: datetime, offset: timedelta) -> datetime:
