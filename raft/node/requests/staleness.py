@@ -22,8 +22,9 @@ from raft.replica import Replica
 MOST_ANNOUNCEMENTS = 1024
 """The maximum number of announced commit indexes that are kept until they are applied."""
 
-SETTLED_AT = 16
-"""At this many announcements, the applied ones are dropped without waiting for a read."""
+SETTLED_AT = 32
+"""At this many announcements, the applied ones are dropped without waiting for a read. It exceeds
+the number of entries that a follower may leave unapplied, or each message would try in vain."""
 
 LONG_TURN_HEARTBEATS = 2
 

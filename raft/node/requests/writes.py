@@ -69,12 +69,14 @@ class Writes:
         self.queued_bytes = 0
         if not self.queued:
             return []
-        taken, self.queued = self.queued, []
+        taken, self.queued, unanswered = self.queued, [], []
         for batch in taken:
             batch.taken = True
             if not batch.payloads:
                 self.answers.put(batch, [])
-        return [batch for batch in taken if not batch.answered]
+            elif not batch.answered:
+                unanswered.append(batch)
+        return unanswered
 
     def commands_of(self, request: int) -> tuple[list[bytes], int]:
         """Return the commands of a proposal, and the kind of their entries."""

@@ -83,6 +83,7 @@ class Applying:
         replica, reads, writes = context.replica, pending.reads, pending.writes
         installing, skips = self.snapshots.installing, log.encoding.skips
         end = context.server.apply_end
+        may_need_snapshot = replica.class_machine is not None or replica.restorations.has_ended
         if replica.is_diverged or not (
             end > replica.last_applied + 1
             or reads.confirmed
@@ -91,7 +92,7 @@ class Applying:
             or skips.named
             or writes.replaced
             or pending.order.early_bytes
-            or self.snapshots.is_log_unverifiable
+            or (may_need_snapshot and self.snapshots.is_log_unverifiable)
         ):
             return
         deadline = context.clock() + APPLY_SECONDS
