@@ -247,13 +247,16 @@ class KnownMembers:
 
         A leader keeps replicating to departing members until they know of their removal. A follower
         needs its leader, which may itself be departing, or may have joined after the latest
-        configuration in this node's log.
+        configuration in this node's log. The same holds for a candidate, so a node without a leader
+        needs every node that has dialled it. Its vote may be the one that completes a majority.
         """
         state = server.state
         if isinstance(state, Leader):
             return frozenset(state.departing) if state.departing else _NOBODY
-        leader = server.leader_id
-        if leader is None or server.configuration.member(leader) is not None:
+        leader, configuration = server.leader_id, server.configuration
+        if leader is None and configuration.members:
+            return frozenset(id for id in self.network.callers() if not configuration.member(id))
+        if leader is None or configuration.member(leader) is not None:
             return _NOBODY
         return frozenset((leader,))
 

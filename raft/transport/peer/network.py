@@ -272,6 +272,10 @@ class PeerNetwork:
         link = self._links.get(peer)
         return link is not None and link.ready is not None
 
+    def callers(self) -> list[str]:
+        """Return the ids of the nodes that have dialled this one, and were accepted."""
+        return [each.speaker for each in self._incoming if each.has_handshake]
+
     def is_silent(self, peer: str) -> bool:
         """Return whether `peer` has answered none of this node's requests for several seconds."""
         link = self._links.get(peer)
