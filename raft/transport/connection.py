@@ -111,6 +111,8 @@ class BoxConnection(Protocol):
         self.written_bytes = 0
         self.closed: Deferred[str] = Deferred()
         self._queue: deque[Buffer] = deque()
+        self._bulk_bytes = 0
+        """The size of the large messages that a subclass keeps outside the queue."""
         self._ending = ""
         self._reads_much = False
         self._ticks_silent = self._ticks_unfinished = self._ticks_paused = 0
@@ -120,6 +122,10 @@ class BoxConnection(Protocol):
 
     def box_received(self, box: Box) -> None:
         """Handle one box; raise `BadMessage` to close the connection as malformed."""
+        raise NotImplementedError
+
+    def _next_bulk_box(self) -> bytes:
+        """Return the next box of those large messages, and lower `_bulk_bytes`."""
         raise NotImplementedError
 
     def drained(self) -> None:
@@ -252,7 +258,7 @@ class BoxConnection(Protocol):
         self.queued_bytes += sum(map(len, chunks))
 
     def flush(self) -> None:
-        """Write queued bytes until the transport pauses, using as few writes as possible."""
+        """Write the queue in few writes, and then bulk data, until the transport pauses."""
         queue = self._queue
         while queue and not self.is_paused and self.is_open:
             size_bytes = self.queued_bytes
@@ -264,6 +270,8 @@ class BoxConnection(Protocol):
             self.queued_bytes -= size_bytes
             self.written_bytes += size_bytes
             self._write(chunks)
+        while self._bulk_bytes and not self.is_paused and self.is_open:
+            self.transport.write(self._next_bulk_box())
 
     def _portion(self) -> tuple[int, list[Buffer]]:
         chunks: list[Buffer] = []

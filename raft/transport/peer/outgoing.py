@@ -102,7 +102,6 @@ class Outgoing(BoxConnection):
         self._limit_bytes = queue_bytes
         self._ordered: deque[_Ordered] = deque()
         self._chunks: deque[bytes] = deque()
-        self._bulk_bytes = 0
 
     def connectionMade(self) -> None:
         """Send the handshake."""
@@ -203,11 +202,8 @@ class Outgoing(BoxConnection):
             heartbeat, prev_log_index=first.prev_log_index, prev_log_term=first.prev_log_term
         )
 
-    def flush(self) -> None:
-        """Write the queue, and then bulk data one box at a time, until the transport pauses."""
-        super().flush()
-        while (self._ordered or self._chunks) and not self.is_paused and self.is_open:
-            self.transport.write(self._next_fragment() if self._ordered else self._next_chunk())
+    def _next_bulk_box(self) -> bytes:
+        return self._next_fragment() if self._ordered else self._next_chunk()
 
     @property
     def can_flush_while_stalled(self) -> bool:
