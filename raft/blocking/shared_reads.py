@@ -10,6 +10,7 @@ There is no lock, so a caller that is interrupted anywhere only delays the other
 from __future__ import annotations
 
 from collections import deque
+from contextlib import suppress
 from typing import Any, Final
 
 from attrs import Factory, define
@@ -72,6 +73,10 @@ class SharedReads:
         finally:
             own.has_left = True
             self._wakeups.wake_next()
+            if not own.is_taken:
+                with suppress(ValueError):
+                    self._queue.remove(own)
+                self._wake_first()
 
     def _read_at_once(self, payload: bytes, channel: Channel, deadline: float) -> Any:
         """Send a read that has no other to wait for or to take along."""
@@ -98,6 +103,10 @@ class SharedReads:
             if own.is_taken:
                 own.wake.acquire(timeout=min(deadline - now, POLL_SECONDS))
             elif self._in_flight and now < (until := self._busy_until):
+                # Only the first one watches the time. The others would wake in vain, since their
+                # own request is in flight by then.
+                if self._first() not in (own, None):
+                    until = now + POLL_SECONDS
                 own.wake.acquire(timeout=min(until, deadline) - now)
             elif not self._send(channel, now, deadline - now) and not own.is_taken:
                 return ALONE
@@ -117,6 +126,8 @@ class SharedReads:
         try:
             self._in_flight.append(None)
             self._take(reads)
+            if len(reads) == MOST_QUERIES:
+                self._wake_first()
             payloads = [each.payload for each in reads]
             self._end(reads, self._results(channel, payloads, seconds) if reads else [])
         except BaseException:
@@ -158,11 +169,18 @@ class SharedReads:
 
     def _wake_sender(self) -> None:
         del self._in_flight[-1:]
+        if self._queue:
+            self._wake_first()
+
+    def _wake_first(self) -> None:
+        if (first := self._first()) is not None:
+            first.notify()
+
+    def _first(self) -> _Read | None:
         try:
-            if self._queue:
-                self._queue[0].notify()
+            return self._queue[0]
         except IndexError:
-            return
+            return None
 
 
 def _unanswered(channel: Channel) -> Timeout:

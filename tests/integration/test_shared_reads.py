@@ -75,6 +75,30 @@ def test_each_caller_wakes_the_next_also_past_one_that_has_left(client, monkeypa
     assert [each.result(30) for each in (first, *others)] == [None] * 9
 
 
+def test_the_next_read_takes_the_place_of_a_first_one_that_times_out(client, monkeypatch):
+    monkeypatch.setattr(shared_reads, "POLL_SECONDS", 600)
+    send, reads = batches.read_plainly, client._state.reads[""]
+    held, query = Held(client, monkeypatch, ["count"]), ["get", "no such key"]
+    monkeypatch.setattr(batches, "read_plainly", send)
+    reads._busy_until = elapsed_seconds() + 1
+    first = held.pool.submit(client.read, query, 0.3)
+    while not (reads._queue or first.done()):
+        held.released.wait(0.001)
+    assert client.read(query, 20) is None
+    assert not held.first.done()
+    held.released.set()
+
+
+@pytest.mark.parametrize("most", [3, 256])
+def test_no_thread_depends_on_polling(client, monkeypatch, most):
+    monkeypatch.setattr(shared_reads, "POLL_SECONDS", 600)
+    monkeypatch.setattr(shared_reads, "MOST_QUERIES", most)
+    with ThreadPoolExecutor(16) as pool:
+        for _ in range(20):
+            found = pool.map(client.read, [["get", "no such key"]] * 40, timeout=20)
+            assert list(found) == [None] * 40
+
+
 def test_a_read_keeps_its_own_timeout_while_it_waits(client, monkeypatch):
     held = Held(client, monkeypatch, ["count"])
     with pytest.raises(errors.Timeout):
