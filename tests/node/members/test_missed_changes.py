@@ -34,6 +34,7 @@ def replace(cluster, old, new):
 
 
 def test_a_node_votes_for_a_member_that_joined_while_it_was_down():
+    """sc-M19."""
     with InProcessCluster(KeyValueStore) as cluster:
         cluster.crash("n1")
         cluster.advance(2)
@@ -77,6 +78,7 @@ def change_members(cluster, random, voters, new):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_any_majority_serves_after_random_changes(seed):
+    """sc-M19."""
     random, names = Random(seed), (f"n{number}" for number in count(4))
     with InProcessCluster(KeyValueStore) as cluster:
         voters = set(cluster.nodes)
