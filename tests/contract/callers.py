@@ -384,8 +384,14 @@ def until(condition: Any, seconds: float = 30.0) -> Any:
     return found
 
 
-MAY_DROP_A_SOCKET = pytest.mark.filterwarnings("ignore:unclosed <socket:ResourceWarning")
-"""An interrupt may come before a new socket is assigned. The garbage collector then closes it."""
+IS_INTERRUPTED = pytest.mark.filterwarnings(
+    "ignore:unclosed <socket:ResourceWarning",
+    "ignore:coroutine .* was never awaited:RuntimeWarning",
+)
+"""An interrupt may come before a new socket is assigned, or before a new coroutine starts.
+
+The garbage collector then closes it.
+"""
 
 
 @contextmanager

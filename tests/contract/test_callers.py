@@ -9,10 +9,10 @@ from twisted.internet.task import deferLater
 
 from raft.coordination import blocks, locks
 from tests.contract import callers
-from tests.contract.callers import MAY_DROP_A_SOCKET, Caller, Plan, faults_of
+from tests.contract.callers import IS_INTERRUPTED, Caller, Plan, faults_of
 from tests.tiers import ci_and_deep
 
-pytestmark = [pytest.mark.integration, pytest.mark.deadline(120), MAY_DROP_A_SOCKET]
+pytestmark = [pytest.mark.integration, pytest.mark.deadline(120), IS_INTERRUPTED]
 
 APIS = pytest.mark.parametrize("api", ["twisted", "asyncio", "blocking"])
 PLAIN = Caller("block", "mutex", True, "return", 0, 0.0, 1)

@@ -23,7 +23,7 @@ from raft.blocking import BlockingClient
 from raft.codec import Codec
 from raft.coordination import CoordinationMachine
 from raft.testing.processes import ProcessCluster
-from tests.contract.callers import MAY_DROP_A_SOCKET, interrupted_at, until
+from tests.contract.callers import IS_INTERRUPTED, interrupted_at, until
 from tests.contract.seats import Seat, in_thread
 from tests.contract.seats import three as three
 
@@ -181,7 +181,7 @@ def test_threads_share_batches_and_a_slow_call_delays_no_other(address: str, adm
     assert len({each.index for each in written}) < 500
 
 
-@MAY_DROP_A_SOCKET
+@IS_INTERRUPTED
 def test_an_interrupt_anywhere_in_a_write_spoils_no_other_write(address: str, admin: Any) -> None:
     admin.write(["set", "steady", 0])
     is_over = threading.Event()
@@ -204,3 +204,16 @@ def test_an_interrupt_anywhere_in_a_write_spoils_no_other_write(address: str, ad
         assert counting.result() == client.read(["get", "steady"])[0]
         assert until(lambda: client.write(["add", "steady", 0]))
     assert {value for _, value, _ in admin.read(["scan", "interrupted/", 1000])} == {1}
+
+
+@IS_INTERRUPTED
+@pytest.mark.parametrize("terms", [{}, {"min_index": 1}], ids=["shared", "alone"])
+def test_an_interrupt_anywhere_in_a_read_spoils_no_later_read(address: str, terms: Any) -> None:
+    with BlockingClient(address, timeout_seconds=30) as client:
+        for number in range(1, 1000):
+            client.write(["set", "later", number])
+            assert client.read(["get", "later"])[0] == number
+            with suppress(KeyboardInterrupt), interrupted_at(number):
+                assert client.read(["scan", "nothing/", 1], **terms) == []
+                break
+    assert 20 < number < 999

@@ -24,7 +24,7 @@ from raft.aio import AsyncClient, AsyncCoordination
 from raft.blocking import BlockingCoordination
 from raft.errors import AlreadyHeld, LeaseLost
 from raft.testing.processes import ProcessCluster
-from tests.contract.callers import MAY_DROP_A_SOCKET, interrupted_at, until
+from tests.contract.callers import IS_INTERRUPTED, interrupted_at, until
 
 pytestmark = pytest.mark.integration
 
@@ -54,7 +54,7 @@ def locks(admin: Any, name: str) -> list[Any]:
     return [row for row in admin.read(["locks", 1000]) if row[0] == name]
 
 
-@MAY_DROP_A_SOCKET
+@IS_INTERRUPTED
 def test_an_interrupt_anywhere_in_a_block_leaks_no_lock(address: str, admin: Any) -> None:
     with BlockingCoordination(address, lease_seconds=600, timeout_seconds=30) as c:
         lock, kept = c.lock("interrupted"), []

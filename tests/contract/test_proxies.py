@@ -23,7 +23,7 @@ from raft.blocking import BlockingClient
 from raft.errors import BadConfiguration, NotAppended, OutcomeUnknown
 from raft.testing.processes import ProcessCluster
 from tests.contract.callers import (
-    MAY_DROP_A_SOCKET,
+    IS_INTERRUPTED,
     AsyncProgram,
     BlockingProgram,
     Caller,
@@ -34,7 +34,7 @@ from tests.contract.callers import (
 )
 from tests.objects.shop import AsyncShop, BlockingShop, DeferredShop, OutOfStock
 
-pytestmark = [pytest.mark.integration, pytest.mark.deadline(120), MAY_DROP_A_SOCKET]
+pytestmark = [pytest.mark.integration, pytest.mark.deadline(120), IS_INTERRUPTED]
 
 
 @pytest.fixture(scope="module")

@@ -47,6 +47,8 @@ async def test_a_forgotten_node_is_seen_before_the_last_step_and_named_after(sec
         )
         node.tls.reload()
     await until(lambda: signers() == [new_name, new_name, old_name])
+    # The signer of c is the same as before, so it does not show that c's new report has arrived.
+    await until(lambda: all(len(each["trusts"]) == 2 for each in a.status()["members"]))
     _print_authorities([Row("a:1", "a", a.status())])
     printed = " ".join(capsys.readouterr().out.split())
     assert f"a, b: signed by {new_name}" in printed
