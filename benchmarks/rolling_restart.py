@@ -6,6 +6,7 @@ node gets SIGTERM and is started again, the leader first; the next one follows w
 
 from __future__ import annotations
 
+import gc
 import signal
 import statistics
 import sys
@@ -47,7 +48,7 @@ class Roll:
             self.writes += 1
             count += 1
 
-    async def restart(self, id: str) -> None:
+    async def restart(self, id: str, observer: RaftClient) -> None:
         node, goal = self.cluster.node(id), self.writes + 200
 
         async def is_loaded() -> bool:
@@ -57,7 +58,12 @@ class Roll:
             return not node.running
 
         async def is_ready() -> bool:
-            return (await self.cluster.status(id) or {}).get("unready") == ""
+            # `cluster.status` makes a new client after each failure. Collecting those would pause
+            # this process, and so its writers, for longer than a restart does.
+            try:
+                return (await observer.status(node.address))["unready"] == ""
+            except RaftError:
+                return False
 
         await self.cluster.until(is_loaded, 60, "nothing is written")
         self.slowest, begun = 0.0, time.monotonic()
@@ -72,6 +78,7 @@ class Roll:
 
     async def run(self, rounds: int) -> None:
         writers = [Deferred.fromCoroutine(self.write(f"roll/{at}")) for at in range(WRITERS)]
+        observer = self.cluster.client()
         try:
             for _ in range(rounds):
                 left = set(self.cluster.nodes)
@@ -79,10 +86,11 @@ class Roll:
                     leader = await self.cluster.wait_for_leader()
                     id = leader if leader in left else min(left)
                     left.remove(id)
-                    await self.restart(id)
+                    await self.restart(id, observer)
         finally:
             self.is_over = True
             await gatherResults(writers)
+            await observer.close()
 
 
 async def main(_: object) -> None:
@@ -91,6 +99,7 @@ async def main(_: object) -> None:
         roll = Roll(cluster, cluster.client())
         try:
             await cluster.start()
+            gc.collect()
             await roll.run(int(sys.argv[1]) if sys.argv[1:] else 5)
         finally:
             await roll.client.close()
