@@ -22,11 +22,12 @@ import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from raft import RaftError
 from raft.blocking import BlockingClient
+from raft.errors import NotAppended
 from raft.objects import BlockingProxy
 from raft.testing.processes import ProcessCluster
 
@@ -132,8 +133,13 @@ def of_nodes(cluster, client, key):
 
 def catch_up(cluster, client):
     index = client.leader_status()["commit_index"]
-    while min(of_nodes(cluster, client, "last_applied")) < index:
+    while all(node.running for node in cluster.nodes.values()):
+        # A node that is still starting refuses connections.
+        with suppress(NotAppended):
+            if min(of_nodes(cluster, client, "last_applied")) >= index:
+                return
         time.sleep(0.02)
+    raise SystemExit("a node has ended")
 
 
 def write_all(client, commands):
