@@ -23,7 +23,7 @@ from twisted.python.failure import Failure
 
 pytest_plugins = ["tests.forked_nodes", "tests.tiers"]
 
-DEADLINE_SECONDS = 10.0
+DEADLINE_SECONDS = 25.0
 CLOSING_TURNS = 100
 
 

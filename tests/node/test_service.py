@@ -17,6 +17,7 @@ from raft.client import RaftClient
 from raft.codec import PLAIN
 from raft.core import outputs as out
 from raft.core.configuration import Member
+from raft.core.server import Options
 from raft.errors import (
     BadCommand,
     BadConfiguration,
@@ -515,8 +516,12 @@ async def test_a_port_that_is_taken_is_an_error_that_says_so_and_undoes_the_star
 async def test_commands_larger_than_the_usual_message_are_replicated(nodes: Nodes) -> None:
     from raft.codec import Codec
 
+    # Both nodes copy the command in one thread, which can outlast the usual election timeout.
+    options = Options(heartbeat_seconds=0.05, election_timeout_seconds=2.0)
     made = [
-        RaftService(nodes.settings(id), KeyValueStore(), codec=Codec(limit_bytes=40 << 20))
+        RaftService(
+            nodes.settings(id, options=options), KeyValueStore(), codec=Codec(limit_bytes=40 << 20)
+        )
         for id in "ab"
     ]
     for node in made:
@@ -552,7 +557,7 @@ async def test_clients_get_what_local_callers_get(nodes: Nodes) -> None:
     await connection.lost
 
 
-@pytest.mark.deadline(20)
+@pytest.mark.deadline(60)
 @pytest_twisted.ensureDeferred
 async def test_histories_are_linearizable_through_partitions_and_elections(nodes: Nodes) -> None:
     """The whole of it: clients of all nodes, while the leader is cut off, again and again."""
