@@ -417,12 +417,17 @@ def format_of(module: str) -> str:
 RULE = re.compile(r"^([A-Z]\d+)  (\S.*(?:\n {4}\S.*)*)", re.MULTILINE)
 
 
-def rules() -> str:
+def rules(package: Path = Path(raft.__file__).parent) -> str:
     """Return the rules that stand in the docstrings of the modules that keep them."""
     found: dict[str, str] = {}
-    for path in Path(raft.__file__).parent.rglob("*.py"):
+    homes: dict[str, Path] = {}
+    for path in sorted(package.rglob("*.py")):
         text = ast.get_docstring(ast.parse(path.read_text(encoding="utf-8"))) or ""
-        found |= dict(RULE.findall(text))
+        for name, rule in RULE.findall(text):
+            if name in found:
+                raise ValueError(f"{homes[name]} and {path} both have a rule {name}; renumber one")
+            found[name] = rule
+            homes[name] = path
     in_order = sorted(found, key=lambda name: ("ELRSMNDOVUC".index(name[0]), int(name[1:])))
     return table(("rule", "it says"), ((name, found[name]) for name in in_order))
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import raft
-from tests.manual import PAGES, PART, PARTS, PLOT, ROOT, comparison_plot, written
+from tests.manual import PAGES, PART, PARTS, PLOT, ROOT, comparison_plot, rules, written
 
 REMEDY = "run `python tests/manual.py` and commit the pages"
 
@@ -41,3 +41,10 @@ def test_the_code_that_a_page_names_is_there(page: Path) -> None:
         ROOT / path for path in re.findall(r"\b((?:tests|benchmarks|examples)/[\w/.@]+\w)", text)
     ]
     assert [str(path) for path in named if not path.exists()] == []
+
+
+def test_two_rules_with_one_number_are_refused(tmp_path):
+    for name in "ab":
+        (tmp_path / f"{name}.py").write_text(f'"""Rules.\n\nE1  The rule of {name}.\n"""')
+    with pytest.raises(ValueError, match=r"a\.py and .*b\.py both have a rule E1"):
+        rules(tmp_path)

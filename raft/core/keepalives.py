@@ -10,7 +10,7 @@ E10  A server that is in one call of its state machine sends keepalives, for a b
     and extends no leader lease.
 E11  A server that was in contact with its leader, or its quorum, when a slow call began gets half a
     timeout after the call to read the messages that have arrived meanwhile.
-E12  Before a call during which it may be unable to send anything, a leader can ask its followers to
+E13  Before a call during which it may be unable to send anything, a leader can ask its followers to
     wait longer. That lasts until its next message, and only postpones their elections.
 """
 
@@ -34,7 +34,7 @@ def due(server: Server, busy_seconds: float, wait_seconds: float = 0.0) -> list[
 
     This changes no state. No keepalives are sent after `busy_timeout_seconds`, so that a stuck
     leader is replaced, nor while they would reveal a term that is not saved yet [RULES E1]. A
-    leader's keepalives ask for `wait_seconds` of additional time [RULES E12].
+    leader's keepalives ask for `wait_seconds` of additional time [RULES E13].
     """
     if busy_seconds >= server.options.busy_timeout_seconds:
         return []

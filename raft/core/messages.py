@@ -180,7 +180,7 @@ class KeepAlive:
     term: int
     leads: bool
     wait_seconds: float = 0.0
-    """How long a leader may be unable to send anything [RULES E12]."""
+    """How long a leader may be unable to send anything [RULES E13]."""
 
 
 @value

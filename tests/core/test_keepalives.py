@@ -149,7 +149,7 @@ def test_a_call_that_made_progress_has_time_to_read_however_long_it_was(make):
 
 
 def test_a_follower_waits_as_long_as_its_leader_asks_but_only_until_the_next_message() -> None:
-    """E12: a follower waits for as long as its leader announces, until the next message."""
+    """E13: a follower waits for as long as its leader announces, until the next message."""
     (send, _) = keepalives.due(serving(), 0.0, 5.0)
     assert send.message == KeepAlive(2, True, 5.0)
     server = follower()

@@ -74,7 +74,7 @@ class SlowCalls:
         self.network.stalled.end()
 
     def call_announced(self, seconds: float) -> None:
-        """Ask the followers to wait `seconds` for this leader [RULES E12]."""
+        """Ask the followers to wait `seconds` for this leader [RULES E13]."""
         stalled = self.network.stalled
         for send in keepalives.due(self.context.server, 0.0, seconds):
             stalled.send(send.receiver, send.message)
@@ -96,7 +96,7 @@ class SlowCalls:
         return self.network.stalled.flush()
 
     def _wait(self, call: Call) -> float:
-        """Return the seconds for which the followers should wait for the next message [RULES E12].
+        """Return the seconds for which the followers should wait for the next message [RULES E13].
 
         An election discards a running command, so it is given as long again as it has run.
         """

@@ -1,4 +1,4 @@
-"""Tells the followers in advance when a command may block the leader [RULES E12].
+"""Tells the followers in advance when a command may block the leader [RULES E13].
 
 An election discards the running command, and a command that holds the GIL keeps the watchdog from
 sending keepalives. So the leader asks the followers to wait before it runs code that it has not
