@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from zope.interface import Attribute, Interface
 
-from raft.errors import BadConfiguration
+from raft.errors import BadConfiguration, CommandError
 from raft.interfaces import Context, ISchemaStateMachine, Value
 
 if TYPE_CHECKING:
@@ -185,6 +185,9 @@ class CommandRunner(Protocol):
 
     def run(self, words: Any) -> Ran:
         """Run a command on the fork. One that fails has no writes."""
+
+    def refuse(self, words: Any, error: CommandError) -> Ran:
+        """Let a command fail with `error` instead of running it. The result has no guard."""
 
     def migrate(self) -> list[Write]:
         """Run the due migrations, and return their writes. After a failure, drop the fork.

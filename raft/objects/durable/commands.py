@@ -158,6 +158,14 @@ class Commands:
             )
             return encoded_error(found), [], b""
 
+    def refuse(self, words: Any, error: CommandError) -> Ran:
+        """See `CommandRunner`."""
+        self.needs_migration = False
+        match words:
+            case [verb, name] if verb == TIMER and self.timers.due_command(name, self._run.time):
+                return NOTHING, self._fail_timer(name, error), b""
+        return encoded_error(error), [], b""
+
     def _run_other(self, words: Any) -> Ran:
         match words:
             case [name]:
@@ -312,20 +320,21 @@ class Commands:
         try:
             _, writes, guard = self._atomically(self.operation(command[0], True), command[1], name)
         except BaseException as error:
-            self._operations, guard = [], b""
-            if isinstance(error, Refusal):
-                writes = self._own(timers.cancel, name)[1]
-            else:
-                found = self._error_for(error)
-                reason = reason_of(found) if isinstance(found, CommandError) else class_name(error)
-                text = "The timer {name!r} has failed with {problem}; it is tried each minute"
-                problem = (
-                    f"{reason} ({found.detail})" if isinstance(found, CommandError) else reason
-                )
-                self._lines.warn(text, command[0], name=name, problem=problem)
-                writes = self._own(timers.failed, name, reason, now)[1]
+            writes, guard = self._fail_timer(name, error), b""
         self.batches.record(command[0], is_retry, began, self.clock())
         return NOTHING, writes, guard
+
+    def _fail_timer(self, name: str, error: BaseException) -> list[Write]:
+        """End a timer after a `Refusal`, or else plan its retry."""
+        self._conditions, self._operations = None, []
+        if isinstance(error, Refusal):
+            return self._own(self.timers.cancel, name)[1]
+        found = self._error_for(error)
+        reason = reason_of(found) if isinstance(found, CommandError) else class_name(error)
+        text = "The timer {name!r} has failed with {problem}; it is tried each minute"
+        problem = f"{reason} ({found.detail})" if isinstance(found, CommandError) else reason
+        self._lines.warn(text, self.timers.command_name(name), name=name, problem=problem)
+        return self._own(self.timers.failed, name, reason, self._run.time)[1]
 
     # What a command calls.
 

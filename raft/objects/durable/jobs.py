@@ -29,7 +29,8 @@ def _operate(state: Tables, operations: list[Any]) -> None:
 
 
 def _try(state: Tables, operations: list[Any]) -> None:
-    _operate(state, operations)
+    # The limits are checked at the end of `atomically`, which the outer call never reaches.
+    state.atomically(_operate, operations)
     raise _Tried
 
 

@@ -9,12 +9,12 @@ from typing import Any, Final
 from attrs import Factory, define
 
 from raft.codec import DECODE_ERRORS, WIDE_BYTES
-from raft.errors import ResultDropped
+from raft.errors import CommandError, ResultDropped
 from raft.formats.records import SESSION_HEADER_BYTES
 from raft.internal_interfaces import CORRECTION, CommandRunner, Write
 from raft.node.requests.answers import NO_FACTS, Outcome
 from raft.node.requests.evaluation.notices import Notices
-from raft.node.requests.evaluation.requests import Proposal, Request, Span
+from raft.node.requests.evaluation.requests import MOST_CONFLICTS, Proposal, Request, Span
 from raft.replica import Replica, chain
 from raft.replica.machine import LeaderContext
 
@@ -29,6 +29,10 @@ scan must first sort them."""
 WRITE_BYTES: Final = 24
 """An estimate of the size of a write, without its key and row."""
 
+_CONFLICT: Final = (
+    f"the command ran {MOST_CONFLICTS} times, and each time its locks, jobs or queues had changed "
+    "before it was committed. It has changed nothing; call it again"
+)
 _unpack_session: Final = struct.Struct("<16xQQ").unpack_from
 
 
@@ -105,7 +109,8 @@ class Fork:
         if session:
             self._ends[session] = _unpack_session(request.payloads[first])[0] + len(outcomes)
         self._spans.append((request, first, outcomes))
-        if guard or self.context.has_given_index or self._size_bytes >= ENTRY_BYTES:
+        ends_entry = guard or self.context.has_given_index or request.conflicts
+        if ends_entry or self._size_bytes >= ENTRY_BYTES:
             self.close(guard)
         return True
 
@@ -128,7 +133,11 @@ class Fork:
                 notices.give(name)
                 if name == CORRECTION:
                     request.corrections += ((position, runner.change_in(words)),)
-            outcome, writes, guard = runner.run(words)
+            has_conflicts = position in request.conflicts
+            if has_conflicts and request.conflicts[position] >= MOST_CONFLICTS:
+                outcome, writes, guard = runner.refuse(words, CommandError("conflict", _CONFLICT))
+            else:
+                outcome, writes, guard = runner.run(words)
             if outcome[0] and runner.needs_migration and self.may_wait:
                 self.is_waiting = True
                 break
@@ -141,7 +150,8 @@ class Fork:
             self._size_bytes, now = size_bytes, clock()
             if has_notice or now - began > notices.slow_seconds:
                 notices.record(name, began, now)
-            if guard or context.has_given_index or size_bytes >= ENTRY_BYTES or now >= deadline:
+            ends_entry = guard or context.has_given_index or has_conflicts
+            if ends_entry or size_bytes >= ENTRY_BYTES or now >= deadline:
                 break
         return outcomes, guard
 

@@ -9,6 +9,9 @@ C7  A caller gets the outcome of a run only when the entry with that outcome has
     query, observer or snapshot sees the leader's fork.
 C8  A command that every node runs, such as one of coordination or a duplicate, is appended only
     when the earlier commands of its session have taken effect. So none overtakes a stale one.
+C9  A command that makes five entries stale fails, and that failure is logged as its outcome. A
+    request that has returned to the queue three times awaits each of its entries before the next
+    is built, so the conflicts of other commands cannot repeat it without end.
 """
 
 from __future__ import annotations
@@ -34,7 +37,13 @@ from raft.node.requests.answers import Outcome
 from raft.node.requests.batches import Batch
 from raft.node.requests.evaluation.fork import Fork, words_of
 from raft.node.requests.evaluation.notices import Notices
-from raft.node.requests.evaluation.requests import NO_SESSION, Request, Span
+from raft.node.requests.evaluation.requests import (
+    MOST_CONFLICTS,
+    NO_SESSION,
+    PIPELINED_RERUNS,
+    Request,
+    Span,
+)
 from raft.node.requests.refusals import refusal
 from raft.node.requests.session_order import SessionOrder
 from raft.node.requests.writes import Writes
@@ -100,6 +109,8 @@ class Evaluation:
     _fork: Fork | None = None
     _must_drain: bool = False
     """Whether all entries in flight must be answered before anything is run, on a new fork."""
+    _conflict: tuple[Request, int] | None = None
+    """The last command of the first stale entry. Only such a command has conditions or jobs."""
     _must_record: bool = False
     _term: int = 0
     _awaits_switch: bool = False
@@ -343,6 +354,9 @@ class Evaluation:
             return False
         if request.sent == len(request.payloads):
             self._pop()
+        if request.reruns >= PIPELINED_RERUNS and fork.built:
+            self._awaited_number = fork.number
+            return False
         return True
 
     def _await_switch(self, fork: Fork) -> bool:
@@ -433,6 +447,9 @@ class Evaluation:
         is_stale = bool(number) and not isinstance(result, RaftError) and result[0] is not IN_EFFECT
         if is_stale:
             self.stale_count, self._must_drain = self.stale_count + 1, True
+            if spans and self._conflict is None:
+                request, first, outcomes = spans[-1]
+                self._conflict = request, first + len(outcomes) - 1
         for request, first, outcomes in spans:
             request.flights -= 1
             if is_stale:
@@ -447,6 +464,8 @@ class Evaluation:
                 self._finish(request)
         if self._must_drain and not self._flights:
             self._requeue()
+            if self._conflict is not None:
+                self._count_conflict(*self._conflict)
         if not self._waiting:
             self.admission.forget()
 
@@ -457,3 +476,22 @@ class Evaluation:
             if request not in islice(self._waiting, 2):
                 self._waiting.appendleft(request)
                 self.waiting_bytes += request.size_bytes
+
+    def _count_conflict(self, request: Request, position: int) -> None:
+        """Count a rerun for all requeued requests, and a conflict for its cause [RULES C9]."""
+        self._conflict = None
+        for each in self._started:
+            each.reruns += 1
+        count = request.conflicts[position] = request.conflicts.get(position, 0) + 1
+        if count == MOST_CONFLICTS:
+            payload = request.payloads[position]
+            words = words_of(self.context.replica, payload, bool(request.session))
+            self.context.complaints.warn(
+                "The command {name} fails after {count} runs without effect, because its locks, "
+                "jobs or queues changed each time before it was committed",
+                name=str(words[0])[:100] if type(words) is list and words else "without a name",
+                count=count,
+            )
+        elif count > MOST_CONFLICTS:
+            # Even the entry with its failure was stale.
+            self.give_up(NotAppended("the leader's entries for this command had no effect"))

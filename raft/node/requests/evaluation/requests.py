@@ -15,6 +15,10 @@ from raft.node.requests.outcome_collector import outcome_of
 _log = Logger()
 
 NO_SESSION: Final = b""
+MOST_CONFLICTS: Final = 5
+"""A command fails once it has made so many entries stale."""
+PIPELINED_RERUNS: Final = 3
+"""After so many reruns of a request, nothing runs behind its entries that may be stale."""
 
 
 @define(eq=False)
@@ -29,6 +33,8 @@ class Request:
         outcomes: what is known of each command, from the first run on.
         refusal: the error for commands that get no outcome, once they will not be run again.
         corrections: the position and description of each of its changes by `raft data`.
+        reruns: how often it has returned to the queue because of a stale entry.
+        conflicts: by the position of a command, how many entries were stale because of it.
     """
 
     batch: Batch
@@ -43,6 +49,8 @@ class Request:
     has_errors: bool = False
     refusal: RaftError | None = None
     corrections: tuple[tuple[int, str], ...] = ()
+    reruns: int = 0
+    conflicts: dict[int, int] = Factory(dict)
 
     @property
     def is_finished(self) -> bool:
