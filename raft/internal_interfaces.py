@@ -223,6 +223,9 @@ class IOutcomeMachine(ITimerMachine):
         No code of the class runs. Raises `CommandError`, and changes nothing, if the guard fails.
         """
 
+    def check_known(command: object) -> None:
+        """Raise `CommandError` if `command` is the call of a method that this release lacks."""
+
     def restoring_backup(chunks: Iterator[bytes]) -> Iterator[None]:
         """Restore like `restoring`, and convert the backup of a former base class."""
 

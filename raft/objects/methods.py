@@ -6,7 +6,6 @@ method is a descriptor whose type depends on the instance through which it is re
 
 from __future__ import annotations
 
-import inspect
 import warnings
 from collections.abc import Callable, Coroutine, Iterator
 from functools import cached_property, partial, update_wrapper
@@ -214,20 +213,6 @@ def command(function: Callable[Concatenate[Any, P], R]) -> Method[P, R]:
 def query(function: Callable[Concatenate[Any, P], R]) -> Method[P, R]:
     """Mark a method that only reads. It runs on one node, and sees all completed commands."""
     return Method(function, is_command=False)
-
-
-def role_hook(instance: Any) -> Callable[[Any], str] | None:
-    """Return the object's method `role_of(command)`, which tells the role that a call needs.
-
-    A query of that name, or a helper with other parameters, belongs to the application.
-    """
-    member = inspect.getattr_static(instance, "role_of", None)
-    if not inspect.isfunction(function := getattr(member, "__func__", member)):
-        return None
-    # From CPython 3.14 on, `inspect.signature` would evaluate the annotations, which may fail.
-    code, method = inspect.unwrap(function).__code__, instance.role_of
-    names = code.co_varnames[inspect.ismethod(method) : code.co_argcount]
-    return method if names == ("command",) else None
 
 
 def subclasses(kind: type[Refusal] = Refusal) -> Iterator[type[Refusal]]:

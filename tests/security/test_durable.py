@@ -5,16 +5,19 @@ from collections import deque
 from dataclasses import dataclass, field
 from datetime import datetime
 from decimal import Decimal
+from itertools import product
 
 import jsonschema_rs
 import pytest
 from pydantic import BaseModel
 
+from raft import RaftClient
 from raft.cli import main as cli
 from raft.errors import Unauthorized
 from raft.objects import DeferredProxy, Durable, Refusal, Table, command, query
 from raft.security.keys import Keyring
-from tests.node.running import LOOPBACK
+from raft.transport.ports import address_of
+from tests.node.running import LOOPBACK, until
 from tests.ops.json_api import post
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(60)]
@@ -140,3 +143,35 @@ async def test_an_embedded_node_encrypts_its_rows_and_reads_them_again(nodes, tm
     await (node := nodes.start("a", Hall(), keys=keys)).when_leader()
     for seat in ("in the snapshot", "in the log"):
         assert await RemoteHall(node).find(seat) == order
+
+
+class RenamedHall(Durable, renamed={"erase": "clear"}):
+    orders: Table[str, Order]
+    role_of = Hall.role_of
+
+    @command
+    def erase(self) -> None:
+        self.orders.clear()
+
+
+async def test_a_writer_cannot_run_a_renamed_command_through_any_node(nodes):
+    options = {"http_endpoint": LOOPBACK, "http_api": True, "forward": True}
+    leader = await nodes.alone(machine=RenamedHall(), **options)
+    older = nodes.start("b", Hall(), **options)
+    await leader.add_learner(nodes.member(older))
+    await until(lambda: older.status()["leader"] == "a")
+    context = nodes.standard_context("writer/x")
+    for node, name in product((leader, older), ("clear", "erase")):
+        client = RaftClient([address_of(node.client_port)], tls=nodes.issue("writer/x"))
+        for words in ([name], [name, {}], [name, {}, {"if": [], "then": []}]):
+            with pytest.raises(Unauthorized):
+                await client.write(words)
+            status, answer = await post(node, "/v1/write", words, context=context)
+            is_unknown = (node, name) == (older, "erase")
+            expected = (409, "unknown-command") if is_unknown else (403, None)
+            assert (status, answer.get("reason")) == expected
+        await client.close()
+    assert (await post(leader, "/v1/methods/erase", {}, context=context))[0] == 403
+    assert (await post(older, "/v1/write", ["set", "a", 1], context=context))[0] == 200
+    context = nodes.standard_context("admin/x")
+    assert (await post(older, "/v1/write", ["erase"], context=context))[0] == 200

@@ -71,7 +71,7 @@ class HttpCalls:
         seconds, caller = self.once.serving.seconds_of(timeout), self._writer(name, "Write")
         self.once.codec.check(payload)
         if caller is not None:
-            caller.check(payload)
+            caller.check_for_leader(payload)
             caller.require_own("Write", [session.id] if session else [])
         if session is None:
             return self.once.write_encoded(payload, seconds)

@@ -35,12 +35,23 @@ class NamedCaller:
         self.last_session = b""
         self._tls = tls
         self._codec = codec
+        self._calls = calls
         self.check: Callable[[bytes], None] = codec.check
         machine = calls.replica.machine
         if name.role != "admin" and hasattr(machine, "role_of"):
             self._role_of: Callable[[object], str] = machine.role_of
-            self._calls, self._may_outline = calls, calls.replica.encoded is not None
+            self._may_outline = calls.replica.encoded is not None
             self.check = self._check_role
+
+    def check_for_leader(self, payload: bytes) -> None:
+        """Check a command that this node will send to the leader under its own name.
+
+        The leader may run a newer release, in which a name that is unknown here is an admin's.
+        """
+        self.check(payload)
+        chain = self._calls.replica.chain
+        if chain is not None and self.name.role != "admin":
+            chain.machine.check_known(self._calls.run("decode", self._codec.decode, payload))
 
     def _check_role(self, payload: bytes) -> None:
         if len(payload) > WIDE_BYTES:

@@ -38,6 +38,7 @@ from raft.objects.durable.timer_claims import CLAIM, TimerClaims
 from raft.objects.durable.values import pack
 from raft.objects.durable.values.nodes import INPUT
 from raft.objects.methods import Refusal
+from raft.objects.roles import by_request_name
 from raft.objects.timer_batches import TimerBatches
 from raft.objects.timers import CANCEL, RESUME, TIMER
 from raft.replica.error_facts import class_name, encoded_error, reason_of
@@ -96,8 +97,8 @@ class Commands:
         self.clock: Callable[[], float] = float
         self.outside, self.data = OutsideContext(), Data(served)
         self._served, self._unit, self._coordination = served, served.unit, coordination
-        used = [it for it in served.plan.operations.values() if it.name not in served.kind._retired]
-        self._calls = {name: it for it in used for name in (it.stored_name, it.name)}
+        self._calls = by_request_name(served.operations)
+        self._methods = {each.name: each for each in served.operations}
         self._conditions: list[Any] | None = None
         self._operations: list[Any] = []
         self._migration: Migration | None = None
@@ -353,7 +354,7 @@ class Commands:
     ) -> None:
         """See `Durable.start_timer`."""
         method = getattr(getattr(call, "func", None), "__self__", None)
-        operation = self._calls.get(getattr(method, "name", ""))
+        operation = self._methods.get(getattr(method, "name", ""))
         is_plain = getattr(call, "args", ()) == (self._served.instance,) and not call.keywords
         if operation is None or not operation.is_command or not is_plain:
             raise TypeError(

@@ -31,7 +31,7 @@ from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.store import FIELDS, TYPES, Head, Opened, Store
 from raft.objects.durable.timer_claims import CLAIM, HiddenFields
 from raft.objects.durable.values import pack, unpack
-from raft.objects.methods import role_hook
+from raft.objects.roles import role_hook
 from raft.objects.table import MISSING
 from raft.objects.timers import LIST
 
@@ -82,7 +82,7 @@ class DurableMachine:
         self.schema, self.active_schema = schema_of(served.kind._version), b""
         self.commands = Commands(served, self.coordination, version_in(self.schema))
         self.timers, self.changes = self.commands.timers, _Changes(served.fields)
-        self._role_of_call = role_hook(instance) or (lambda _: "writer")
+        self._role_of_call = role_hook(instance, served.operations) or (lambda _: "writer")
         self._applied_time: Callable[[], float] = float
         self._last_time, self.plain_entries = 0.0, 0
         served.serve(self.commands)
@@ -138,6 +138,12 @@ class DurableMachine:
         if type(command) is list and command[:1] in ([CLAIM], [REACH], [DATA]):
             return "admin"
         return self.coordination.role_in_class(command, self._role_of_call)
+
+    def check_known(self, command: Any) -> None:
+        """See `IOutcomeMachine`."""
+        match command:
+            case [str(name)] | [str(name), dict(), *_] if not self.commands.is_for_all(command):
+                self.commands.operation(name, True)
 
     def only_queues(self, command: Any) -> bool:
         """See `IQueueingStateMachine`."""

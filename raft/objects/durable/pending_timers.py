@@ -11,6 +11,7 @@ from raft.objects.durable.operations import Operation
 from raft.objects.durable.shapes import fingerprint
 from raft.objects.durable.values import unpack
 from raft.objects.durable.values.nodes import Loading
+from raft.objects.roles import by_request_name
 from raft.objects.table import MISSING, SortedRows
 
 Timer = tuple[bytes, bytes]
@@ -39,7 +40,7 @@ def problems(
     timers: Iterable[Timer], commands: list[Operation], retired: Collection[str], how: Loading
 ) -> list[str]:
     """Return the reason and the remedy for each command whose timers would fail."""
-    by_name = {name: each for each in commands for name in (each.stored_name, each.name)}
+    by_name = by_request_name(commands)
     found: dict[str, str] = {}
     for key, row in timers:
         name, given = unpack(unpack(row)[1])

@@ -29,6 +29,7 @@ class Served:
     Attributes:
         kind: the application's class. The object has a subclass of it while it is served.
         fields: the application's fields.
+        operations: the commands and queries that a request can name.
         hidden: an object with the fields that txraft keeps for itself, in the same store.
         timer_input: how the stored arguments of a timer are read.
     """
@@ -38,6 +39,8 @@ class Served:
         self.kind: Any = type(instance)
         self.instance = instance
         self.plan = plan = plan_of(self.kind)
+        retired = self.kind._retired
+        self.operations = [it for it in plan.operations.values() if it.name not in retired]
         self.unit = Unit(store)
         self.fields = plan.new_fields()
         self.timer_input = Loading(is_input=True)

@@ -55,6 +55,9 @@ class Takeover:
         self.engine: Any = self.new
         self.schema, self.commands = self.new.schema, self.new.commands
         self.fork, self.put = self.new.fork, self.new.put
+        # A request that is authorized before the switch may run after it.
+        self.role_of = self.new.role_of
+        self.check_known = self.new.check_known
         self.format_switch_index, self.migration_error = 0, ""
         self.record_effects: Callable[[int, bytes, bool], None] = lambda *_: None
         self.record_exception: Callable[[int, BaseException], None] = lambda *_: None

@@ -36,7 +36,8 @@ from raft.objects.frozen.shapes import PLAIN_ERRORS, Shape, from_plain, strict_t
 from raft.objects.frozen.state import END, FORMAT, NO_ROW, Content, State
 from raft.objects.frozen.validators import describe_validators
 from raft.objects.frozen.values import DECIMALS, BadValue, Converter, Use
-from raft.objects.methods import Refusal, role_hook
+from raft.objects.methods import Refusal
+from raft.objects.roles import role_hook
 from raft.runtime.collector import without_full_collections
 
 _log = Logger()
@@ -185,7 +186,7 @@ class ObjectMachine:
         self._last_refusal: CommandError | None = None
         self._logged: set[str] = set()
         self._activate_schema(plan.schema)
-        if (role_of := role_hook(instance)) is not None:
+        if (role_of := role_hook(instance, operations)) is not None:
             self._use_role_hook(role_of)
 
     def _use_role_hook(self, role_of: Callable[[Any], str]) -> None:
