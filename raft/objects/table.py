@@ -216,6 +216,35 @@ class Storage:
         """Store a value, or remove the row for `MISSING`."""
         self.rows.exchange(key, value)
 
+    def count(self) -> int:
+        """Return the number of rows."""
+        return self.rows.count
+
+    def has(self, key: Any) -> bool:
+        """Return whether a key has a row."""
+        return self.find(key) is not MISSING
+
+    def keys(self, reverse: bool) -> Iterator[Any]:
+        """Yield the keys in order."""
+        pairs = self.rows.backwards(MISSING) if reverse else self.rows.forwards(MISSING)
+        return (key for key, _ in pairs)
+
+    def range(self, start: Any, end: Any, reverse: bool) -> Iterator[tuple[Any, Any]]:
+        """See `Table`."""
+        low, high = (MISSING if each is None else self.bound(each) for each in (start, end))
+        for key, row in self.rows.backwards(high) if reverse else self.rows.forwards(low):
+            if (start is not None and key < low) if reverse else (end is not None and key >= high):
+                return
+            yield key, self.decode(row)
+
+    def starting_with(self, prefix: Any) -> Iterator[tuple[Any, Any]]:
+        """See `Table`."""
+        prefix = self.bound(prefix)
+        for key, row in self.rows.forwards(prefix):
+            if key[: len(prefix)] != prefix:
+                return
+            yield key, self.decode(row)
+
 
 class Table(MutableMapping[K, V]):
     """A mapping with sorted keys, for a field of a `Replicated` class.
@@ -245,10 +274,10 @@ class Table(MutableMapping[K, V]):
         return (attributes, state[1]) if isinstance(state, tuple) else attributes
 
     def __len__(self) -> int:
-        return self._storage.rows.count
+        return self._storage.count()
 
     def __contains__(self, key: object) -> bool:
-        return self._storage.find(key) is not MISSING
+        return self._storage.has(key)
 
     def __getitem__(self, key: K) -> V:
         storage = self._storage
@@ -266,10 +295,10 @@ class Table(MutableMapping[K, V]):
         self._storage.put(key, MISSING)
 
     def __iter__(self) -> Iterator[K]:
-        return (key for key, _ in self._storage.rows.forwards(MISSING))
+        return self._storage.keys(reverse=False)
 
     def __reversed__(self) -> Iterator[K]:
-        return (key for key, _ in self._storage.rows.backwards(MISSING))
+        return self._storage.keys(reverse=True)
 
     @overload
     def get(self, key: K, /) -> V | None: ...
@@ -302,21 +331,11 @@ class Table(MutableMapping[K, V]):
 
         None leaves that side open. Use `itertools.islice` to take a page.
         """
-        storage = self._storage
-        low, high = (MISSING if each is None else storage.bound(each) for each in (start, end))
-        for key, row in storage.rows.backwards(high) if reverse else storage.rows.forwards(low):
-            if (start is not None and key < low) if reverse else (end is not None and key >= high):
-                return
-            yield key, storage.decode(row)
+        return self._storage.range(start, end, reverse)
 
     def starting_with(self, prefix: str | bytes | tuple[object, ...]) -> Iterator[tuple[K, V]]:
         """Yield the keys that begin with a string, bytes or a shorter tuple, with their values."""
-        storage = self._storage
-        prefix = storage.bound(prefix)
-        for key, row in storage.rows.forwards(prefix):
-            if key[: len(prefix)] != prefix:
-                return
-            yield key, storage.decode(row)
+        return self._storage.starting_with(prefix)
 
 
 class _Items(ItemsView[K, V]):

@@ -27,6 +27,7 @@ def held_fields(served: Served, due: Iterable[Any]) -> list[Field]:
     """Return the fields that commands cannot use until the migrations in `due` have run."""
     functions = [each for each in due if not getattr(each, KEEPS_SERVING, False)]
     names = _names_used(served.kind, functions, {each.name for each in served.fields})
+    names |= served.tables_in(names)
     return [each for each in served.fields if _ANY in names or each.name in names]
 
 

@@ -15,12 +15,13 @@ from raft.objects.durable.local_state import LocalState, no_field
 from raft.objects.durable.operations import Operation
 from raft.objects.durable.plan import plan_of
 from raft.objects.durable.shapes import Misfit
+from raft.objects.durable.shared_fields import Forwarding, reachable, unforwarded
 from raft.objects.durable.store import Store
 from raft.objects.durable.tables import ServedTable
 from raft.objects.durable.unit import Unit
 from raft.objects.durable.values.nodes import Loading
 from raft.objects.durable.values.record_classes import cached_names
-from raft.objects.table import MISSING
+from raft.objects.table import MISSING, Table
 
 
 class Served:
@@ -48,11 +49,13 @@ class Served:
         self._commands = [each for each in plan.operations.values() if each.is_command]
         self._signatures = pending_timers.signatures(self._commands)
         self.evolution = Evolution(self.fields, self.kind._retired, self._signatures)
+        self._initial_tables: dict[str, tuple[Table[Any, Any], Forwarding]] = {}
         members: dict[str, Any] = {it.name: self._member(it, instance) for it in self.fields}
         caches = dict(_cached_properties(self.kind))
+        self._local = LocalState(instance, members, caches)
+        if self._local.values:
+            self.unit.guard = self._local
         members = {at: self._per_call(it) for at, it in caches.items()} | members
-        if (local := LocalState(instance, members)).values:
-            self.unit.guard = local
         members |= {"__slots__": (), "__setattr__": self._setter(members)}
         members |= {at: getattr(self.kind, at) for at in ("__module__", "__qualname__")}
         metaclass: Any = type(self.kind)
@@ -67,7 +70,7 @@ class Served:
         try:
             if (value := getattr(source, field.name, MISSING)) is MISSING:
                 raise Misfit("it has no value in a new cluster", "give it a default")
-            field.begin_with(value)
+            field.begin_with(unforwarded(value) if isinstance(value, Table) else value)
         except Misfit as error:
             raise BadConfiguration(error.at(f"the default of {path}")) from error
         if not field.is_table:
@@ -75,6 +78,8 @@ class Served:
                 lambda _: unit.get(field), lambda _, it: unit.write(field, field.key, it)
             )
         table = ServedTable(unit, field)
+        if isinstance(value, Table) and not isinstance(value, ServedTable):
+            self._initial_tables[field.name] = value, Forwarding(unforwarded(value)._storage, table)
 
         def refuse(_: object, value: object) -> None:
             # A copy of the rows would miss later changes of `value`, and a swap would lose rows.
@@ -113,10 +118,19 @@ class Served:
         """Make the object's fields use the store, and its base class call `machine`."""
         object.__setattr__(self.instance, "__class__", self._class)
         object.__setattr__(self.instance, "_machine", machine)
+        for table, forwarding in self._initial_tables.values():
+            table._storage = forwarding
 
     def release(self) -> None:
         """Give the object its own class and its initial fields back."""
         object.__setattr__(self.instance, "__class__", self.kind)
+        for table, forwarding in self._initial_tables.values():
+            table._storage = forwarding.own
+
+    def tables_in(self, attributes: Iterable[str]) -> set[str]:
+        """Return the names of the tables that `__init__` has given to these attributes."""
+        found = reachable(map(self._local.attributes.get, attributes))
+        return {name for name, (table, _) in self._initial_tables.items() if id(table) in found}
 
     def show(self, store: Store) -> None:
         """Let the fields read and write `store`, with the types that it has recorded."""

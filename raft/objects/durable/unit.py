@@ -211,8 +211,6 @@ class Unit:
 
     def changes(self) -> list[Changed]:
         """Encode and check the touched rows, and return those that have changed."""
-        if self.guard is not None:
-            self.guard.end()
         found: list[Changed] = []
         if self._unknown is not None:
             self._unknown.begin_encoding()
@@ -229,6 +227,8 @@ class Unit:
                 found.append((field, key, row.value, content))
             elif row.is_assigned:
                 self.store[field.table].exchange(key, row.stored)
+        if self.guard is not None:
+            self.guard.end(each[0].name for each in found)
         try:
             if self._unknown is not None:
                 self._unknown.check()

@@ -63,6 +63,11 @@ class Images:
         """The number of items in all copies."""
         return sum(len(content) for _, content in self._images.values())
 
+    @property
+    def mutable_ids(self) -> set[int]:
+        """The `id` of each copied object that can change."""
+        return {at for at, (value, _) in self._images.items() if can_change(value)}
+
     def changed(self) -> list[tuple[Any, list[Any]]]:
         """Return each object that differs from its copy, with that copy."""
         return [
