@@ -223,6 +223,9 @@ class IOutcomeMachine(ITimerMachine):
         No code of the class runs. Raises `CommandError`, and changes nothing, if the guard fails.
         """
 
+    def use_clock_vote(vote: Callable[[float], bool | None]) -> None:
+        """Take a function that says whether the voters' clocks have reached a date, or None."""
+
     def check_known(command: object) -> None:
         """Raise `CommandError` if `command` is the call of a method that this release lacks."""
 

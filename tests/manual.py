@@ -414,7 +414,7 @@ def format_of(module: str) -> str:
     return text
 
 
-RULE = re.compile(r"^([A-Z]\d+)  (\S.*(?:\n {4}\S.*)*)", re.MULTILINE)
+RULE = re.compile(r"^([A-Z]\d+)  (\S.*(?:\n {4,5}\S.*)*)", re.MULTILINE)
 
 
 def rules(package: Path = Path(raft.__file__).parent) -> str:

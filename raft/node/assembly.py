@@ -26,6 +26,7 @@ from raft.node.frontend.session_entries import SessionEntries
 from raft.node.frontend.waiting_queries import WaitingQueries
 from raft.node.frontend.write_once import WriteOnce
 from raft.node.health.client_port import ClientPortCheck
+from raft.node.health.clocks import Clocks
 from raft.node.health.log_repair import LogRepair
 from raft.node.health.outages import Outages
 from raft.node.health.reports import Reports
@@ -233,7 +234,9 @@ def _build_state_checks(node: Components, directory: DataDirectory) -> None:
     node.checkpoints = CheckpointWriter(
         context, directory, in_thread, stored_index=node.replay.checkpoint_index
     )
-    node.reports = Reports(context, node.network)
+    node.reports = Reports(context, node.network, Clocks(context, node.pending.date))
+    if (chain := node.replica.chain) is not None:
+        chain.machine.use_clock_vote(node.reports.clocks.vote)
     rows = None
     machine = IChecksummedStateMachine(node.replica.machine, None)
     if machine is not None and context.settings.reports:

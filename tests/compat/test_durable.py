@@ -102,3 +102,14 @@ def test_a_part_that_a_snapshot_has_staged_takes_effect_with_the_last_entry():
     last = chain.decode(b"\x97\x06\x92\x01\x05\x90\x90\x00\xc4\x00\x01")
     assert entries.apply(last, bench.context, {}.get, None)
     assert bench.proxy.takings() == 7
+
+
+def test_the_trusted_date_is_read_from_an_entry_and_a_snapshot():
+    bench = Bench(Second)
+    assert bench.machine.timers.trusted_date is None
+    entry = chain.decode(
+        b"\x93\x01\x92\x00\x00\x91\x93\xa7$fields\xc4\x0a_raft_date"
+        b"\xc4\x09\xcbA\xda\xd2t\x80\x00\x00\x00"
+    )
+    assert chain.Chain(bench.machine).apply(entry, bench.context, {}.get, None)
+    assert Bench(Second, bench).machine.timers.trusted_date == 1_800_000_000

@@ -285,10 +285,10 @@ class CoordinationMachine:
     def wants_tick(self, time: float, date: float) -> bool:
         """See `ITimedStateMachine`."""
         state, date = self._state, _possible(date)
-        self._wall_clock.observe(state.head, time, date)
+        self._wall_clock.observe(state.head.trusted_date, time, date)
         if ticking.is_wanted(state, time):
             return True
-        if not self._wall_clock.trusts(state.head, date):
+        if not self._wall_clock.trusts(state.head.trusted_date, date):
             return False
         if state.version == 1:
             return version_1.timers_want_tick(state, time, date)
@@ -301,7 +301,7 @@ class CoordinationMachine:
         far ahead, `date` is left out, so that no timer runs by it.
         """
         state, date = self._state, _possible(date)
-        if not self._wall_clock.trusts(state.head, date):
+        if not self._wall_clock.trusts(state.head.trusted_date, date):
             return ["tick", state.head.date if state.version == 1 else None]
         plans = cron.plans(state, date)
         return ["tick", date, plans] if plans else ["tick", date]

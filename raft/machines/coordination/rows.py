@@ -171,3 +171,8 @@ class Head(Struct, array_like=True):
     first_change: int = 0
     end_change: int = 0
     forgotten: float = -1.0
+
+    @property
+    def trusted_date(self) -> float | None:
+        """`date`, or None if no tick has had one."""
+        return None if self.dated_at is None else self.date

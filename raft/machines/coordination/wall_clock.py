@@ -14,8 +14,6 @@ from typing import Final
 from attrs import define
 from twisted.logger import Logger
 
-from raft.machines.coordination.rows import Head
-
 _log = Logger()
 
 STEP_SECONDS: Final = 3600.0
@@ -29,19 +27,22 @@ LOOK_SECONDS: Final = 5.0
 
 @define(eq=False)
 class WallClockCheck:
-    """Detects a wall clock that is far ahead, and tracks how long this node has led with it."""
+    """Detects a wall clock that is far ahead, and tracks how long this node has led with it.
+
+    Each `last` is the timers' date, or None if they have none yet.
+    """
 
     _waited_seconds: float = 0.0
     _ahead_at: float | None = None
     _warned_at: float = -math.inf
 
-    def observe(self, head: Head, time: float, date: float) -> None:
+    def observe(self, last: float | None, time: float, date: float) -> None:
         """Check the wall clock's `date`, read at the cluster time `time`, against the timers' date.
 
         While the clock is over an hour ahead, the elapsed time counts towards trusting it. A
         difference of over two hours is logged.
         """
-        ahead = _ahead_seconds(head, date)
+        ahead = _ahead_seconds(last, date)
         if ahead <= STEP_SECONDS:
             self._waited_seconds, self._ahead_at = 0.0, None
         else:
@@ -51,13 +52,13 @@ class WallClockCheck:
         if abs(ahead) > 2 * STEP_SECONDS:
             self._warn(time, ahead)
 
-    def trusts(self, head: Head, date: float) -> bool:
+    def trusts(self, last: float | None, date: float) -> bool:
         """Return whether timers may run by the wall-clock time `date`.
 
         A date up to an hour ahead of the timers' date is trusted, plus an hour for each second that
         this leader has waited.
         """
-        return _ahead_seconds(head, date) <= STEP_SECONDS * (1 + self._waited_seconds)
+        return _ahead_seconds(last, date) <= STEP_SECONDS * (1 + self._waited_seconds)
 
     def _warn(self, time: float, ahead: float) -> None:
         if abs(time - self._warned_at) <= (WARN_SECONDS if ahead > 0 else STEP_SECONDS):
@@ -77,5 +78,5 @@ class WallClockCheck:
             )
 
 
-def _ahead_seconds(head: Head, date: float) -> float:
-    return 0.0 if head.dated_at is None else date - head.date
+def _ahead_seconds(last: float | None, date: float) -> float:
+    return 0.0 if last is None else date - last

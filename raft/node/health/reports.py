@@ -20,6 +20,7 @@ from raft.codec import UNREADABLE
 from raft.core.outputs import Role
 from raft.core.roles import Leader
 from raft.node.context import NodeContext
+from raft.node.health.clocks import ClockReport, Clocks
 from raft.node.health.measurements import Load
 from raft.security.trust import AuthorityName
 from raft.transport.peer.network import PeerNetwork
@@ -106,6 +107,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     last_applied: int | None = None
     has_expired: bool = False
     """Whether the sender's certificate has expired."""
+    clock: ClockReport | None = None
 
     def __post_init__(self) -> None:
         # Nodes before release 0.3 report the expiry only as this sentence.
@@ -132,6 +134,7 @@ class Reports:
 
     context: NodeContext
     network: PeerNetwork
+    clocks: Clocks
     newest: dict[str, NodeReport] = Factory(dict)
     ticks: int = 0
     asked_count: int = 0
@@ -153,6 +156,7 @@ class Reports:
             try:
                 self.newest[sender] = _decode(content)
                 self.asked_count += self.newest[sender].asks
+                self.clocks.heard(sender, self.newest[sender].clock)
             except UNREADABLE:
                 self.newest.pop(sender, None)
 
@@ -167,6 +171,7 @@ class Reports:
         This also forgets the reports of former members, and samples the commit index, from which
         the members' lag in seconds is computed.
         """
+        report = msgspec.structs.replace(report, clock=self.clocks.own())
         server, content = self.context.server, msgspec.msgpack.encode(report)
         ids = server.configuration.ids
         self._told = [id for id in sorted(ids) if self.network.send_report(id, content)]

@@ -170,7 +170,7 @@ class SelfCheck:
         seen = (
             *(server.current_term, server.leader_id, server.commit_index, server.snapshot_index),
             *(context.storage.full, self._turn.snapshots.last_error, reports.asked_count),
-            *(reports.network.counters.connected, reports.away()),
+            *(reports.network.counters.connected, reports.away(), reports.clocks.jumped_minutes),
             self.slow_calls.last and self.slow_calls.recent,
             self.rows and self.rows.report(),
             *(self._turn.log.has_damaged_file, self._authorities()),

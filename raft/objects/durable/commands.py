@@ -181,8 +181,8 @@ class Commands:
                 return self._own(self.timers.cancel, name)
             case [verb, str(name)] if verb == RESUME:
                 return self._own(self.timers.resume, name, self._run.time)
-            case [verb, []] if verb == REACH:
-                return self._own(self.timers.reach, self._run.date.timestamp(), self._run.time)
+            case [verb, [float(date), float(time)]] if verb == REACH:
+                return self._own(self.timers.reach, date, time)
             case [verb, list(names)] if verb == CLAIM:
                 return self._own(self.claims.claim, [*map(checked_name, names)], self._run)
             case [verb, *rest] if verb == DATA:

@@ -31,6 +31,12 @@ class DatedTimers(Timers):
         """The earliest date of a timer, or None."""
         return next(iter(self._calendar))[0] if self._calendar else None
 
+    @property
+    def trusted_date(self) -> float | None:
+        """The latest date that was given to `reach`, or None."""
+        date: float | None = self._instance._raft_date
+        return date
+
     def start(self, name: str, due: float, command: list[Any]) -> None:
         """See `Timers`. Only the leader encodes the arguments, so their dicts keep their order."""
         self._store(name, due, pack(command))
@@ -50,6 +56,8 @@ class DatedTimers(Timers):
 
     def reach(self, date: float, time: float) -> None:
         """Make the earliest timers up to `date` due, in their order, at the cluster time `time`."""
+        last = self.trusted_date
+        self._instance._raft_date = date if last is None else max(last, date)
         reached = takewhile(lambda key: key[0] <= date, self._calendar)
         for own, name in list(islice(reached, REACHED_TIMERS)):
             self._store(name, time - (date - own), self._timers[name][1])

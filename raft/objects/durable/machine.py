@@ -22,6 +22,7 @@ from raft.objects.coordination import VERBS, BothViews
 from raft.objects.durable import keys
 from raft.objects.durable.buffered_rows import BufferedStore
 from raft.objects.durable.commands import Commands, Version
+from raft.objects.durable.date_guard import DateGuard
 from raft.objects.durable.dated_timers import REACH
 from raft.objects.durable.fields import Field
 from raft.objects.durable.jobs import Jobs
@@ -82,6 +83,7 @@ class DurableMachine:
         self.schema, self.active_schema = schema_of(served.kind._version), b""
         self.commands = Commands(served, self.coordination, version_in(self.schema))
         self.timers, self.changes = self.commands.timers, _Changes(served.fields)
+        self.date_guard = DateGuard(self.timers)
         self._role_of_call = role_hook(instance, served.operations) or (lambda _: "writer")
         self._applied_time: Callable[[], float] = float
         self._last_time, self.plain_entries = 0.0, 0
@@ -178,9 +180,10 @@ class DurableMachine:
             return unfinished
         if runner.awaits_migration:
             return [], None
-        dated = self.timers.first_date
-        if dated is not None and (dated := time + dated - runner.outside.wall_clock()) <= time:
-            return [[REACH, []]], None
+        date = float(runner.outside.wall_clock())
+        if (seconds := self.date_guard.wait_seconds(time, date)) == 0:
+            return [[REACH, [date, float(time)]]], None
+        dated = None if seconds is None else time + seconds
         idle_seconds = time - self._last_time
         found, due = runner.batches.commands(time, runner.clock, most, is_ready, idle_seconds)
         return runner.claims.claiming(found), dated if due is None else min(due, dated or due)

@@ -104,6 +104,10 @@ class Takeover:
         self.new.use_clock(clock, date, applied)
         self.engine.use_clock(clock, date, applied)
 
+    def use_clock_vote(self, vote: Callable[[float], bool | None]) -> None:
+        """See `IOutcomeMachine`."""
+        self.new.date_guard.vote = vote
+
     # Changing the engine.
 
     def _begin_old(self) -> Any:

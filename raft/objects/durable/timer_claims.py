@@ -42,6 +42,7 @@ class HiddenFields(TimerFields):
 
     _raft_claim: Claim = Claim()
     _raft_calendar: Table[tuple[float, str], None] = Factory(Table)
+    _raft_date: float | None = None
     _raft_queues: Table[str, None] = Factory(Table)
     """The queues into which the class has put a job. Their retries have a growing delay."""
 

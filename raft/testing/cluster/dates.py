@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from raft.internal_interfaces import IOutcomeMachine
+from raft.node.service import RaftService
 from raft.replica.machine import adapted
 
 
@@ -33,3 +35,10 @@ def simulate_date(instance: object) -> None:
             return query(words)
 
     commands.begin, commands.end, machine.new.query = begin_at_date, end_at_date, query_at_date
+
+
+def trust_date(node: RaftService, simulated: Callable[[], float]) -> None:
+    """Let a started node run timers by the `simulated` date, however far a test has moved it."""
+    if (chain := node.replica.chain) is not None:
+        vote = node.components.reports.clocks.vote
+        chain.machine.use_clock_vote(lambda date: date <= simulated() or vote(date))

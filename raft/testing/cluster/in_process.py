@@ -26,7 +26,7 @@ from raft.node.settings import NodeSettings
 from raft.runtime.scratch import make_scratch, remove_scratch
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.memory import MemoryStorage
-from raft.testing.cluster.dates import simulate_date
+from raft.testing.cluster.dates import simulate_date, trust_date
 from raft.testing.cluster.hosts import SimulatedHost, SimulatedNetwork
 from raft.testing.cluster.idle_time import IdleTime
 from raft.testing.cluster.proxy_clients import BlockingCalls
@@ -337,6 +337,7 @@ class InProcessCluster:
             # Keep the disk usable for another attempt, for example with the previous code.
             self._disks[id] = self._disks[id].crash()
             raise
+        trust_date(node, lambda: self._epoch + self.seconds)
         self.nodes[id], self._hosts[id] = node, host
 
     def _open_directory(self, path: str, id: str, cluster_id: str) -> DataDirectory:
