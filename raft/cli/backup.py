@@ -132,7 +132,7 @@ def restore(
         return _verify(file, keys, as_json)
     with _verified_file(file, keys) as (path, found):
         if replace:
-            consent.ask(cluster, yes, name, f"replace its entire state with {found.path}?")
+            consent.ask(cluster, yes, name, f"replace its entire state with {found.path}?", file)
         elif name is not None:
             consent.check_name(cluster, True, name)
         return _restore(cluster, path, found, keys, wait_seconds, replace, as_json)

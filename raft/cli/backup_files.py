@@ -39,7 +39,7 @@ def opened_stream(file: str, is_output: bool) -> Iterator[Stream | None]:
     name = "standard output" if is_output else "standard input"
     if standard is None and file == "-":
         raise click.UsageError(f"{name} is closed; name a file")
-    if file == "-" or (_is_same(file, standard) and (is_output or not os.path.isfile(file))):
+    if file == "-" or (is_same_file(file, standard) and (is_output or not os.path.isfile(file))):
         yield _stream(name, standard.buffer, is_output)
     elif _is_pipe(file):
         # This waits for the other end of a FIFO.
@@ -49,7 +49,7 @@ def opened_stream(file: str, is_output: bool) -> Iterator[Stream | None]:
         yield None
 
 
-def _is_same(file: str, standard: TextIO | None) -> bool:
+def is_same_file(file: str, standard: TextIO | None) -> bool:
     """Return whether `file`, such as /dev/stdout, is that stream. A socket cannot be reopened."""
     with suppress(OSError, ValueError):
         return standard is not None and os.path.samestat(os.stat(file), os.fstat(standard.fileno()))

@@ -18,8 +18,10 @@ import yaml
 from twisted.internet.defer import Deferred
 from twisted.internet.threads import deferToThread
 
+from raft import RaftClient
 from raft.cli.main import run
 from raft.formats.backup_file import BackupReader, BackupWriter
+from raft.machines.sqlite import SQLiteDatabase
 from raft.replica.backups import content_around
 from raft.security.keys import Keyring
 from raft.transport.ports import address_of
@@ -59,6 +61,8 @@ def shell(node, script, **variables):
     variables |= {"PATH": f"{BIN}:{os.defpath}", "RAFT_ENDPOINTS": address_of(node.client_port)}
     variables |= {"TMPDIR": str(directory)}
     options = {"cwd": directory, "env": variables, "stdin": subprocess.DEVNULL, "timeout": 120}
+    # The script must not find the terminal at which the tests run.
+    options["start_new_session"] = True
     words = ["bash", "-eo", "pipefail", "-c", script]
     return deferToThread(subprocess.run, words, capture_output=True, text=True, **options)
 
@@ -109,6 +113,64 @@ def test_a_terminal_is_refused(monkeypatch, capsys, tmp_path, stream, words):
         patch.setattr(sys, stream, terminal)
         assert run([*words, "-", "-e", f"unix:{tmp_path}/none"]) == 2
     assert "is a terminal" in capsys.readouterr().err
+
+
+async def at_terminal(node, script, answer):
+    """Run `script` at a terminal, and type `answer`; return its exit code and the screen."""
+    ours, theirs = pty.openpty()
+    login = (
+        "import os, sys; os.login_tty(os.open(sys.argv[1], os.O_RDWR)); os.execlp(*sys.argv[2:])"
+    )
+    words = [sys.executable, "-c", login, os.ttyname(theirs), "bash", "bash", "-c", script]
+    with open(ours, "r+b", buffering=0) as screen, open(theirs):
+        screen.write(answer)
+        done = await shell(node, f"{shlex.join(words)}; exit")
+        os.write(theirs, b"END")
+        shown = b""
+        while not shown.endswith(b"END"):
+            shown += screen.read(4096)
+    return done.returncode, shown.decode()
+
+
+WITHOUT_SESSION = "python -c 'import os, sys; os.setsid(); os.execvp(sys.argv[1], sys.argv[1:])'"
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    ("script", "answer", "asks", "restores"),
+    [
+        ("cat ../saved | raft restore - --replace", b"n\n", True, False),
+        ("cat ../saved | raft restore - --replace > ../log 2>&1", b"y\n", True, True),
+        ("raft restore /dev/stdin --replace < ../saved", b"\x04", True, False),
+        (f"cat ../saved | {WITHOUT_SESSION} raft restore - --replace", b"\n", True, False),
+        ("cat ../saved | raft restore - --replace --yes", b"n\n", False, True),
+        ("set -m; raft restore - --replace < ../saved &> ../log & wait $!", b"n\n", False, True),
+    ],
+    ids=["no", "yes", "end", "su", "--yes", "nohup"],
+)
+@pytest_twisted.ensureDeferred
+async def test_a_piped_restore_asks_at_a_terminal(node, tmp_path, script, answer, asks, restores):
+    client = RaftClient([address_of(node.client_port)])
+    await client.backup(str(tmp_path / "saved"))
+    await client.close()
+    code, screen = await at_terminal(node, script, answer)
+    assert ("replace its entire state with" in screen) == asks
+    assert (code, bool(node.replica.revived_index)) == (int(not restores), restores)
+
+
+@pytest.mark.integration
+@pytest_twisted.ensureDeferred
+async def test_a_piped_sql_dump_asks_at_a_terminal(tmp_path):
+    nodes = Nodes(tmp_path)
+    try:
+        (node,) = await nodes.found("a", machine=SQLiteDatabase(tmp_path / "database"))
+        await node.write_once(["execute", "CREATE TABLE kept (a)"], 30)
+        script = "echo 'CREATE TABLE other (a);' | raft sql load - --replace"
+        code, screen = await at_terminal(node, script, b"n\n")
+        assert "replace its entire database with standard input? [y/N]" in screen
+        assert (code, node.replica.revived_index) == (1, 0)
+    finally:
+        await nodes.stop()
 
 
 def rewritten(source, keys=Keyring(), content=None):  # noqa: B008

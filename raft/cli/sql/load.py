@@ -75,7 +75,7 @@ def load(
             _require_empty(client)
         has_tables, version = bool(_names(client)), _version(client, cluster.timeout_seconds)
     if replace and has_tables:
-        consent.ask(cluster, yes, name, f"replace its entire database with {shown}?")
+        consent.ask(cluster, yes, name, f"replace its entire database with {shown}?", str(file))
     elif name is not None:
         consent.check_name(cluster, True, name)
     with interruptible(), scratch() as directory:
