@@ -11,11 +11,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from itertools import chain
 from pathlib import Path
-from typing import Any, BinaryIO, Final, TextIO
+from typing import Any, BinaryIO, Final
 
 import click
 from attrs import frozen
 
+from raft.cli.standard_streams import is_same_file
 from raft.errors import BadBackup, StateMachineFailed
 from raft.formats.backup_file import Backup, BackupReader, Stream
 from raft.runtime.scratch import make_scratch, remove_scratch
@@ -47,13 +48,6 @@ def opened_stream(file: str, is_output: bool) -> Iterator[Stream | None]:
             yield _stream(file, opened, is_output)
     else:
         yield None
-
-
-def is_same_file(file: str, standard: TextIO | None) -> bool:
-    """Return whether `file`, such as /dev/stdout, is that stream. A socket cannot be reopened."""
-    with suppress(OSError, ValueError):
-        return standard is not None and os.path.samestat(os.stat(file), os.fstat(standard.fileno()))
-    return False
 
 
 def _is_pipe(file: str) -> bool:

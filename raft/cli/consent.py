@@ -9,8 +9,8 @@ from contextlib import ExitStack, contextmanager, nullcontext, suppress
 
 import click
 
-from raft.cli.backup_files import is_same_file
 from raft.cli.cluster_options import Cluster, Command
+from raft.cli.standard_streams import is_same_file
 from raft.cli.tables import printable
 from raft.errors import BadConfiguration
 
