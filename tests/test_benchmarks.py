@@ -50,8 +50,8 @@ VERBS = {
     "kv": "set delete cas append get? scan? count?",
     "sqlite": "execute many query? check_schema?",
 }
-IN_CI = ("boxes", "wal", "security", "pace", "snapshot_pauses")
-"""The others start clusters of processes, and run in the deep tier."""
+IN_CI = ("boxes", "wal", "pace", "snapshot_pauses")
+"""The others take longer, and run in the deep tier."""
 
 
 def output_of(arguments: list[str], directory: Path) -> str:
@@ -99,6 +99,7 @@ def test_the_comparison_measures_this_library_and_bare_tcp(tmp_path: Path) -> No
     assert re.search(r'"ours": [1-9].*"ops_per_second": [1-9]', output)
 
 
+@pytest.mark.deep
 @pytest.mark.slow
 @pytest.mark.integration
 def test_the_comparison_of_failovers_measures_this_library(tmp_path: Path) -> None:

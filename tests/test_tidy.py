@@ -122,6 +122,8 @@ FORBIDDEN_MODULES = frozenset({"pickle", "cPickle", "marshal", "shelve", "dill",
 FORBIDDEN_CALLS = frozenset({"eval", "exec", "compile", "__import__"})
 CORE_CALLS = frozenset({"open", "print", "input", "breakpoint", "id", "hash"})
 
+parsed = cache(ast.parse)
+
 
 @frozen
 class Source:
@@ -132,7 +134,7 @@ class Source:
 
     @property
     def tree(self) -> ast.Module:
-        return ast.parse(self.text)
+        return parsed(self.text)
 
 
 Checker = Callable[[Source], Iterator[str]]

@@ -2,11 +2,15 @@
 
 quick   `tox`: what takes under 50 ms and needs no real clock, and the tests of the sentinels.
 CI      `.ci/run`: every test that is not marked `deep`.
-deep    `tox -m deep`: also all seeds, models, crash states and injected bugs.
+deep    `tox -m deep`: also all seeds, models, crash states and injected bugs, the settled subjects,
+        and random examples for Hypothesis.
 
 A test is quick unless it has another mark, returns a Deferred to the real reactor, or is listed in
 `not_quick.txt`. `pytest --update-tiers` measures the tests and rewrites that list.
 `python -m tests.tiers` runs the quick tier.
+
+CI runs the other tests in two groups: those with the mark `real_clock`, and the rest beside them at
+a lower priority. Integration tests and tests on the real reactor get that mark here.
 """
 
 import os
@@ -15,9 +19,11 @@ import sys
 import tempfile
 import threading
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
+from itertools import chain
 from pathlib import Path
 
+import hypothesis
 import pytest
 
 from tests.mutants.sentinels import SENTINELS
@@ -25,19 +31,39 @@ from tests.mutants.sentinels import SENTINELS
 TESTS = Path(__file__).parent
 LIST = TESTS / "not_quick.txt"
 QUICK_SECONDS = 0.05
-OTHER_TIERS = {"deep", "integration", "slow"}
+OTHER_TIERS = {"deep", "slow"}
 PROCESSES = 3
 """The shares of the files differ in duration, so two processes would leave a core idle."""
 FAILOVER = "integration/test_failover.py"
+SETTLED = (
+    "tests/bench/test_bench.py",
+    "tests/bench/test_restarts.py",
+    "tests/integration/test_bench_running.py",
+    # Processes of txraft 0.1.
+    "tests/integration/test_going_back.py",
+    "tests/integration/test_replay_from_0_1.py",
+    # The frozen classes, `Replicated` and `Coordinated`.
+    "tests/objects/test_commands.py",
+    "tests/objects/test_coordinated.py",
+    "tests/objects/test_coordinated_nodes.py",
+    "tests/objects/test_generated.py",
+    "tests/objects/test_migrations.py",
+    "tests/objects/test_validators.py",
+    "tests/objects/test_widening.py",
+)
+"""The files whose subjects rarely change. All but their quick tests are in the deep tier."""
 
 _measured = defaultdict(list)
 _used_clock = set()
 
 
-def ci_and_deep(values, in_ci):
-    """Return `values` as parameters, of which only the first `in_ci` run outside the deep tier."""
+def ci_and_deep(values, in_ci, unpack=False):
+    """Return `values` as parameters, of which only the first `in_ci` run outside the deep tier.
+
+    With `unpack`, each value is a tuple of several arguments.
+    """
     return [
-        pytest.param(value, marks=() if at < in_ci else pytest.mark.deep)
+        pytest.param(*(value if unpack else [value]), marks=() if at < in_ci else pytest.mark.deep)
         for at, value in enumerate(values)
     ]
 
@@ -49,17 +75,39 @@ def function_of(item):
 def pytest_addoption(parser):
     parser.addoption("--deep", action="store_true", help="also run the tests that are marked deep")
     parser.addoption("--update-tiers", action="store_true", help=f"rewrite tests/{LIST.name}")
+    parser.addoption("--file-times", action="store_true", help="print the time of each test file")
+
+
+def runs_deep(config):
+    return config.getoption("--deep") or "deep" in config.getoption("-m")
+
+
+def pytest_configure(config):
+    """Let no property depend on the host's speed, and only the deep tier draw new examples."""
+    hypothesis.settings.register_profile(
+        "txraft",
+        deadline=None,
+        derandomize=not runs_deep(config),
+        database=None,
+        print_blob=True,
+        suppress_health_check=[hypothesis.HealthCheck.too_slow],
+    )
+    hypothesis.settings.load_profile("txraft")
+
+
+def has_real_clock(item):
+    marks = {mark.name for mark in item.iter_markers()}
+    return bool(marks & {"integration", "real_clock"}) or hasattr(item.obj, "_pytest_twisted_mark")
 
 
 def may_be_quick(item):
     marks = {mark.name for mark in item.iter_markers()}
-    has_reactor = hasattr(item.obj, "_pytest_twisted_mark")
-    return not (marks & OTHER_TIERS or has_reactor or hasattr(item.obj, "hypothesis"))
+    return not (marks & OTHER_TIERS or has_real_clock(item) or hasattr(item.obj, "hypothesis"))
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config, items):
-    """Mark the quick tests, and leave out the deep ones unless they are asked for."""
+    """Mark each test's group, and leave out the deep ones unless they are asked for."""
     if config.getoption("--update-tiers"):
         items[:] = filter(may_be_quick, items)
         return
@@ -67,7 +115,11 @@ def pytest_collection_modifyitems(config, items):
     for item in items:
         if may_be_quick(item) and function_of(item) not in listed:
             item.add_marker("quick")
-    if not (config.getoption("--deep") or "deep" in config.getoption("-m")):
+        elif item.nodeid.startswith(SETTLED):
+            item.add_marker("deep")
+        if has_real_clock(item):
+            item.add_marker("real_clock")
+    if not runs_deep(config):
         deep = [item for item in items if item.get_closest_marker("deep")]
         config.hook.pytest_deselected(items=deep)
         items[:] = [item for item in items if not item.get_closest_marker("deep")]
@@ -75,11 +127,13 @@ def pytest_collection_modifyitems(config, items):
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item):
-    """Fail a quick test that waits for the real clock, because a loaded host would break it."""
+    """Fail an unmarked test that waits for the real clock, because a loaded host would break it."""
     from twisted.internet import reactor
 
     is_measuring = item.config.getoption("--update-tiers")
-    if not (is_measuring or (item.config.getoption("-m") == "quick" and may_be_quick(item))):
+    selection = item.config.getoption("-m")
+    is_guarded = selection == "quick" or "not real_clock" in selection
+    if not (is_measuring or (is_guarded and not has_real_clock(item))):
         return (yield)
     waits = []
 
@@ -100,7 +154,7 @@ def pytest_runtest_call(item):
     if any(waits):
         _used_clock.add(function_of(item))
         if not is_measuring:
-            pytest.fail("a quick test must not wait for the real clock; mark it `integration`")
+            pytest.fail("this test waits for the real clock; mark it `real_clock`")
     return result
 
 
@@ -110,6 +164,18 @@ def pytest_runtest_protocol(item):
     result = yield
     _measured[function_of(item)].append(time.perf_counter() - began)
     return result
+
+
+def pytest_terminal_summary(terminalreporter, config):
+    if not config.getoption("--file-times"):
+        return
+    seconds = Counter()
+    for report in chain.from_iterable(terminalreporter.stats.values()):
+        if isinstance(report, pytest.TestReport):
+            seconds[report.nodeid.partition("::")[0]] += report.duration
+    terminalreporter.section("seconds of each file")
+    for name, total in seconds.most_common():
+        terminalreporter.write_line(f"{total:7.1f} {name}")
 
 
 def pytest_sessionfinish(session):

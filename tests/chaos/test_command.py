@@ -139,6 +139,7 @@ def test_a_short_run_ends_well_and_leaves_nothing(tmp_path: Path) -> None:
     assert not list(tmp_path.glob("raft-chaos-*"))
 
 
+@pytest.mark.deep
 @pytest.mark.slow
 def test_nodes_that_differ_are_found_and_all_is_kept(tmp_path: Path) -> None:
     """I20, sc-SM3: results that are not the same on every server end a run with code 1."""
@@ -175,6 +176,7 @@ def test_a_sound_machine_of_an_application_passes(tmp_path, monkeypatch):
     assert (ended.returncode, "all is well" in ended.stdout) == (0, True), ended
 
 
+@pytest.mark.deep
 @pytest.mark.slow
 @pytest.mark.deadline(60)
 @pytest_twisted.ensureDeferred

@@ -135,6 +135,7 @@ async def test_a_reader_that_sees_nothing_after_something_has_gone_back(
     assert (notes.asked["q"], notes.done["q"]) == (2, 2)
 
 
+@pytest.mark.real_clock
 async def test_an_exception_of_the_function_that_draws_commands_is_named(notes) -> None:
     worker = done_by("p", notes, None)
     await drawn(lambda rng: rng.choice([]))(worker)

@@ -31,7 +31,7 @@ async def test_the_contract_holds_whatever_callers_do(api: str, address: str, se
 
 @pytest.mark.slow
 @APIS
-@pytest.mark.parametrize("loses_after", [None, 50])
+@pytest.mark.parametrize("loses_after", ci_and_deep([50, None], 1))
 @pytest_twisted.ensureDeferred
 async def test_thousands_share_one_object(api: str, address: str, loses_after: int | None) -> None:
     crowd = [evolve(PLAIN, lock="pool", waits=0)] * (1100 if api == "blocking" else 4100)

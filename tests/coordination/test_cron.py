@@ -13,6 +13,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from raft.machines.coordination.cron import NEAR_SECONDS, CronDates
+from tests.tiers import ci_and_deep
 
 MINUTE, DAY = 60, 86_400
 ALL_ZONES = bool(os.environ.get("RAFT_ALL_ZONES"))
@@ -95,7 +96,7 @@ def check_around(zone: ZoneInfo, change: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("name", "year"), ODD_YEARS)
+@pytest.mark.parametrize(("name", "year"), ci_and_deep(ODD_YEARS, 2, unpack=True))
 def test_dates_around_an_odd_change_follow_the_rules(name: str, year: int) -> None:
     found = list(changes(ZoneInfo(name), year, year + 1))
     assert found

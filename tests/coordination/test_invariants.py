@@ -51,6 +51,7 @@ def test_the_invariants_hold_under_all_troubles(seed: int, logged_errors: Any) -
     assert {"grant", "singleton", "tick"} <= set(+audit.counts)
 
 
+@pytest.mark.deep
 @pytest.mark.slow
 def test_random_commands_under_all_troubles_break_only_planted_code(logged_errors: Any) -> None:
     FaultRun(audit := Audit(), 1, RandomProgram).run()
@@ -62,7 +63,7 @@ def test_random_commands_under_all_troubles_break_only_planted_code(logged_error
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", [name for name in FAULTS if name != REAL])
+@pytest.mark.parametrize("name", ci_and_deep([name for name in FAULTS if name != REAL], 4))
 def test_a_planted_fault_breaks_its_invariant(name: str) -> None:
     with injected(name):
         SCENES.get(name, drill)(audit := Audit())

@@ -32,7 +32,7 @@ configurations = st.builds(
 
 
 @given(configurations, st.frozensets(st.sampled_from(IDS)))
-@settings(max_examples=300, deadline=None, derandomize=True)
+@settings(max_examples=300, deadline=None)
 def test_a_majority_is_more_than_half_of_each_half(
     config: Configuration, granted: frozenset[str]
 ) -> None:
@@ -43,7 +43,7 @@ def test_a_majority_is_more_than_half_of_each_half(
 
 
 @given(configurations, st.lists(st.integers(0, 5), min_size=len(IDS), max_size=len(IDS)))
-@settings(max_examples=300, deadline=None, derandomize=True)
+@settings(max_examples=300, deadline=None)
 def test_agreed_is_the_greatest_value_that_a_majority_has_reached(
     config: Configuration, values: list[int]
 ) -> None:
@@ -56,7 +56,7 @@ def test_agreed_is_the_greatest_value_that_a_majority_has_reached(
 
 
 @given(configurations)
-@settings(max_examples=100, deadline=None, derandomize=True)
+@settings(max_examples=100, deadline=None)
 def test_two_majorities_always_meet(config: Configuration) -> None:
     """E3: any two majorities of a configuration share a voter: at most one leader a term."""
     if not config.voters:

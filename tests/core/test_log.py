@@ -222,9 +222,7 @@ class LogAgainstList(RuleBasedStateMachine):
 
 
 TestLogAgainstList = LogAgainstList.TestCase
-TestLogAgainstList.settings = settings(
-    max_examples=120, stateful_step_count=30, deadline=None, derandomize=True
-)
+TestLogAgainstList.settings = settings(max_examples=120, stateful_step_count=30, deadline=None)
 
 
 def log_of(*terms: int) -> Log:

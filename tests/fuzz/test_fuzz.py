@@ -107,7 +107,6 @@ def test_any_bytes_are_taken_or_refused(name: str) -> None:
     @settings(
         max_examples=150,
         deadline=None,
-        derandomize=True,
         database=None,
         suppress_health_check=list(HealthCheck),
     )

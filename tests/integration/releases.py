@@ -87,5 +87,7 @@ MACHINES: dict[str, tuple[list[Any], Callable[[int], Any], Any, Callable[[Any], 
 
 
 FORMER_COMMIT = "3c1410d"
-LAST_COMMIT = "928899e"
-"""txraft 0.2."""
+FROZEN_COMMIT = "928899e"
+"""txraft 0.2, the last release without `Durable`."""
+LAST_COMMIT = "d983034"
+"""txraft 0.3."""

@@ -20,8 +20,16 @@ from raft.coordination import Coordination
 from raft.errors import BadConfiguration
 from raft.testing.processes import ProcessCluster, twistd
 from tests.integration.load import pause
-from tests.integration.releases import COMMIT, LAST_COMMIT, MACHINES, restarted, unpacked
+from tests.integration.releases import (
+    COMMIT,
+    FROZEN_COMMIT,
+    LAST_COMMIT,
+    MACHINES,
+    restarted,
+    unpacked,
+)
 from tests.integration.releases import release as release
+from tests.tiers import ci_and_deep
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(120)]
 
@@ -32,7 +40,9 @@ COMPARED_SECONDS = 2.5
 
 
 @pytest.mark.parametrize("machine", MACHINES)
-@pytest.mark.parametrize("release", [COMMIT, LAST_COMMIT], indirect=True)
+@pytest.mark.parametrize(
+    "release", ci_and_deep([LAST_COMMIT, FROZEN_COMMIT, COMMIT], 1), indirect=True
+)
 @pytest_twisted.ensureDeferred
 async def test_a_released_cluster_is_upgraded_under_writes(
     release: list[str],
@@ -87,6 +97,7 @@ async def work(c: Coordination, number: int) -> None:
     await c.set("k", number, ttl=1)
 
 
+@pytest.mark.deep
 @pytest_twisted.ensureDeferred
 async def test_the_coordination_machine_switches_once_all_nodes_are_upgraded(
     make_cluster: Callable[..., ProcessCluster],

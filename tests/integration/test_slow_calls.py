@@ -196,6 +196,7 @@ async def test_the_restore_of_a_state_on_disk_costs_no_leader(make_cluster, conn
     assert "restore() of the state machine took" in cluster.node(behind).log
 
 
+@pytest.mark.deep
 async def test_a_peer_of_the_first_release_takes_keepalives(
     make_cluster, connect, tmp_path, releases
 ):

@@ -12,7 +12,7 @@ from twisted.internet.utils import getProcessOutput
 from raft.coordination import Coordination
 from raft.testing.processes import twistd
 from tests.integration.load import pause
-from tests.integration.releases import LAST_COMMIT, restarted, unpacked
+from tests.integration.releases import FROZEN_COMMIT, restarted, unpacked
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(240)]
 
@@ -55,7 +55,7 @@ if __name__ == "__main__":
 
 @pytest_twisted.ensureDeferred
 async def test_rows_timers_jobs_locks_and_released_clients_go_on(make_cluster, connect, releases):
-    released = unpacked(LAST_COMMIT, releases)
+    released = unpacked(FROZEN_COMMIT, releases)
     cluster = make_cluster(machine="app:App", settings={"snapshot_entries": 50})
     (app := cluster.directory / "app.py").write_text(SOURCE)
     first, second, third = cluster.nodes.values()

@@ -93,6 +93,7 @@ async def test_certificates_and_authority_roll_over_under_load(make_cluster, con
     await settled_without_an_error(load)
 
 
+@pytest.mark.deep
 async def test_the_first_release_goes_to_tls_and_back_under_load(make_cluster, connect, release):  # noqa: F811
     cluster = make_cluster(settings={"allow_plaintext": True, "forward": True})
     plain = {id: node.config_path.read_text() for id, node in cluster.nodes.items()}

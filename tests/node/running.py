@@ -23,6 +23,7 @@ from raft.transport.ports import address_of
 
 LOOPBACK = "tcp:0:interface=127.0.0.1"
 POLL_SECONDS = 0.005
+FIRST_ELECTION_SECONDS = 0.1
 
 
 async def until(true: Callable[[], Any], seconds: float = 8.0) -> Any:
@@ -61,7 +62,7 @@ class Nodes:
             peer_endpoint=LOOPBACK,
             client_endpoint=LOOPBACK,
             segment_size_bytes=1 << 17,
-            options=Options(heartbeat_seconds=0.05, election_timeout_seconds=0.3),
+            options=Options(heartbeat_seconds=0.05, election_timeout_seconds=1.0),
             bounds=Bounds(snapshot_entries=0),
         )
         return evolve(found, **changes)
@@ -82,7 +83,14 @@ class Nodes:
     async def found(self, ids: Iterable[str] = "abc", **changes: Any) -> list[RaftService]:
         """Start nodes, let the first found the cluster, and wait until all know the leader."""
         nodes = [self.start(id, **changes) for id in ids]
-        await nodes[0].set_configuration([self.member(node) for node in nodes], 8.0)
+        configured = nodes[0].set_configuration([self.member(node) for node in nodes], 8.0)
+        # The timeout is long to suit a loaded host. The first election need not wait for it.
+        context, server = nodes[0].context, nodes[0].context.server
+        await until(lambda: configured.called or server.may_campaign, 10.0)
+        if server.may_campaign and server.leader_id is None:
+            server.election_deadline = context.clock() + FIRST_ELECTION_SECONDS
+            context.turns.review()
+        await configured
         await gatherResults([node.when_leader() for node in nodes])
         # The leader appends the machine's version and its quota by itself.
         quotas = [node.replica.quota for node in nodes if node.replica.quota is not None]

@@ -20,6 +20,7 @@ from raft.machines.kv import KeyValueStore
 from raft.storage.memory import MemoryStorage
 from tests.node.deployment import Deployment
 from tests.node.firewall import block_dials
+from tests.tiers import ci_and_deep
 
 SLOW_SECONDS = 4.0
 """Longer than the request timeout."""
@@ -188,8 +189,9 @@ def run_seed(seed):
 
 @pytest.mark.slow
 @pytest.mark.deadline(240)
-def test_the_status_tells_what_a_write_gets_and_service_resumes():
-    assert {run_seed(seed) for seed in range(30)} == {True, False}
+@pytest.mark.parametrize("seeds", ci_and_deep([range(24, 30), range(24)], 1), ids=str)
+def test_the_status_tells_what_a_write_gets_and_service_resumes(seeds):
+    assert {run_seed(seed) for seed in seeds} == {True, False}
 
 
 @pytest.mark.parametrize("condition", [full_disk, refused_certificate, blocked_client_port])

@@ -19,6 +19,7 @@ from raft.testing.history import Recorder
 from raft.testing.linearizability import Verdict, check
 from tests.node.recording_client import Client
 from tests.node.world import Node, Outcome, Wire, World, leader_of
+from tests.tiers import ci_and_deep
 
 SEEDS = range(40)
 STEPS = 220
@@ -58,7 +59,7 @@ def run(seed: int) -> tuple[list[Any], int]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", ci_and_deep(SEEDS, 5))
 def test_the_history_of_a_simulated_cluster_is_linearizable(seed: int) -> None:
     """I18, sc-Q10: whatever leaders are killed, one order explains all that clients saw."""
     history, kills = run(seed)

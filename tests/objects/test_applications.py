@@ -22,6 +22,7 @@ from raft.testing.ports import free_base_port
 from raft.testing.processes import PORTS_ABOVE, ProcessCluster
 from tests.contract.callers import until
 from tests.ops.json_api import ask
+from tests.tiers import ci_and_deep
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
@@ -59,7 +60,9 @@ def start(node):
     assert until(lambda: answer_of(web_port(node), "/", method="GET")[0], 60), node.log
 
 
-@pytest.fixture(params=[("klein", "Replicated"), ("fastapi", "Durable")], ids="-".join)
+@pytest.fixture(
+    params=ci_and_deep([("fastapi", "Durable"), ("klein", "Replicated")], 1), ids="-".join
+)
 def applications(request, tmp_path):
     framework, base = request.param
     pytest.importorskip(framework)
@@ -145,7 +148,7 @@ def test_bookings_survive_a_killed_leader_and_a_rolling_upgrade(applications, tm
     assert not [node.log for node in nodes if "Traceback" in node.log]
 
 
-@pytest.fixture(scope="module", params=HALLS)
+@pytest.fixture(scope="module", params=ci_and_deep(HALLS, 1))
 def url(request, tmp_path_factory):
     """Give a node under twistd, which finds the class beside its file."""
     directory = tmp_path_factory.mktemp("api")

@@ -12,6 +12,7 @@ from raft.core.server import Server
 from tests.simulators.cores.simulator import first_failure
 from tests.simulators.cores.swarm import Swarm
 from tests.simulators.whole import run
+from tests.tiers import ci_and_deep
 
 pytestmark = pytest.mark.slow
 
@@ -43,7 +44,7 @@ def inject(patch, name):
     patch.setattr(Server, "fast_step", changed["step"])
 
 
-@pytest.mark.parametrize("name", DIFFERENCES)
+@pytest.mark.parametrize("name", ci_and_deep(DIFFERENCES, 3))
 def test_the_simulator_of_cores_finds_a_difference(name, monkeypatch):
     inject(monkeypatch, name)
     failure = first_failure([seed for seed in range(600) if Swarm.draw(seed).short_ways])

@@ -30,7 +30,7 @@ from tests.simulators.cores.swarm import (
 from tests.tiers import ci_and_deep
 
 CHUNK = 25
-CI_CHUNKS = 2
+CI_CHUNKS = 1
 CHUNKS = 24
 report_of = cache(simulate)
 

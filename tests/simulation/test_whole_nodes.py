@@ -73,6 +73,7 @@ def test_the_machines_are_held_against_what_was_committed(
     logged_errors.flush()
 
 
+@pytest.mark.deep
 @pytest.mark.slow
 def test_the_same_seed_does_the_same_again_whatever_the_order_of_hashes() -> None:
     """I23: all outputs of cores and all bytes on the wire are equal, in other processes too."""
@@ -105,6 +106,7 @@ def test_a_list_of_choices_is_the_run_that_made_it() -> None:
     assert simulate(3, swarm=ROUGH, choices=Choices.replaying(calmer)).fired
 
 
+@pytest.mark.deep
 @pytest.mark.slow
 def test_a_failure_shrinks_to_what_shows_it(
     monkeypatch: pytest.MonkeyPatch, logged_errors: LoggedErrors

@@ -187,7 +187,6 @@ def test_recovery_and_reading_agree_with_a_model_of_lists():
         stateful_step_count=25,
         deadline=None,
         database=None,
-        derandomize=True,
         suppress_health_check=list(HealthCheck),
     )
     LogMachine.TestCase().runTest()

@@ -30,6 +30,7 @@ from tests.storage.crashes import (
     rolls,
     truncates_into_an_older_segment,
 )
+from tests.tiers import ci_and_deep
 
 
 class Without:
@@ -249,7 +250,9 @@ PLANTED = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("bug", "look", "scenario"), PLANTED, ids=[bug.__name__ for bug, *_ in PLANTED]
+    ("bug", "look", "scenario"),
+    ci_and_deep(PLANTED, 3, unpack=True),
+    ids=[bug.__name__ for bug, *_ in PLANTED],
 )
 def test_a_planted_bug_is_found(bug, look, scenario, monkeypatch):
     """The enumeration finds it, with one scenario.
@@ -261,6 +264,7 @@ def test_a_planted_bug_is_found(bug, look, scenario, monkeypatch):
         look(scenario)
 
 
+@pytest.mark.deep
 @pytest.mark.slow
 def test_what_is_enumerated_here_finds_nothing_where_nothing_is_planted():
     for look, scenario in {(look, scenario) for _, look, scenario in PLANTED[7:]}:

@@ -124,6 +124,7 @@ def test_threads_take_turns_under_a_lock(cluster):
     assert c.get("count").value == 21
 
 
+@pytest.mark.real_clock
 def test_a_thread_that_waits_does_not_outrun_the_clock_and_ends_with_the_cluster(cluster):
     mail = cluster.blocking_coordination().queue("mail")
     with ThreadPoolExecutor(1) as pool:
@@ -136,6 +137,7 @@ def test_a_thread_that_waits_does_not_outrun_the_clock_and_ends_with_the_cluster
     assert ahead < 2 * STEP_SECONDS
 
 
+@pytest.mark.real_clock
 def test_tasks_that_wait_do_not_outrun_the_clock_and_end_with_their_client(cluster):
     async def main():
         mail = AsyncCoordination(client := cluster.async_client()).queue("mail")
@@ -149,6 +151,7 @@ def test_tasks_that_wait_do_not_outrun_the_clock_and_end_with_their_client(clust
     asyncio.run(main())
 
 
+@pytest.mark.real_clock
 def test_threads_that_wait_do_not_outrun_the_clock(cluster):
     mail = cluster.blocking_coordination().queue("mail")
     with ThreadPoolExecutor(8) as pool:

@@ -146,7 +146,7 @@ def told(history: Sequence[Operation], twin: Callable[[Operation, Any], Any]) ->
 
 
 @pytest.mark.parametrize("model", MODELS)
-@settings(max_examples=200, deadline=None, derandomize=True, database=None)
+@settings(max_examples=200, deadline=None, database=None)
 @given(choice=st.data())
 def test_a_history_of_any_results_is_judged_as_by_trying_all_orders(
     model: str, choice: st.DataObject
@@ -157,7 +157,7 @@ def test_a_history_of_any_results_is_judged_as_by_trying_all_orders(
 
 
 @pytest.mark.parametrize("model", MODELS)
-@settings(max_examples=200, deadline=None, derandomize=True, database=None)
+@settings(max_examples=200, deadline=None, database=None)
 @given(choice=st.data())
 def test_a_nearly_legal_history_is_judged_as_by_trying_all_orders(
     model: str, choice: st.DataObject

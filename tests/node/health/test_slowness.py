@@ -231,7 +231,9 @@ class SlowQuery(KeyValueStore):
 @pytest_twisted.ensureDeferred
 async def test_a_machine_that_blocks_the_reactor_shows_in_the_status(nodes: Nodes) -> None:
     """sc-P6: how long it stood still at most, and how often."""
-    node = nodes.start("a", SlowQuery())
+    node = nodes.start(
+        "a", SlowQuery(), options=Options(heartbeat_seconds=0.05, election_timeout_seconds=0.3)
+    )
     await node.set_configuration([Member("a", "", "tcp:127.0.0.1:1")])
     await node.when_leader()
     assert node.status()["stall_count"] == 0

@@ -232,7 +232,8 @@ async def test_a_removed_follower_says_so_and_stands_for_no_election(nodes: Node
     assert len([line for line in heard if "was removed" in line]) == 1
     await until(lambda: not leader.network.is_connected(gone.id))
     server = gone.context.server
-    term, quiet_until = server.current_term, gone.clock() + 0.8
+    timeout = server.options.election_timeout_seconds
+    term, quiet_until = server.current_term, gone.clock() + 2.7 * timeout
     await until(lambda: gone.clock() > quiet_until)
     assert (server.role, server.current_term) == (out.Role.FOLLOWER, term)
     assert leader.status()["removed"] is False

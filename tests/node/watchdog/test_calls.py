@@ -82,6 +82,7 @@ def test_a_call_that_raises_or_is_nested_leaves_no_mark(watched) -> None:
     assert calls.watchdog.mark is None
 
 
+@pytest.mark.real_clock
 def test_a_call_returns_only_when_the_thread_has_left_the_connections(watched) -> None:
     calls, recorder = watched
     order: list[str] = []
