@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 from raft.machines.coordination.machine import COMMANDS, QUERIES
-from tests.tiers import ci_and_deep
 
 ROOT = Path(__file__).parents[1]
 
@@ -50,8 +49,6 @@ VERBS = {
     "kv": "set delete cas append get? scan? count?",
     "sqlite": "execute many query? check_schema?",
 }
-IN_CI = ("boxes", "wal", "pace", "snapshot_pauses")
-"""The others take longer, and run in the deep tier."""
 
 
 def output_of(arguments: list[str], directory: Path) -> str:
@@ -72,7 +69,7 @@ def output_of(arguments: list[str], directory: Path) -> str:
 
 @pytest.mark.slow
 @pytest.mark.integration
-@pytest.mark.parametrize("name", ci_and_deep(dict.fromkeys([*IN_CI, *RUNS]), len(IN_CI)))
+@pytest.mark.parametrize("name", RUNS)
 def test_a_benchmark_prints_its_result(name: str, tmp_path: Path) -> None:
     if name == "pace" and not Path("/proc/self/schedstat").exists():
         pytest.skip("the system does not report the CPU time of threads")
@@ -86,7 +83,6 @@ def test_a_benchmark_prints_its_result(name: str, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.integration
-@pytest.mark.deep
 def test_the_comparison_measures_this_library_and_bare_tcp(tmp_path: Path) -> None:
     """Other systems take part only where they are installed, so they are left out."""
     program = (
@@ -99,7 +95,6 @@ def test_the_comparison_measures_this_library_and_bare_tcp(tmp_path: Path) -> No
     assert re.search(r'"ours": [1-9].*"ops_per_second": [1-9]', output)
 
 
-@pytest.mark.deep
 @pytest.mark.slow
 @pytest.mark.integration
 def test_the_comparison_of_failovers_measures_this_library(tmp_path: Path) -> None:
@@ -110,7 +105,7 @@ def test_the_comparison_of_failovers_measures_this_library(tmp_path: Path) -> No
 
 @pytest.mark.slow
 @pytest.mark.integration
-@pytest.mark.parametrize("machine", ci_and_deep(VERBS, 1))
+@pytest.mark.parametrize("machine", VERBS)
 def test_the_longest_steps_are_measured_for_every_command_and_query(
     machine: str, tmp_path: Path
 ) -> None:
@@ -122,7 +117,6 @@ def test_the_longest_steps_are_measured_for_every_command_and_query(
 
 @pytest.mark.slow
 @pytest.mark.integration
-@pytest.mark.deep
 def test_the_comparison_of_clients_measures_this_library(tmp_path: Path) -> None:
     script = str(ROOT / "benchmarks/peers/python_clients.py")
     arguments = "--alone --rounds 1 --seconds 0.4 write one-lock queue watch async-get".split()
@@ -130,7 +124,6 @@ def test_the_comparison_of_clients_measures_this_library(tmp_path: Path) -> None
 
 
 @pytest.mark.integration
-@pytest.mark.deep
 @pytest.mark.parametrize(
     ("script", "line"),
     [("benchmarks/typed_calls.py", "us, leader"), ("benchmarks/peers/postgresql.py", '"txraft": ')],

@@ -36,9 +36,18 @@ PROCESSES = 3
 """The shares of the files differ in duration, so two processes would leave a core idle."""
 FAILOVER = "integration/test_failover.py"
 SETTLED = (
+    # The tools for measurements and fault injection.
+    "tests/test_benchmarks.py",
     "tests/bench/test_bench.py",
     "tests/bench/test_restarts.py",
     "tests/integration/test_bench_running.py",
+    "tests/chaos/test_directions.py",
+    "tests/chaos/test_faults.py",
+    # Process tests of what other tests cover within one process.
+    "tests/coordination/test_processes.py",
+    "tests/integration/test_directories.py",
+    "tests/integration/test_divergence.py",
+    "tests/integration/test_rescue_under_load.py",
     # Processes of txraft 0.1.
     "tests/integration/test_going_back.py",
     "tests/integration/test_replay_from_0_1.py",
@@ -46,8 +55,11 @@ SETTLED = (
     "tests/objects/test_commands.py",
     "tests/objects/test_coordinated.py",
     "tests/objects/test_coordinated_nodes.py",
+    "tests/objects/test_coordinated_sockets.py",
+    "tests/objects/test_coordinated_values.py",
     "tests/objects/test_generated.py",
     "tests/objects/test_migrations.py",
+    "tests/objects/test_nodes.py",
     "tests/objects/test_validators.py",
     "tests/objects/test_widening.py",
 )

@@ -258,6 +258,7 @@ def restore(operator: Operator) -> None:
     assert (stored[: len(before)], stored[-len(after) :]) == (before, after)
 
 
+@pytest.mark.deep
 def test_a_cluster_is_deployed_and_maintained(operator: Operator) -> None:
     deploy_this_release(operator)
     for runbook in (replace_a_dead_host, rotate_certificates, fill_disks):

@@ -63,6 +63,7 @@ async def test_the_commands_that_init_prints_work_as_they_stand(tmp_path):
         session.close()
 
 
+@pytest.mark.deep
 async def test_certificates_and_authority_roll_over_under_load(make_cluster, connect, tmp_path):
     """sc-U8."""
     cluster = make_cluster(tls=True, settings=CALM)
@@ -167,6 +168,7 @@ async def test_a_node_with_a_wrong_certificate_is_refused_in_words(make_cluster)
     assert "Traceback" not in right.log + wrong.log
 
 
+@pytest.mark.deep
 async def test_a_thousand_handshakes_depose_no_leader_and_keep_no_member_out(make_cluster, connect):
     """sc-N20."""
     cluster = make_cluster(tls=True, settings=CALM)

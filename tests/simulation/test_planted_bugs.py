@@ -23,7 +23,7 @@ A changed core or swarm moves that: `python -m tests.simulation.planted_seeds` l
 """
 
 
-@pytest.mark.parametrize("name", ci_and_deep(sorted(BUGS), 4))
+@pytest.mark.parametrize("name", ci_and_deep(sorted(BUGS), 2))
 def test_a_planted_bug_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The failure names a rule that the bug breaks."""
     bug = BUGS[name]

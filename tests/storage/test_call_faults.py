@@ -16,6 +16,7 @@ import pytest
 from raft.errors import RaftError
 from tests.simulators.disk import SimulatedDisk
 from tests.storage.crashes import SCENARIOS, Script, agrees, recovered, wanders
+from tests.tiers import ci_and_deep
 
 CALLS = ("open", "pread", "pwrite", "allocate", "fdatasync", "rename", "unlink", "sync_directory")
 MOST_PLACES = 30
@@ -85,7 +86,9 @@ def check(script: Script, ended: bool) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("scenario", [*SCENARIOS, steps], ids=lambda scenario: scenario.__name__)
+@pytest.mark.parametrize(
+    "scenario", ci_and_deep([steps, *SCENARIOS], 4), ids=lambda scenario: scenario.__name__
+)
 def test_a_call_that_fails_loses_nothing_that_was_acknowledged(scenario, record_property):
     """D3, D4, D5, sc-F7, sc-F8: each kind of call, in places all over the scenario."""
     runs = 0
@@ -103,7 +106,9 @@ def test_a_call_that_fails_loses_nothing_that_was_acknowledged(scenario, record_
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("scenario", [*SCENARIOS, steps], ids=lambda scenario: scenario.__name__)
+@pytest.mark.parametrize(
+    "scenario", ci_and_deep([steps, *SCENARIOS], 4), ids=lambda scenario: scenario.__name__
+)
 def test_a_call_that_is_cut_short_or_interrupted_changes_nothing(scenario, record_property):
     """sc-F9: the scenario comes to its end, and all of it is found."""
 

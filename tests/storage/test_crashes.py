@@ -60,7 +60,9 @@ def count_states(record_property):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)
+@pytest.mark.parametrize(
+    "scenario", ci_and_deep(SCENARIOS, 5), ids=lambda scenario: scenario.__name__
+)
 def test_a_crash_leaves_a_state_between_acknowledged_and_written(scenario, count_states):
     """D1, D2, D5, E1, N1, N7: prefixes of the operations x subsets x tears x names.
 
@@ -80,6 +82,7 @@ def test_any_order_of_saves_survives_any_crash(group, count_states):
     count_states(states, OF_SEEDS[group])
 
 
+@pytest.mark.deep
 @pytest.mark.slow
 def test_a_crash_after_a_crash_is_a_crash(count_states):
     """sc-F16: go on from what one crash left, and crash again."""

@@ -254,7 +254,7 @@ def check(driver: ClientsUnderFaults) -> Counter[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", ci_and_deep(SEEDS, 4))
+@pytest.mark.parametrize("seed", ci_and_deep(SEEDS, 2))
 def test_what_clients_were_told_is_what_was_applied(seed: int) -> None:
     """S2, S7, S9: an acknowledged write counts once, a definite refusal never, the rest at most so.
 

@@ -300,7 +300,7 @@ async def test_a_call_from_another_thread_raises(nodes: Nodes) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", ci_and_deep(range(12), 4))
+@pytest.mark.parametrize("seed", ci_and_deep(range(12), 2))
 def test_bursts_through_crashes_take_effect_once_and_in_order(seed: int) -> None:
     rng, ends = random.Random(seed), {}
     limits = SessionLimits(results=rng.choice([3, 50, 4096]))
