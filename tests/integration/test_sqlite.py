@@ -53,7 +53,7 @@ async def test_three_nodes_have_the_same_rows(nodes: Nodes) -> None:
     await until(lambda: all(node.replica.last_applied >= index for node in started))
     assert len(rows(leader)) == 20  # type: ignore[arg-type]
     assert rows(started[0]) == rows(started[1]) == rows(started[2])
-    assert len({node.replica.digest for node in started}) == 1
+    assert len(await nodes.digests()) == 1
 
 
 @pytest.mark.parametrize("snapshot", [False, True])
@@ -106,7 +106,7 @@ async def test_a_database_ahead_of_what_is_known_to_be_committed_goes_on(nodes: 
     await leader.write(["execute", INSERT])
     last = leader.replica.last_applied
     await until(lambda: all(each.replica.last_applied >= last for each in nodes.all.values()))
-    assert len({each.replica.digest for each in nodes.all.values()}) == 1
+    assert len(await nodes.digests()) == 1
     assert rows(alone)[:20] == before  # type: ignore[index]
 
 

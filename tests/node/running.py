@@ -130,6 +130,12 @@ class Nodes:
         await until(found)
         return max(found(), key=lambda node: node.context.server.current_term)
 
+    async def digests(self) -> set[int]:
+        """Return the nodes' digests at one index. A leader may append a checksum at any time."""
+        replicas = [node.replica for node in self.all.values()]
+        await until(lambda: len({each.last_applied for each in replicas}) == 1)
+        return {each.digest for each in replicas}
+
     def others(self, node: RaftService) -> list[RaftService]:
         return [each for each in self.all.values() if each is not node]
 

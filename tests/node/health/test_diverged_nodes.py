@@ -411,5 +411,5 @@ async def test_databases_are_compared_across_restarts_and_restored_backups(
     for _ in range(10):
         await leader.write(insert)
     await compared(nodes, list(nodes.all.values()))
-    assert len({node.replica.digest for node in nodes.all.values()}) == 1
+    assert len(await nodes.digests()) == 1
     assert not critical(events)
