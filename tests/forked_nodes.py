@@ -42,7 +42,7 @@ def serve_forks() -> None:
 
     from twisted.scripts.twistd import run
 
-    for name in ("tap", "node.service", "ops.http", "machines.kv"):
+    for name in ("tap", "node.service", "ops.http", "machines.kv", "objects.durable.takeover"):
         __import__(f"raft.{name}")
     assert "twisted.internet.reactor" not in sys.modules, "forks would share the reactor"
     gc.freeze()

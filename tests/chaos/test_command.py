@@ -167,6 +167,7 @@ def test_nodes_that_differ_are_found_and_all_is_kept(tmp_path: Path) -> None:
     assert "VIOLATION" in (kept / "events.log").read_text()
 
 
+@pytest.mark.deep
 @pytest.mark.slow
 def test_a_sound_machine_of_an_application_passes(tmp_path, monkeypatch):
     (tmp_path / "forgetful.py").write_text(FORGETFUL.format(fault="True"))

@@ -91,6 +91,7 @@ async def test_a_leader_without_file_descriptors_writes_on_and_accepts_again(
         assert "Traceback" not in cluster.node(id).log
 
 
+@pytest.mark.deep
 @pytest_twisted.ensureDeferred
 async def test_connections_do_not_take_the_descriptors_that_a_log_needs(
     make_cluster: Callable[..., ProcessCluster], connect: Callable[..., RaftClient]

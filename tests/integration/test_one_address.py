@@ -74,6 +74,7 @@ def firewalled(tmp_path, silent_port):
     return make
 
 
+@pytest.mark.deep
 def test_every_command_works_through_one_follower(make_cluster, firewalled, tmp_path):
     cluster = make_cluster(tls=True, settings={"forward": True, "election_timeout": 1.0})
     cluster.start_processes()

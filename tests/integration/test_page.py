@@ -85,6 +85,7 @@ def examine(page: Any, name: str, themes: tuple[str, ...] = ("light", "dark")) -
         assert page.evaluate("document.documentElement.scrollWidth") <= width
 
 
+@pytest.mark.deep
 def test_the_page_follows_a_cluster_through_its_failures(make_cluster: Any) -> None:
     cluster = make_cluster(settings={"election_timeout": 2.0})
     cluster.start_processes()

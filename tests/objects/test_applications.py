@@ -148,7 +148,7 @@ def test_bookings_survive_a_killed_leader_and_a_rolling_upgrade(applications, tm
     assert not [node.log for node in nodes if "Traceback" in node.log]
 
 
-@pytest.fixture(scope="module", params=ci_and_deep(HALLS, 1))
+@pytest.fixture(scope="module", params=HALLS)
 def url(request, tmp_path_factory):
     """Give a node under twistd, which finds the class beside its file."""
     directory = tmp_path_factory.mktemp("api")
@@ -183,6 +183,7 @@ def test_curl(url):
     assert curl("/write", *as_json, body=" " * (20 << 20))[0] == 413
 
 
+@pytest.mark.deep
 def test_schemathesis_finds_no_fault(url, tmp_path):
     pytest.importorskip("schemathesis")
     command = [sys.executable, "-c", "from schemathesis.cli import schemathesis as s; s()", "run"]

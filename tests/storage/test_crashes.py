@@ -61,7 +61,7 @@ def count_states(record_property):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "scenario", ci_and_deep(SCENARIOS, 5), ids=lambda scenario: scenario.__name__
+    "scenario", ci_and_deep(SCENARIOS, 6), ids=lambda scenario: scenario.__name__
 )
 def test_a_crash_leaves_a_state_between_acknowledged_and_written(scenario, count_states):
     """D1, D2, D5, E1, N1, N7: prefixes of the operations x subsets x tears x names.
