@@ -43,6 +43,16 @@ SETTLED = (
     "tests/integration/test_bench_running.py",
     "tests/chaos/test_directions.py",
     "tests/chaos/test_faults.py",
+    # The simulators' own tools, and the checkers for hand-written state machines.
+    "tests/simulation/test_acts.py",
+    "tests/simulation/test_long_run.py",
+    "tests/testing/test_checker_models.py",
+    "tests/testing/test_determinism.py",
+    "tests/testing/test_linearizability.py",
+    "tests/testing/test_sim_cluster.py",
+    # Searches through all damage to a file.
+    "tests/storage/test_faults.py",
+    "tests/storage/test_repair.py",
     # Process tests of what other tests cover within one process.
     "tests/coordination/test_processes.py",
     "tests/integration/test_directories.py",
@@ -63,7 +73,8 @@ SETTLED = (
     "tests/objects/test_validators.py",
     "tests/objects/test_widening.py",
 )
-"""The files whose subjects rarely change. All but their quick tests are in the deep tier."""
+"""The files whose subjects rarely change. CI runs only their quick tests and `KILLERS`."""
+KILLERS = {each.killer.partition("[")[0] for each in SENTINELS}
 
 _measured = defaultdict(list)
 _used_clock = set()
@@ -127,7 +138,7 @@ def pytest_collection_modifyitems(config, items):
     for item in items:
         if may_be_quick(item) and function_of(item) not in listed:
             item.add_marker("quick")
-        elif item.nodeid.startswith(SETTLED):
+        elif item.nodeid.startswith(SETTLED) and function_of(item) not in KILLERS:
             item.add_marker("deep")
         if has_real_clock(item):
             item.add_marker("real_clock")
@@ -193,11 +204,10 @@ def pytest_terminal_summary(terminalreporter, config):
 def pytest_sessionfinish(session):
     if not session.config.getoption("--update-tiers"):
         return
-    sentinels = {each.killer.partition("[")[0] for each in SENTINELS}
     long = {name for name, times in _measured.items() if sum(times) / len(times) > QUICK_SECONDS}
     is_partial = session.config.args_source is pytest.Config.ArgsSource.ARGS
     kept = set(LIST.read_text().split()) - _measured.keys() if is_partial else set()
-    names = kept | (long - sentinels) | _used_clock
+    names = kept | (long - KILLERS) | _used_clock
     LIST.write_text("".join(f"{name}\n" for name in sorted(names)))
 
 

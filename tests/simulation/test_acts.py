@@ -18,7 +18,6 @@ from tests.simulators.cores.reduction import as_test, shrink
 from tests.simulators.cores.simulator import Failure, first_failure, simulate
 from tests.simulators.cores.swarm import Swarm
 from tests.simulators.shrinking import Budget
-from tests.tiers import ci_and_deep
 
 EASY = "entries_are_acknowledged_before_they_are_saved"
 SHRUNK = (
@@ -133,7 +132,10 @@ def shrunk(name: str, monkeypatch: pytest.MonkeyPatch) -> tuple[str, int, Failur
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ci_and_deep(SHRUNK, 2))
+@pytest.mark.parametrize(
+    "name",
+    [pytest.param(name, marks=() if name == EASY else pytest.mark.slow) for name in SHRUNK],
+)
 def test_a_failure_becomes_a_short_test_that_runs(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

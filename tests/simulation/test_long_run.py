@@ -34,7 +34,6 @@ def test_a_failing_seed_is_named_with_its_command(monkeypatch: pytest.MonkeyPatc
     assert "I2: " in told
 
 
-@pytest.mark.deep
 @pytest.mark.slow
 @pytest.mark.integration
 def test_the_command_runs_for_as_long_as_it_is_told() -> None:

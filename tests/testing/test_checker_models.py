@@ -13,7 +13,6 @@ from hypothesis import strategies as st
 
 from raft.testing.history import Operation
 from raft.testing.linearizability import MODELS, Model, Verdict, check
-from tests.tiers import ci_and_deep
 
 ANY = object()
 """An output that says nothing."""
@@ -146,7 +145,7 @@ def told(history: Sequence[Operation], twin: Callable[[Operation, Any], Any]) ->
     return found
 
 
-@pytest.mark.parametrize("model", ci_and_deep(MODELS, 2))
+@pytest.mark.parametrize("model", MODELS)
 @settings(max_examples=200, deadline=None, database=None)
 @given(choice=st.data())
 def test_a_history_of_any_results_is_judged_as_by_trying_all_orders(
@@ -157,7 +156,7 @@ def test_a_history_of_any_results_is_judged_as_by_trying_all_orders(
     assert_judged_alike(history, model)
 
 
-@pytest.mark.parametrize("model", ci_and_deep(MODELS, 2))
+@pytest.mark.parametrize("model", MODELS)
 @settings(max_examples=200, deadline=None, database=None)
 @given(choice=st.data())
 def test_a_nearly_legal_history_is_judged_as_by_trying_all_orders(
