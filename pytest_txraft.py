@@ -15,12 +15,28 @@ import pytest
 if TYPE_CHECKING:
     from raft.testing.cluster.in_process import InProcessCluster
 
+_SHRUNK = "txraft_shrunk_table"
+
 
 def pytest_configure(config: pytest.Config) -> None:
     """Make the mark known."""
     config.addinivalue_line(
         "markers", "raft_cluster(machine=..., nodes=3): the arguments of the fixture's cluster"
     )
+
+
+def pytest_terminal_summary(terminalreporter: Any) -> None:
+    """List the tables that migrations have made smaller. A warning could fail a correct test."""
+    lines = {
+        f"{report.nodeid}: {text}": None
+        for reports in terminalreporter.stats.values()
+        for report in reports
+        for name, text in getattr(report, "user_properties", ())
+        if name == _SHRUNK
+    }
+    if lines:
+        terminalreporter.section("txraft: migrations that removed rows", yellow=True)
+        terminalreporter.line("\n".join(lines))
 
 
 @pytest.fixture
@@ -37,6 +53,8 @@ def raft_cluster(request: pytest.FixtureRequest) -> Iterator[InProcessCluster]:
         is_own = str(event.get("log_namespace")).startswith("raft.")
         if is_own and event["log_level"] >= LogLevel.warn:
             warnings[formatEvent(event)] = None
+            if "row_count" in event:
+                request.node.user_properties.append((_SHRUNK, formatEvent(event)))
 
     mark = request.node.get_closest_marker("raft_cluster") or pytest.mark.raft_cluster.mark
     with InProcessCluster(*mark.args, **mark.kwargs) as cluster:

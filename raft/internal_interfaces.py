@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from zope.interface import Attribute, Interface
 
@@ -12,6 +12,9 @@ from raft.interfaces import Context, ISchemaStateMachine, Value
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
+
+    from raft.isolation.calls import Call, CallAborted
+    from raft.isolation.placement import Placement
 
 NO_CALL: Final = 'expected ["name", {"argument": value}]'
 """The detail with which a class refuses a request of another form, as those of coordination."""
@@ -159,6 +162,8 @@ class CommandRunner(Protocol):
     """Runs the code of a `Durable` class on the leader. All but `is_for_all` need `begin`."""
 
     log_exception: Callable[[BaseException], None]
+    deadline: float
+    """Until when the caller of the next command or query waits, by the node's clock."""
     needs_migration: bool
     """Whether the last command that failed did so because a migration has not run."""
 
@@ -184,17 +189,63 @@ class CommandRunner(Protocol):
         """Describe a command with the name `CORRECTION`, without its values."""
 
     def run(self, words: Any) -> Ran:
-        """Run a command on the fork. One that fails has no writes."""
-
-    def refuse(self, words: Any, error: CommandError) -> Ran:
-        """Let a command fail with `error` instead of running it. The result has no guard."""
-
-    def migrate(self) -> list[Write]:
-        """Run the due migrations, and return their writes. After a failure, drop the fork.
+        """Run a command on the fork. One that fails has no writes.
 
         Raises:
-            MigrationFailed: a migration has raised an exception.
+            CallAborted: it was interrupted. Drop the fork, and `refuse` it on the next one.
         """
+
+    def refuse(self, words: Any, error: CommandError | CallAborted) -> Ran:
+        """Let a command fail with `error` instead of running it. The result has no guard."""
+
+
+class RowCount(NamedTuple):
+    """The number of rows that a table has before and after a migration."""
+
+    table: str
+    before: int
+    after: int
+
+    def __str__(self) -> str:
+        verb = "shrinks" if self.after < self.before else "grows"
+        return f"the table {self.table} {verb} from {self.before:,} to {self.after:,} rows"
+
+
+class Migrated(NamedTuple):
+    """The writes of a migration, and the tables whose number of rows they change."""
+
+    writes: list[Write]
+    row_counts: list[RowCount]
+
+
+class MigrationWork(Protocol):
+    """The due migrations, with their own copy of the state."""
+
+    call: Call
+
+    @property
+    def progress(self) -> int:
+        """A count of the rows that they have touched."""
+
+    def run(self) -> Migrated:
+        """Run them, once and in any thread, or raise `MigrationFailed`."""
+
+    def failure(self, error: BaseException) -> MigrationFailed:
+        """Describe an exception that has ended them."""
+
+
+class StateQuota(Protocol):
+    """The size of a state, and its limit; see `IQuotaStateMachine`."""
+
+    quota_bytes: int
+
+    @property
+    def used_bytes(self) -> int:
+        """The size of the applied state."""
+
+    @property
+    def inherited_bytes(self) -> int | None:
+        """Its size before it had a quota."""
 
 
 class IOutcomeMachine(ITimerMachine):
@@ -208,6 +259,8 @@ class IOutcomeMachine(ITimerMachine):
         "Why the last migration that this node ran as the leader has failed, or empty. It keeps "
         "the node from trying again."
     )
+    migration_row: str = Attribute("The `MigrationFailed.row` of that failure.")
+    quota: StateQuota = Attribute("The node sets its limit, which only a leader enforces.")
     commands: CommandRunner = Attribute("Runs the commands on the leader.")
     unusable_fields: list[str] = Attribute("The fields whose stored types this code cannot read.")
     plain_entries: int = Attribute(
@@ -222,6 +275,21 @@ class IOutcomeMachine(ITimerMachine):
 
         No code of the class runs. Raises `CommandError`, and changes nothing, if the guard fails.
         """
+
+    def running_call() -> Call:
+        """Return the call that runs in the reactor's thread, or `NO_CALL`. Any thread may ask."""
+
+    def use_placement(placement: Placement) -> None:
+        """Take what decides which queries are long. Without it, none is."""
+
+    def migration(context: RunContext) -> MigrationWork:
+        """Prepare the due migrations on a copy of the applied state."""
+
+    def migration_attempts() -> int:
+        """Return how many leaders have begun a migration, and have not seen its end."""
+
+    def attempts_write(count: int) -> Write:
+        """Return the write that stores that number."""
 
     def use_clock_vote(vote: Callable[[float], bool | None]) -> None:
         """Take a function that says whether the voters' clocks have reached a date, or None."""
@@ -245,6 +313,14 @@ class IOutcomeMachine(ITimerMachine):
 
 class MigrationFailed(Exception):
     """A migration failed. The message names it, the exception and the line, but no user data."""
+
+    row = ""
+    """The row that it had last read, if any. A key may be personal data, so no status has it."""
+
+
+def at_row(row: str) -> str:
+    """Return the end of a message that names a `MigrationFailed.row`."""
+    return f", at the row {row}" if row else ""
 
 
 class IUpgradeService(Interface):

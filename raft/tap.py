@@ -132,6 +132,7 @@ class NodeProcess(MultiService):
         self._reserve = bytes(RESERVE_BYTES)
         self.node = make_node(config, reactor, hold=hold)
         self.node.usage = own_usage
+        self.node.components.owns_process = True
         if config.listen.http:
             # Import these now, because Python's files may be inaccessible after --uid or --chroot.
             importlib.import_module("raft.ops.http")
@@ -260,6 +261,7 @@ def settings_of(config: NodeConfig, hold: bool = False) -> NodeSettings:
         hold=hold,
         cluster_name=config.node.cluster,
         slow_disk_seconds=timings.slow_disk,
+        call_timeout_seconds=timings.call_timeout,
         slow_reactor_seconds=timings.slow_reactor,
         segment_size_bytes=limits.segment_bytes,
         repair=config.node.repair,

@@ -428,7 +428,7 @@ def rules(package: Path = Path(raft.__file__).parent) -> str:
                 raise ValueError(f"{homes[name]} and {path} both have a rule {name}; renumber one")
             found[name] = rule
             homes[name] = path
-    in_order = sorted(found, key=lambda name: ("ELRSMNDOVUC".index(name[0]), int(name[1:])))
+    in_order = sorted(found, key=lambda name: ("ELRSMNDOVUCA".index(name[0]), int(name[1:])))
     return table(("rule", "it says"), ((name, found[name]) for name in in_order))
 
 

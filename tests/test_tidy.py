@@ -41,7 +41,8 @@ core                errors
 numbering           errors
 security            errors
 interfaces          core errors numbering
-internal_interfaces errors interfaces
+isolation           errors runtime
+internal_interfaces errors interfaces isolation
 codec               canonical errors interfaces scanning
 formats             codec core errors security
 replica             canonical codec core errors formats interfaces internal_interfaces runtime
@@ -51,23 +52,23 @@ transport           security
 batching            core errors interfaces numbering transport
 machines            codec errors interfaces replica scanning
 objects             canonical codec errors interfaces internal_interfaces machines replica runtime
-objects             scanning
+objects             isolation scanning
 ops                 codec core errors numbering objects release scanning security transport
 storage             codec core errors formats interfaces runtime security
 node.bounds
 node.settings       codec core errors formats node.bounds runtime security transport
-node.watchdog       interfaces replica
+node.watchdog       interfaces replica runtime
 node.context        core errors interfaces node.settings node.watchdog replica runtime transport
 node.requests       codec core errors formats interfaces internal_interfaces node.bounds
-node.requests       node.context replica runtime transport
+node.requests       isolation node.context replica runtime transport
 node.log            codec core errors formats interfaces node.context replica
 node.integrity      core errors formats interfaces node.context node.log replica storage transport
 node.snapshots      codec core errors formats interfaces node.bounds node.context node.integrity
 node.snapshots      node.log node.requests replica transport
 node.upgrades       codec core errors formats node.context node.integrity node.log node.requests
-node.upgrades       replica transport
+node.upgrades       internal_interfaces replica transport
 node.turn           core errors formats interfaces internal_interfaces node.context node.log
-node.turn           node.requests node.snapshots node.upgrades replica transport
+node.turn           isolation node.requests node.snapshots node.upgrades replica transport
 node.members        core errors formats node.context node.requests storage transport
 node.recovery       codec core errors formats interfaces node.context node.log node.requests
 node.recovery       node.snapshots node.upgrades replica
@@ -76,7 +77,7 @@ node.frontend       node.recovery node.requests node.snapshots node.watchdog num
 node.frontend       transport
 node.health         codec core errors formats interfaces node.context node.integrity node.log
 node.health         node.requests node.turn node.upgrades node.watchdog ops replica runtime security
-node.health         storage transport
+node.health         internal_interfaces isolation storage transport
 node.components     core errors interfaces node.context node.frontend node.health node.integrity
 node.components     node.log node.members node.recovery node.requests node.settings node.snapshots
 node.components     node.turn node.upgrades node.watchdog replica runtime storage transport

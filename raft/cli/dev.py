@@ -66,7 +66,11 @@ def dev(machine: str, directory: Path, base_port: int) -> None:
     directory.mkdir(parents=True, exist_ok=True)
     if not any(directory.iterdir()):
         (directory / ".gitignore").write_text("*\n")
-    settings = {"listen": {"http_api": True}}
+    # A call may wait at a breakpoint.
+    settings: dict[str, dict[str, object]] = {
+        "listen": {"http_api": True},
+        "timings": {"call_timeout": 0},
+    }
     text = content(
         place, [place], "dev", machine, f"raft dev {machine}", False, os.getcwd(), settings
     )

@@ -200,6 +200,9 @@ def _print_problems(rows: Sequence[Row]) -> None:
         said = row.status or {}
         if reason := said.get("handover_reason"):
             say(f"{row.id} last gave up the leadership because {reason}.")
+        for member in said.get("members", ()):
+            for call in member.get("long_calls", ()) if member["id"] == row.id else ():
+                say(f"{row.id} has been running {call['method']}() for {call['seconds']:.0f} s.")
         if (tls := said.get("tls")) and tls["allow_plaintext"]:
             say(f"{row.id} allows plaintext; clients that use it: {tls['plaintext_connections']}.")
     for each in problems_in(rows):

@@ -268,6 +268,13 @@ class TimingsTable:
         "only after this time. 0 turns them off.",
         sets=(Options, "busy_timeout_seconds"),
     )
+    call_timeout: float | None = config_key(
+        as_seconds(0, 86400),
+        "A command or timer of a `Durable` class is interrupted after this time, if nobody waits "
+        "for it and it reaches no new rows. The default is six times `busy_timeout`. 0 turns all "
+        "time limits of calls off.",
+        default=None,
+    )
 
 
 @frozen
@@ -341,14 +348,16 @@ class LimitsTable:
         default=SEGMENT_SIZE_BYTES,
     )
     long_queries: int = config_key(
-        as_whole(1, 8),
-        "How many long queries, such as SQL reports, run at once; at most 8. Further ones wait.",
+        as_whole(0, 8),
+        "How many long queries, such as reports, run at once; at most 8. Further ones wait. "
+        "0 keeps the queries and migrations of a `Durable` class in the reactor's thread, for code "
+        "that is not thread-safe. For other state machines it means 1.",
         sets=(Bounds, "long_queries"),
     )
     quota_bytes: int = config_key(
         as_whole(0, 1 << 50),
-        "The key-value store refuses to grow past this size. The smallest value among all members "
-        "applies. 0 means about half of the process's memory limit.",
+        "A `Durable` class or the key-value store refuses to grow past this size. The smallest "
+        "value among all members applies. 0 means about half of the process's memory limit.",
         sets=(Bounds, "quota_bytes"),
     )
 

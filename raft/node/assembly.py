@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import partial
 
 from attrs import evolve, frozen
+from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 from zope.interface import implementer
 
@@ -27,6 +28,7 @@ from raft.node.frontend.waiting_queries import WaitingQueries
 from raft.node.frontend.write_once import WriteOnce
 from raft.node.health.client_port import ClientPortCheck
 from raft.node.health.clocks import Clocks
+from raft.node.health.isolation import Isolation
 from raft.node.health.log_repair import LogRepair
 from raft.node.health.outages import Outages
 from raft.node.health.reports import Reports
@@ -48,7 +50,10 @@ from raft.node.members.connections import Connections
 from raft.node.members.directory_checks import ClonedDirectories, KnownStarts, durable_term
 from raft.node.members.known_members import KnownMembers
 from raft.node.recovery.backups import Backups
+from raft.node.recovery.migration_backup import MigrationBackup
 from raft.node.recovery.restorations import Restorations
+from raft.node.requests.evaluation.migration_task import MigrationLimits
+from raft.node.requests.evaluation.migration_wait import MigrationSupport
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.staleness import Staleness
 from raft.node.settings import NodeSettings, client_limits, peer_limits
@@ -63,6 +68,7 @@ from raft.node.upgrades.machine_versions import MachineVersions
 from raft.node.upgrades.migration_outcome import MigrationOutcome
 from raft.node.upgrades.new_cluster import NewCluster
 from raft.node.upgrades.policy import Upgrades
+from raft.node.upgrades.rehearsal import Rehearsal
 from raft.node.upgrades.skipping import Skipping
 from raft.release import VERSION
 from raft.replica import digest, schemas
@@ -223,9 +229,42 @@ def _build_log(node: Components, recovered: Recovered, date: Callable[[], float]
     context = node.context
     node.log = NodeLog.recovered(context, recovered, date)
     now_us = node.log.encoding.now_us
-    node.pending = PendingRequests(context, node.upgrades.first_schema, now_us, date)
+    support = _build_isolation(node, date)
+    node.pending = PendingRequests(context, node.upgrades.first_schema, now_us, date, support)
     policy = SnapshotPolicy(node.settings.bounds, recovered.snapshot_bytes)
     node.snapshots = Snapshots(context, node.log, node.pending, policy, node.divergence)
+
+
+def _build_isolation(node: Components, date: Callable[[], float]) -> MigrationSupport:
+    """Create the components that keep a bad call or migration of a `Durable` class contained."""
+    context, upgrades = node.context, node.upgrades
+    if (chain := node.replica.chain) is None:
+        return MigrationSupport()
+    isolation = node.isolation = Isolation(context, chain.machine, node.owns_process)
+    limits = MigrationLimits(
+        isolation.threads, isolation.limits.call_seconds, upgrades.is_finalizing
+    )
+
+    def is_current() -> bool:
+        return not node.self_check.own_unreadiness()
+
+    def back_up() -> Deferred[None]:
+        return succeed(None) if node.migration_backup is None else node.migration_backup.save()
+
+    if context.calls.watchdog.has_thread:
+        node.rehearsal = Rehearsal(context, chain.machine, upgrades, limits, date, is_current)
+    return MigrationSupport(limits, back_up, upgrades.is_rolled_back)
+
+
+def _build_backups(node: Components, directory: DataDirectory) -> None:
+    context = node.context
+    stored = directory.read_hint(hints.LAST_BACKUP)
+    store = partial(directory.write_hint, hints.LAST_BACKUP)
+    last_at = int(stored) if stored.isdigit() and len(stored) < 19 else 0
+    node.backups = Backups(context, node.serving, node.pending, node.snapshots, store, last_at)
+    if (chain := node.replica.chain) is not None and context.calls.watchdog.has_thread:
+        quota = chain.machine.quota
+        node.migration_backup = MigrationBackup(context, node.backups, lambda: quota.used_bytes)
 
 
 def _build_state_checks(node: Components, directory: DataDirectory) -> None:
@@ -321,12 +360,7 @@ def _build_frontend(node: Components, directory: DataDirectory, api: NodeApi) ->
     node.write_once = WriteOnce(
         context, serving, node.forwarder, node.session_entries, node.replica.codec, write_batch
     )
-    stored, store = (
-        directory.read_hint(hints.LAST_BACKUP),
-        partial(directory.write_hint, hints.LAST_BACKUP),
-    )
-    last_backup_at = int(stored) if stored.isdigit() and len(stored) < 19 else 0
-    node.backups = Backups(context, serving, pending, node.snapshots, store, last_backup_at)
+    _build_backups(node, directory)
     node.restorations = Restorations(
         context,
         serving,
@@ -377,7 +411,7 @@ def _build_health_checks(node: Components) -> None:
     outages = Outages(
         context, node.pending, node.reports, client_port, has_expired, node.log, limit
     )
-    node.slow_calls = SlowCalls(context, node.network, node.slowness, node.reports)
+    node.slow_calls = SlowCalls(context, node.network, node.slowness, node.reports, node.isolation)
     alarm, damage = node.replica.damage, None
     if alarm.machine is not None:
         damage = DamageSearch(context, alarm.machine, node.snapshots.threads.call)
@@ -391,6 +425,7 @@ def _build_health_checks(node: Components) -> None:
         damage,
         dict if tls is None else tls.authorities,
         node.transfer_leadership,
+        node.rehearsal,
     )
     node.unfit_leader = UnfitLeader(
         context, outages.own_fault, outages.can_lead, node.transfer_leadership

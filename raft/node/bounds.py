@@ -26,6 +26,7 @@ class Bounds:
         opening_sessions: the maximum number of sessions that are being opened at once.
         waiting_queries: the maximum number of queries that wait for a change, such as watches.
         long_queries: how many batches of queries may run in other threads at once. Others wait.
+            0 keeps all code of a `Durable` class in the reactor's thread, and is 1 otherwise.
         backups: the maximum number of backups that are being read at once.
         cache_bytes: how much of the log stays in memory after it is applied and saved.
         snapshot_factor: take a snapshot when the log since the last snapshot is this many times as

@@ -24,6 +24,7 @@ from raft.node.frontend.relay import Relay
 from raft.node.frontend.session_entries import SessionEntries
 from raft.node.frontend.waiting_queries import WaitingQueries
 from raft.node.frontend.write_once import WriteOnce
+from raft.node.health.isolation import Isolation
 from raft.node.health.log_repair import LogRepair
 from raft.node.health.observers import Observers
 from raft.node.health.reports import Reports
@@ -44,6 +45,7 @@ from raft.node.members.directory_checks import ClonedDirectories
 from raft.node.members.known_members import KnownMembers
 from raft.node.members.transfer import transfer_leadership
 from raft.node.recovery.backups import Backups
+from raft.node.recovery.migration_backup import MigrationBackup
 from raft.node.recovery.restorations import Restorations
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.reads import ReadBatch
@@ -55,6 +57,7 @@ from raft.node.turn.ticks import Ticks
 from raft.node.turn.turn import Turn
 from raft.node.upgrades.machine_versions import MachineVersions
 from raft.node.upgrades.policy import Upgrades
+from raft.node.upgrades.rehearsal import Rehearsal
 from raft.node.upgrades.skipping import Skipping
 from raft.node.watchdog.calls import MachineCalls, Watchdog
 from raft.replica import Replica
@@ -128,6 +131,13 @@ class Components:
     restorations: Restorations
     skipping: Skipping
 
+    # Only for a `Durable` class.
+    isolation: Isolation | None = None
+    rehearsal: Rehearsal | None = None
+    migration_backup: MigrationBackup | None = None
+    owns_process = False
+    """Whether the node may end its process, which only `twistd raft` allows."""
+
     def __init__(
         self, settings: NodeSettings, reactor: Any, clock: Callable[[], float], replica: Replica
     ) -> None:
@@ -175,6 +185,7 @@ class Components:
                 self.unfit_leader.update()
                 if replica.chain is not None:
                     self.unmigrated_leader.update()
+                    self._update_migration()
                 self.copied_state.update()
                 self.divergence.turned()
             elif self.replica.last_applied >= self.divergence.due_index:
@@ -182,6 +193,7 @@ class Components:
             if (now := self.clock()) >= self.slowness.due:
                 self.slowness.check(now - self.context.server.now)
             if now >= self.self_check.due:
+                self._update_migration()
                 self.self_check.run(now)
             checkpoints = self.checkpoints
             if now >= checkpoints.due and self.replica.last_applied != checkpoints.written_index:
@@ -194,6 +206,12 @@ class Components:
             self.waiters.check()
         if self.listener.unflushed:
             self.listener.flush()
+
+    def _update_migration(self) -> None:
+        if self.rehearsal is not None:
+            self.rehearsal.update()
+        if self.migration_backup is not None:
+            self.migration_backup.update()
 
     def transfer_leadership(
         self, target: str | None, seconds: float, transfer_targets: Sequence[str] = ()
@@ -260,7 +278,9 @@ class Components:
         if not self.forwarder.follows and server.configuration.voters != {self.settings.id}:
             return True
         evaluation = self.pending.evaluation
-        is_running = evaluation is not None and not evaluation.is_idle
+        is_running = evaluation is not None and not (
+            evaluation.is_idle or evaluation.migration.has_begun
+        )
         return not (self.pending.writes.appended or is_running) and self.forwarder.is_idle
 
     def abandon(self) -> None:
@@ -292,6 +312,8 @@ class Components:
         self.turn.stop()
         self.divergence.stop()
         self.self_check.stop()
+        if self.rehearsal is not None:
+            self.rehearsal.stop()
         if self.ticks is not None and self.ticks.timers is not None:
             self.ticks.timers.stop()
         if self.parked is not None:

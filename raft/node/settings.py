@@ -70,6 +70,9 @@ class NodeSettings:
             `RaftService.finalize_upgrade`. Until then the previous release can be started again.
         log_tracebacks: log the traceback and the text of a command's or query's exception. None
             means only for a `Durable` class.
+        call_timeout_seconds: how long a command or timer of a `Durable` class may run once nobody
+            waits for it and it reaches no new rows. None means six times `busy_timeout_seconds`,
+            and 0 turns all time limits of calls off.
     """
 
     id: str
@@ -101,6 +104,7 @@ class NodeSettings:
     upgrades: Literal["automatic", "manual"] = field(default="automatic", kw_only=True)
     inherits_upgrades: bool = field(default=False, kw_only=True)
     log_tracebacks: bool | None = field(default=None, kw_only=True)
+    call_timeout_seconds: float | None = field(default=None, kw_only=True)
 
 
 def check_settings(settings: NodeSettings) -> None:
@@ -118,6 +122,8 @@ def check_settings(settings: NodeSettings) -> None:
         _check_endpoint(settings, endpoint)
     if settings.upgrades not in ("automatic", "manual"):
         raise BadConfiguration(f'upgrades is {settings.upgrades!r}; give "automatic" or "manual"')
+    if not (settings.call_timeout_seconds or 0) >= 0:
+        raise BadConfiguration("call_timeout_seconds must be 0 or more, or None")
     if settings.http_api and not settings.http_endpoint:
         raise BadConfiguration("http_api needs an http_endpoint")
     try:

@@ -22,7 +22,7 @@ shared by both.
 """
 
 from raft.objects.changes import Change
-from raft.objects.durable.base import Durable
+from raft.objects.durable.base import Durable, convert_rows
 from raft.objects.frozen.coordinated import Coordinated
 from raft.objects.frozen.replicated import Replicated
 from raft.objects.methods import Refusal, command, query
@@ -41,6 +41,7 @@ __all__ = [
     "Replicated",
     "Table",
     "command",
+    "convert_rows",
     "migration",
     "query",
 ]

@@ -85,6 +85,8 @@ KINDS: Final = {
     "ticks-paused": ("warning", "Ticks are paused, because one was skipped"),
     "switch-paused": ("warning", "The version switch is paused, because it was skipped"),
     "migration": ("warning", "A migration has failed or is refused, so the switch did not happen"),
+    "rehearsal": ("warning", "{id} is not ready, because its migration would fail"),
+    "migrating": ("warning", "{id} is running a migration"),
     "timers": ("warning", "Timers are failing"),
     "jobs": ("warning", "Jobs have failed"),
     "engines": ("warning", "The nodes run different versions of SQLite"),
@@ -121,6 +123,8 @@ def problems(status: Facts) -> list[Problem]:
             found.append(_low_memory(member["id"]))
         if member.get("log_damaged") and not is_gone:
             found.append(_damaged_log(status, member["id"]))
+        if member.get("migration") and not is_gone:
+            found.append(_migrating(member))
         found += _of_gone(status, member) if is_gone else _of_running(status, member)
     return sorted(found, key=lambda each: list(KINDS).index(each["kind"]))
 
@@ -472,7 +476,8 @@ def _of_code(status: Facts) -> Iterator[Problem]:
         yield _problem("ticks-paused", "", "Nothing expires, and no timer runs.", again)
     if count := status.get("failing_timer_count"):
         yield _failing_timers(status, count)
-    if status.get("unusable_fields") and status.get("role") == "leader":
+    is_migrating = any(each.get("migration") == "running" for each in status["members"])
+    if status.get("unusable_fields") and status.get("role") == "leader" and not is_migrating:
         yield _unusable_fields(status)
     if failed := status.get("failed_jobs"):
         yield _failed_jobs(failed)
@@ -520,10 +525,28 @@ def _unusable_fields(status: Facts) -> Problem:
         "unusable-fields",
         "",
         f"The leader's code expects {', '.join(status['unusable_fields'])} in another form than "
-        "the stored one. The data is unchanged.",
+        "the stored one. The data is unchanged. No timer runs until the migration has.",
         *([] if status.get("migration_error") else [run]),
         ("To serve without the migration, restart one voter with the former release.", ""),
     )
+
+
+def _migrating(member: Facts) -> Problem:
+    id = member["id"]
+    if error := member["rehearsal_error"]:
+        return _problem(
+            "rehearsal",
+            id,
+            f"The other nodes serve the previous release, and the data is unchanged: {error}.",
+            (f"Restart no other node. The log of {id} names the row, if one is the cause.", ""),
+            (f"Correct that row, and {id} tries again by itself:", "raft data set TABLE KEY VALUE"),
+            (f"Or restart {id} with a corrected release, or with the previous one.", ""),
+        )
+    if member["migration"] == "rehearsing":
+        effect = "It is a rehearsal, which changes nothing. The node is ready once that succeeds."
+        return _problem("migrating", id, effect, ("Wait before you restart the next node.", ""))
+    cancel = "Wait for it. To cancel it, restart one node with the previous release.", ""
+    return _problem("migrating", id, "Commands and timers wait until it ends; reads go on.", cancel)
 
 
 def _failed_jobs(counts: dict[str, int]) -> Problem:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import resource
 from collections.abc import Iterator
@@ -62,6 +63,15 @@ def resident_bytes() -> int:
             return int(file.read(200).split()[1]) * _PAGE_BYTES
     except OSError:
         return 0
+
+
+def available_bytes() -> float:
+    """Return the memory and swap space that the host has left; infinity without /proc."""
+    try:
+        words = Path("/proc/meminfo").read_bytes().split()
+        return sum(int(words[words.index(it) + 1]) for it in (b"MemAvailable:", b"SwapFree:")) << 10
+    except (OSError, ValueError):
+        return math.inf
 
 
 def memory_limit_bytes(root: Path = Path("/")) -> int:

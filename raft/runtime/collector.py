@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final, Self, TypeVar
 
 T = TypeVar("T")
 
@@ -18,11 +18,28 @@ def without_full_collections(work: Callable[[], T]) -> T:
     That frees most cyclic garbage. A full collection of millions of rows would hold the GIL for too
     long. This is no `contextmanager`, which cannot pass on an exception that is a frozen dataclass.
     """
-    before = gc.get_threshold()
-    gc.set_threshold(before[0], before[1], _NEVER)
-    try:
+    with FullCollectionPause():
         return work()
-    finally:
-        # Otherwise another node of this process is in such a call, and restores the thresholds.
-        if before[2] != _NEVER:
-            gc.set_threshold(*before)
+
+
+class FullCollectionPause:
+    """Within its block, the garbage collector examines only young objects.
+
+    Of several blocks at once, the first to begin ends the pause, so it cannot last for ever.
+    """
+
+    _before: tuple[int, int, int] | None = None
+
+    def __enter__(self) -> Self:
+        self.renew()
+        return self
+
+    def renew(self) -> None:
+        """Begin the pause again if another thread has ended it."""
+        if (before := gc.get_threshold())[2] != _NEVER:
+            self._before = before
+            gc.set_threshold(before[0], before[1], _NEVER)
+
+    def __exit__(self, *_: object) -> None:
+        if self._before is not None:
+            gc.set_threshold(*self._before)

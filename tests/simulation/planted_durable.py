@@ -103,9 +103,9 @@ def durable_switches_take_effect_without_their_parts(patch):
     patch.setattr(Chain, "may_switch", lambda *_: True)
     migrate = Fork.migrate
 
-    def on_a_wrong_basis(fork, schema):
+    def on_a_wrong_basis(fork, schema, writes):
         fork.basis = chain.NO_BASIS
-        migrate(fork, schema)
+        migrate(fork, schema, writes)
 
     patch.setattr(Fork, "migrate", on_a_wrong_basis)
 

@@ -11,6 +11,7 @@ from twisted.logger import Logger
 from raft.core.roles import Leader
 from raft.errors import RaftError
 from raft.formats.records import Kind, encode_quota
+from raft.internal_interfaces import StateQuota
 from raft.node.context import NodeContext
 from raft.node.requests.answers import Outcome
 from raft.node.requests.batches import Batch
@@ -59,9 +60,16 @@ class Memory:
     _logged: str = ""
 
     @property
+    def _machine(self) -> StateQuota | None:
+        replica = self.context.replica
+        if replica.chain is not None and replica.chain.machine.logs_outcomes:
+            return replica.chain.machine.quota
+        return replica.quota
+
+    @property
     def own_quota(self) -> int | None:
         """The limit on the state's size that this node proposes; None if the machine has none."""
-        machine = self.context.replica.quota
+        machine = self._machine
         if machine is None or machine.inherited_bytes is None:
             return None
         setting = self.context.settings.bounds.quota_bytes
@@ -69,7 +77,7 @@ class Memory:
 
     def status(self) -> dict[str, int | None]:
         """Return the memory-related keys of the node's status."""
-        machine = self.context.replica.quota
+        machine = self._machine
         return {
             "state_bytes": machine.used_bytes if machine is not None else None,
             "quota_bytes": (machine.quota_bytes or None) if machine is not None else None,
@@ -79,15 +87,19 @@ class Memory:
     def update(self) -> None:
         """On the leader, append an entry that sets the state's size limit, if that must change.
 
-        The limit is the smallest quota that any member proposes.
+        The limit is the smallest quota that any member proposes. A `Durable` class needs no entry,
+        because only the leader runs its commands.
         """
-        context, machine = self.context, self.context.replica.quota
+        context, machine = self.context, self._machine
         if machine is None or context.replica.is_restoring or (own := self.own_quota) is None:
             return
         ids, now = context.server.configuration.ids, context.clock()
         offers = {**self._known, **self.offers(), context.id: own}
         self._known = {id: offer for id, offer in offers.items() if id in ids}
         wanted = min(self._known.values(), default=own)
+        if context.replica.chain is not None:
+            machine.quota_bytes = wanted
+            return
         leads = isinstance(context.server.state, Leader) and not context.settings.hold
         if leads and wanted != machine.quota_bytes and now >= self._not_before:
             self._not_before = now + context.settings.timeout_seconds

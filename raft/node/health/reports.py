@@ -63,6 +63,9 @@ class Condition(msgspec.Struct, frozen=True):
     database_damaged: bool = False
     signed_by: list[AuthorityName] | None = None
     trusts: list[AuthorityName] | None = None
+    long_calls: list[SlowCall] = []
+    migration: str = ""
+    rehearsal_error: str = ""
 
 
 class RowsReport(msgspec.Struct, frozen=True):

@@ -25,6 +25,7 @@ from raft.node.health.slow_leader import SlowLeader
 from raft.node.integrity.damage import DamageSearch
 from raft.node.turn.alarm import LATE_SECONDS
 from raft.node.turn.turn import Turn
+from raft.node.upgrades.rehearsal import Rehearsal
 
 CHECK_SECONDS: Final = 1.0
 IDLE_CHECKS: Final = 30
@@ -54,8 +55,10 @@ class SelfCheck:
         damage: DamageSearch | None,
         authorities: Callable[[], dict[str, Any]],
         transfer_leadership: Callable[[str, float], Deferred[str]],
+        rehearsal: Rehearsal | None,
     ) -> None:
         """Create the checks without starting them."""
+        self._rehearsal = rehearsal
         self._turn, self._slowness, self.slow_calls = turn, slow_calls.slowness, slow_calls
         self._context = context = turn.context
         # An application's own storage may measure nothing.
@@ -129,12 +132,15 @@ class SelfCheck:
 
     def unready(self) -> str:
         """Return why the node is not ready to serve clients, or "" if it is ready."""
-        if own := self._own_unreadiness():
+        if own := self.own_unreadiness():
             return own
+        if self._rehearsal is not None and (reason := self._rehearsal.unready()):
+            return reason
         outage = self.outages.current()
         return "" if outage is None else f"writes fail: {outage.cause}"
 
-    def _own_unreadiness(self) -> str:
+    def own_unreadiness(self) -> str:
+        """Return why this node has no current state to serve, or ""."""
         context, server = self._context, self._context.server
         if context.settings.hold:
             return "it runs with --hold and applies nothing"
@@ -173,6 +179,7 @@ class SelfCheck:
             *(reports.network.counters.connected, reports.away(), reports.clocks.jumped_minutes),
             self.slow_calls.last and self.slow_calls.recent,
             self.rows and self.rows.report(),
+            self._background_work(),
             *(self._turn.log.has_damaged_file, self._authorities()),
             *(outages.current(), outages.has_expired(), outages.client_port.failure),
         )
@@ -204,7 +211,7 @@ class SelfCheck:
         load = self.measurements.take(seconds, stalled, lag, unsaved, uncommitted_bytes)
         self.memory.check()
         self.outages.check(now, load.write_p50_seconds)
-        is_fit = not self.slow_leader.slowness(times=2) and not self._own_unreadiness()
+        is_fit = not self.slow_leader.slowness(times=2) and not self.own_unreadiness()
         report = NodeReport(
             server.role.value,
             is_fit,
@@ -246,4 +253,19 @@ class SelfCheck:
             quota_bytes=self.memory.own_quota,
             log_damaged=self._turn.log.has_damaged_file,
             **self._authorities(),
+            **self._background_work(),
         )
+
+    def _background_work(self) -> dict[str, Any]:
+        """Return the fields of `Condition` for long queries, migrations and rehearsals."""
+        if (isolation := self.slow_calls.isolation) is None:
+            return {}
+        found: dict[str, Any] = {"long_calls": isolation.long_calls()}
+        evaluation = self._turn.pending.evaluation
+        if evaluation is not None and evaluation.migration.has_begun:
+            found["migration"] = "running"
+        elif self._rehearsal is not None and self._rehearsal.is_needed:
+            found["migration"] = "rehearsing"
+            error = self._rehearsal.error[: 3 * ERROR_CHARACTERS]
+            found["rehearsal_error"] = error.encode(errors="replace").decode()
+        return found

@@ -224,8 +224,11 @@ class Backups:
         for name in list(self._open):
             self._drop(name)
 
-    async def save(self, path: str, timeout_seconds: float) -> BackupMeta:
-        """Write a backup of this node to the file `path`, and return its metadata."""
+    async def save(self, path: str, timeout_seconds: float, is_recorded: bool = True) -> BackupMeta:
+        """Write a backup of this node to the file `path`, and return its metadata.
+
+        Unless it `is_recorded`, it does not count as the last backup.
+        """
         name, meta_bytes = await self.begin(timeout_seconds)
         call = self.snapshots.threads.call
         writer: Any = None
@@ -241,5 +244,5 @@ class Backups:
             if writer is not None:
                 await call(writer.abort)
             raise
-        self.end(name)
+        (self.end if is_recorded else self._drop)(name)
         return decode_meta(meta_bytes)

@@ -17,6 +17,7 @@ from twisted.internet.threads import deferToThreadPool
 
 from raft.errors import CommandError, NodeStopped, NotAppended, RaftError, Timeout
 from raft.interfaces import IReadView, Value
+from raft.isolation.placement import NeedsReactor
 from raft.node.context import NodeContext
 from raft.node.requests.answers import Answered, Outcome
 from raft.node.requests.reads import ReadBatch, Reads
@@ -45,6 +46,7 @@ class _Job:
     queries: deque[tuple[int, Value]]
     found: deque[tuple[int, Value | BaseException]] = Factory(deque)
     size_bytes: int = 0
+    needs_reactor: bool = False
 
 
 @define(eq=False)
@@ -92,7 +94,7 @@ class LongQueries:
 
     @property
     def _has_free_thread(self) -> bool:
-        most = self.context.settings.bounds.long_queries
+        most = self.context.settings.bounds.long_queries or 1
         return not self._is_draining and len(self._admitted) + len(self._running) < most
 
     def _take(self, batch: ReadBatch, results: list[Outcome]) -> None:
@@ -139,6 +141,9 @@ class LongQueries:
             at, query = job.queries.popleft()
             try:
                 found.append((at, job.view.query(query, job.batch.deadline - clock())))
+            except NeedsReactor:
+                job.needs_reactor = True
+                return
             except BaseException as error:
                 found.append((at, error))
 
@@ -151,7 +156,10 @@ class LongQueries:
 
     def _ran(self, job: _Job) -> None:
         batch = job.batch
-        if not batch.answered:
+        if job.needs_reactor:
+            # All its queries begin again, so that they still see one state [RULES A10].
+            self.reads.postpone(batch, is_slow=False)
+        elif not batch.answered:
             self._encode(job)
             if job.queries and job.size_bytes < ANSWERS_BYTES:
                 self._run(job)
@@ -178,7 +186,7 @@ class LongQueries:
             # Interrupt last, because the result of an interrupted query must not be used.
             job.view.interrupt()
         elif isinstance(result, Timeout) and batch in self._waiting:
-            most = self.context.settings.bounds.long_queries
+            most = self.context.settings.bounds.long_queries or 1
             result = Timeout(False, f"other long queries were running; {most} may run at once")
         self._waiting.pop(batch, None)
         self._admitted.pop(batch, None)

@@ -30,6 +30,7 @@ from raft.node.requests.answers import Answers, nobody
 from raft.node.requests.backlog import Backlog
 from raft.node.requests.batches import Batch, groups_of
 from raft.node.requests.core_requests import CoreRequests
+from raft.node.requests.evaluation.migration_wait import MigrationSupport, MigrationWait
 from raft.node.requests.evaluation.queue import Evaluation
 from raft.node.requests.long_queries import LongQueries
 from raft.node.requests.reads import ReadBatch, Reads
@@ -54,6 +55,7 @@ class PendingRequests:
     now_us: Callable[[], int]
     """Returns the cluster time."""
     date: Callable[[], float]
+    migration_support: MigrationSupport = Factory(MigrationSupport)
     core: CoreRequests = field(init=False)
     answers: Answers = Factory(Answers)
     writes: Writes = field(init=False)
@@ -79,7 +81,8 @@ class PendingRequests:
         context, chain = self.context, self.context.replica.chain
         if chain is not None and not context.settings.hold:
             parts = context, chain, self.writes, self.order
-            self.evaluation = Evaluation(*parts, self.now_us, self.date)
+            migration = MigrationWait(context, chain, self.migration_support, self.date)
+            self.evaluation = Evaluation(*parts, self.now_us, self.date, migration)
         self.backlog = Backlog(context, self.writes, self.evaluation)
 
     def _applied_end(self, session: bytes) -> int:

@@ -10,10 +10,12 @@ from attrs import define
 from raft.core.roles import Follower
 from raft.errors import InvariantViolated
 from raft.interfaces import Stated
+from raft.isolation.placement import UNKNOWN_DEADLINE
 from raft.node.context import NodeContext
 from raft.node.log.node_log import NodeLog
-from raft.node.requests.answers import TOO_LARGE, pack_outcomes
+from raft.node.requests.answers import TOO_LARGE, Outcome, pack_outcomes
 from raft.node.requests.pending import PendingRequests
+from raft.node.requests.reads import ReadBatch
 from raft.node.requests.staleness import Staleness
 from raft.node.snapshots.snapshots import Snapshots
 from raft.node.upgrades.apply_limit import ApplyLimit
@@ -194,8 +196,7 @@ class Applying:
             if is_late:
                 reads.postpone(batch, is_slow=False)
                 continue
-            answers = context.replica.answers
-            results = context.calls.run("query", answers, batch.queries, not is_working, True)
+            results = context.calls.run("query", self._answers, batch, not is_working)
             if results is None:
                 is_working = True
                 reads.postpone(batch)
@@ -204,6 +205,17 @@ class Applying:
             else:
                 self.pending.answers.put(batch, results)
         return is_working or is_late
+
+    def _answers(self, batch: ReadBatch, may_work: bool) -> list[Outcome] | None:
+        replica = self.context.replica
+        if replica.chain is None:
+            return replica.answers(batch.queries, may_work, True)
+        runner = replica.chain.machine.commands
+        runner.deadline = batch.deadline
+        try:
+            return replica.answers(batch.queries, may_work, True)
+        finally:
+            runner.deadline = UNKNOWN_DEADLINE
 
     def age_seconds(self) -> float:
         """Return the seconds since the state was last known to be current, or infinity."""

@@ -8,6 +8,7 @@ not [RULES U1].
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Iterator
 
@@ -340,7 +341,10 @@ class MachineVersions:
                 self._not_before = 0.0
             context.turns.review()
 
-        self.pending.write(Batch([switch_payload(machine)], self._not_before, answer, Kind.SCHEMA))
+        # The request stays in the leader's queue while the migration of a `Durable` class runs.
+        chain = context.replica.chain
+        deadline = math.inf if chain and chain.machine.logs_outcomes else self._not_before
+        self.pending.write(Batch([switch_payload(machine)], deadline, answer, Kind.SCHEMA))
 
     def _switch_answered(self, term: int) -> None:
         """Record that the switch of `term` is now either in the log, or will never be appended."""

@@ -13,6 +13,7 @@ from attrs import Factory, define
 
 from raft.core.outputs import Refusal, Role
 from raft.errors import MachineHeld, NotAppended, OutcomeUnknown, Refused, Timeout
+from raft.internal_interfaces import at_row
 from raft.node.context import NodeContext
 from raft.node.integrity.agreement import Agreement
 from raft.node.requests.refusals import refusal
@@ -128,6 +129,14 @@ class Upgrades:
         machine, found = self.context.replica.schemas, self.network.handshake_of(member)
         return bool(machine and found and found.schema == fingerprint(machine.active_schema))
 
+    def is_rolled_back(self) -> bool:
+        """Return whether a connected member runs the code from before a pending switch."""
+        return any(map(self.runs_active_schema, self.handshakes()))
+
+    def is_finalizing(self) -> bool:
+        """Return whether an operator waits for the switch."""
+        return bool(self._finalizing)
+
     @property
     def has_migration(self) -> bool:
         """Whether the switch to this node's schema runs a migration."""
@@ -216,7 +225,9 @@ class Upgrades:
 
         def outcome() -> object:
             if self.switch_obstacle:
-                return Refused(f"the switch did not happen: {self.switch_obstacle}")
+                chain = context.replica.chain
+                row = at_row(chain.machine.migration_row if chain else "")
+                return Refused(f"the switch did not happen: {self.switch_obstacle}{row}")
             if len(skips.done) > failed_count and not skips.unconfirmed:
                 return Refused(f"the switch did not happen: {skips.migration_error}")
             was_tried = migrates and (skips.unconfirmed or not self.has_switch)

@@ -14,7 +14,6 @@ The thread sleeps on a timer that only a call starts, so it does not wake up in 
 from __future__ import annotations
 
 import math
-import sys
 import threading
 from collections.abc import Callable
 from typing import Final, Protocol, TypeVar, TypeVarTuple
@@ -25,6 +24,7 @@ from twisted.logger import Logger
 from raft.interfaces import IProgressingStateMachine
 from raft.node.watchdog.timers import Timer, new_timer
 from raft.replica import Replica
+from raft.runtime.switch_interval import SHORT_SWITCH_INTERVAL
 
 _log = Logger()
 
@@ -33,14 +33,6 @@ Arguments = TypeVarTuple("Arguments")
 
 RETRIES: Final = 10
 """The thread checks this many times as often while output is waiting for a full socket."""
-
-SWITCH_SECONDS: Final = 0.0001
-"""The interpreter's switch interval during a call.
-
-A waiting thread asks for the GIL only after that interval without a wake-up. Each short release of
-the GIL wakes it, too late to get it. With the default of 5 ms, a call that hashes or runs SQL every
-millisecond would starve the watchdog's thread.
-"""
 
 
 @frozen
@@ -113,7 +105,7 @@ class Watchdog:
         self.progress_seconds = self.announced_seconds = 0.0
         self.interval_seconds = math.inf
         self._progress = 0
-        self._has_thread = has_thread
+        self.has_thread = has_thread
         self._watchers: list[Watcher] = []
         self._timer: Timer | None = None
 
@@ -122,7 +114,7 @@ class Watchdog:
         with self.lock:
             self._watchers.append(watcher)
             self.interval_seconds = min(self.interval_seconds, watcher.interval_seconds)
-            if self._has_thread and self._timer is None:
+            if self.has_thread and self._timer is None:
                 self._timer, self.is_armed = new_timer(), False
                 threading.Thread(
                     target=self._watch, args=(self._timer,), name="raft watchdog", daemon=True
@@ -233,15 +225,10 @@ class MachineCalls:
         watchdog.mark = (self, method, began_at)
         if not watchdog.is_armed:
             watchdog.arm()
-        usual_seconds = sys.getswitchinterval()
-        sys.setswitchinterval(SWITCH_SECONDS)
         try:
-            return function(*arguments)
+            with SHORT_SWITCH_INTERVAL:
+                return function(*arguments)
         finally:
-            # A call in another reactor's thread may have set it already, and then restores it.
-            if not 0.9 < usual_seconds / SWITCH_SECONDS < 1.1:
-                # The interpreter truncates to microseconds, which would shorten it each time.
-                sys.setswitchinterval(usual_seconds + 1e-7)
             with watchdog.lock:
                 watchdog.mark = None
             seconds = self.clock() - began_at

@@ -4,16 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
-from typing import Any, ClassVar, ParamSpec, Self, cast
+from typing import Any, ClassVar, ParamSpec, Self, TypeVar, cast
 
 from raft.interfaces import Context
 from raft.objects.base import ClassPlan, ClusterObject
 from raft.objects.durable.declaration import give_tables_defaults, prepare_defaults
 from raft.objects.durable.plan import plan_of
+from raft.objects.durable.tables import binding_of
 from raft.objects.methods import Remote
+from raft.objects.table import Table
 from raft.objects.timers import TimerFields
 
 P = ParamSpec("P")
+K = TypeVar("K")
+V = TypeVar("V")
 
 
 class Durable(ClusterObject):
@@ -131,6 +135,18 @@ class Durable(ClusterObject):
         """
         rows: Iterator[tuple[Any, Any]] = _running(self).former(name)
         return rows
+
+
+def convert_rows(table: Table[K, V], function: Callable[[Any], V]) -> None:
+    """In a migration, replace each row of a table with what `function` returns for it.
+
+    The function gets the plain row from before the migration, as `Durable.former` yields it. The
+    keys stay as they are, and no row can be left out.
+    """
+    found = binding_of(table)
+    if found is None:
+        raise TypeError("convert_rows() needs a table of a Durable class, such as self.orders")
+    cast("Any", found[0].machine).migration_for("convert_rows()").convert(found[1], function)
 
 
 def _running(instance: Durable) -> Any:

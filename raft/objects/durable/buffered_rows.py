@@ -52,7 +52,9 @@ class BufferedStore(Store):
     @classmethod
     def of(cls, store: Store) -> Store:
         """Return an independent copy of `store`."""
-        return cls({name: cast("SortedRows", BufferedRows(rows)) for name, rows in store.items()})
+        copy = cls({name: cast("SortedRows", BufferedRows(rows)) for name, rows in store.items()})
+        copy.size_bytes = store.size_bytes
+        return copy
 
     def deleted(self, name: str, key: bytes) -> None:
         """See `Store`."""

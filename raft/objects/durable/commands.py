@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from attrs import define
 from twisted.logger import Logger
@@ -18,34 +18,43 @@ from raft.internal_interfaces import (
     CORRECTION,
     DATA,
     NO_CALL,
-    MigrationFailed,
+    Migrated,
     Ran,
     RunContext,
     Write,
 )
+from raft.isolation.calls import TOO_LONG, Call, CallAborted
+from raft.isolation.placement import UNKNOWN_DEADLINE
+from raft.isolation.watch import patience_after, pause_after
 from raft.objects.coordination import VERBS, checked_name, checked_seconds, is_for_coordination
 from raft.objects.durable.data import Data, change_in
 from raft.objects.durable.dated_timers import REACH, DatedTimers
-from raft.objects.durable.due_migrations import held_fields, holding
+from raft.objects.durable.due_migrations import Holding, held_fields, unfilled_tables
 from raft.objects.durable.fields import bad_value
 from raft.objects.durable.job_values import plain_job
-from raft.objects.durable.jobs import JOB_BYTES, MOST_JOBS, Jobs
+from raft.objects.durable.jobs import JOB_BYTES, JOB_OVERHEAD_BYTES, MOST_JOBS, Jobs
 from raft.objects.durable.migrating import Migration
 from raft.objects.durable.operations import Operation
+from raft.objects.durable.quota import Quota
 from raft.objects.durable.served import Served
 from raft.objects.durable.store import Store
-from raft.objects.durable.timer_claims import CLAIM, TimerClaims
+from raft.objects.durable.timer_claims import CLAIM, INTERRUPTED, TimerClaims
+from raft.objects.durable.unit import Changed, Unit
 from raft.objects.durable.values import pack
 from raft.objects.durable.values.nodes import INPUT
 from raft.objects.methods import Refusal
 from raft.objects.roles import by_request_name
 from raft.objects.timer_batches import TimerBatches
-from raft.objects.timers import CANCEL, RESUME, TIMER
+from raft.objects.timers import CANCEL, RESUME, RETRY_SECONDS, TIMER
 from raft.replica.error_facts import class_name, encoded_error, reason_of
-from raft.replica.outcomes import NOTHING, OWN_FILES, where
+from raft.replica.outcomes import NOTHING, Result
 from raft.runtime.rate_limited_log import RateLimitedLog
 
 _log = Logger()
+
+T = TypeVar("T")
+Done = tuple[Result, list[Changed]]
+"""The outcome and the changed rows of a unit of work."""
 
 
 class Version(NamedTuple):
@@ -87,7 +96,11 @@ class Commands:
     active: Version
     _due: list[Callable[[Any], None]]
 
-    def __init__(self, served: Served, coordination: Jobs, active: Version) -> None:
+    def __init__(self, served: Served, coordination: Jobs, quota: Quota, active: Version) -> None:
+        self.module: str = served.kind.__module__
+        self.deadline = UNKNOWN_DEADLINE
+        self._quota = quota
+        self._ends_batch = False
         self.needs_migration = False
         self.context: Context | None = None
         self.log_exception: Callable[[BaseException], None] = lambda _: None
@@ -96,7 +109,7 @@ class Commands:
         self.batches = TimerBatches(self.timers)
         self.clock: Callable[[], float] = float
         self.outside, self.data = OutsideContext(), Data(served)
-        self._served, self._unit, self._coordination = served, served.unit, coordination
+        self.served, self._unit, self._coordination = served, served.unit, coordination
         self._calls = by_request_name(served.operations)
         self._methods = {each.name: each for each in served.operations}
         self._conditions: list[Any] | None = None
@@ -112,16 +125,18 @@ class Commands:
     def begin(self, fork: Store, context: RunContext) -> None:
         """See `CommandRunner`."""
         self._applied, self.context, self._run = self._unit.store, context, context
-        self._served.show(fork)
+        self.served.show(fork)
 
     def end(self) -> None:
         """See `CommandRunner`."""
         self.context = self._unit.rows = None
-        self._served.show(self._applied)
+        self.deadline = UNKNOWN_DEADLINE
+        self.served.show(self._applied)
 
     def record_types(self) -> list[Write]:
         """See `CommandRunner`."""
-        return self._served.evolution.record(self._unit.store)
+        fork = self._unit.store
+        return self.served.evolution.record(fork) + self._quota.record_inherited(fork)
 
     def is_for_all(self, words: Any) -> bool:
         """See `CommandRunner`."""
@@ -150,31 +165,33 @@ class Commands:
         self._conditions, self._operations = None, []
         try:
             if type(words) is list and len(words) == 2 and type(words[1]) is dict:
-                return self._atomically(self.operation(words[0], True), words[1])
+                return self._command(words[0], words[1])
             return self._run_other(words)
+        except CallAborted:
+            raise
         except BaseException as error:
-            found = self._error_for(error)
+            found = self.error_for(error)
             self.needs_migration = (
                 bool(self._due) and getattr(found, "reason", "") == "stored-types"
             )
             return encoded_error(found), [], b""
 
-    def refuse(self, words: Any, error: CommandError) -> Ran:
+    def refuse(self, words: Any, error: CommandError | CallAborted) -> Ran:
         """See `CommandRunner`."""
         self.needs_migration = False
         match words:
             case [verb, name] if verb == TIMER and self.timers.due_command(name, self._run.time):
-                return NOTHING, self._fail_timer(name, error), b""
-        return encoded_error(error), [], b""
+                return NOTHING, [] if self._ends_batch else self._fail_timer(name, error), b""
+        return encoded_error(self.error_for(error)), [], b""
 
     def _run_other(self, words: Any) -> Ran:
         match words:
             case [name]:
-                return self._atomically(self.operation(name, True), {})
+                return self._command(name, {})
             case [name, dict(given), {"if": list(conditions), "then": list(operations)}]:
                 self._coordination.check(conditions)
                 self._conditions, self._operations = conditions, list(operations)
-                return self._atomically(self.operation(name, True), given)
+                return self._command(name, given)
             case [verb, str(name)] if verb == TIMER:
                 return self._fire(name)
             case [verb, str(name)] if verb == CANCEL:
@@ -184,53 +201,68 @@ class Commands:
             case [verb, [float(date), float(time)]] if verb == REACH:
                 return self._own(self.timers.reach, date, time)
             case [verb, list(names)] if verb == CLAIM:
+                self._ends_batch = False
                 return self._own(self.claims.claim, [*map(checked_name, names)], self._run)
             case [verb, *rest] if verb == DATA:
-                direct: list[Write] = []
-                outcome, writes, guard = self._own(self.data.answer, rest, self._run.time, direct)
-                self._unit.store.put(direct)
-                return outcome, writes + direct, guard
+                return self._run_data(rest)
         raise CommandError("bad-command", NO_CALL)
 
-    def migrate(self) -> list[Write]:
-        """See `CommandRunner`."""
-        served, before = self._served, self.active
-        if not self._due:
+    def answer(self, call: Call, query: Operation, given: object) -> Any:
+        """Run a query, and return its plain result."""
+        try:
+            if not self._held:
+                return self.served.answer(call, query, given)
+            unfit = [each for each in self._held if each.problem]
+            with Holding(unfit + unfilled_tables(self._held, self._unit.store)):
+                return self.served.answer(call, query, given)
+        except Exception as error:
+            if (found := self.typed_error(error)) is None:
+                raise
+            raise found from None
+
+    def for_copy(self, store: Store, unit: Unit | None = None) -> Commands:
+        """Return a runner of the same object on `store`, for a long query or a migration."""
+        served = self.served.copy_with(unit or Unit(store))
+        other = Commands(served, self._coordination, self._quota, self.active)
+        other.outside = self.outside
+        other.log_exception = self.log_exception
+        served.binding.machine = other
+        return other
+
+    def migrate(self, migration: Migration, call: Call) -> Migrated:
+        """Run the due migrations. Only a copy may do so, and only once."""
+        version, due = self.served.kind._version, self._due
+        if not due:
             text = (
                 "Version {version} has no migration; one that you add later needs a higher version"
             )
-            _log.warn(text, version=served.kind._version)
-        self.active = before._replace(version=served.kind._version)
-        self._conditions, self._operations = None, []
+            _log.warn(text, version=version)
+        self.switch_to(self.active._replace(version=version))
+        self._migration = migration
         try:
-            self._migration = migration = Migration(served)
             writes = migration.begin()
-            for function in migration.steps(self._due):
-                _, more, guard = self._own(function, served.instance)
-                if guard:
-                    text = "a migration cannot enqueue a job; let it start a timer that does"
-                    raise CommandError("bad-command", text)
-                writes += more
-            return writes + migration.end()
-        except BaseException as error:
-            found = self._error_for(error)
-            reason = found if isinstance(found, CommandError) else class_name(error)
-            raise MigrationFailed(f"{reason}, in {where(error, OWN_FILES)}") from error
+            own_count = len(writes)
+            for function in migration.steps(due):
+                call.name = getattr(function, "__name__", call.name)
+                work = partial(function, self.served.instance)
+                writes += self._atomically(self._run_function, work, call)[1]
+            writes += migration.end(has_written=len(writes) > own_count)
+            return Migrated(writes, migration.row_counts())
         finally:
-            self.active, self._migration = before, None
+            self._migration = None
 
     # Versions.
 
     def switch_to(self, active: Version) -> None:
         """Take the schema that is in force from now on."""
-        self.active, migrations = active, self._served.plan.migrations
+        self.active, migrations = active, self.served.plan.migrations
         self._due = [each for at, each in migrations.items() if at > active.version]
-        self._held = held_fields(self._served, self._due)
+        self._held = held_fields(self.served, self._due)
 
     @property
     def unusable_fields(self) -> list[str]:
         """See `IOutcomeMachine`."""
-        return [each.name for each in self._served.fields if each.problem or each in self._held]
+        return [each.name for each in self.served.fields if each.problem or each in self._held]
 
     @property
     def awaits_migration(self) -> bool:
@@ -249,36 +281,86 @@ class Commands:
 
     def _own(self, function: Callable[..., object], *arguments: object) -> Ran:
         """Run a function that is no command of the class in a unit of work."""
-        return self._atomically(None, partial(function, *arguments))
+        return self._atomically(self._run_function, partial(function, *arguments))
 
-    def _atomically(self, method: Operation | None, given: Any, timer: str = "") -> Ran:
-        """Run `method` with its plain arguments, or else the function `given`."""
-        unit, how = self._unit, self._served.timer_input if timer else INPUT
+    def _command(self, name: object, given: object, timer: str = "") -> Ran:
+        method = self.operation(name, True)
+        if timer:
+            patience = patience_after(self._interrupts_of(timer))
+            call = Call(method.name, "timer", self.module, patience=patience)
+        else:
+            call = Call(method.name, "command", self.module, self.deadline)
+        return self._atomically(self._run_method, (method, given, timer), call)
+
+    def _atomically(self, work: Callable[[T], Done], argument: T, call: Call | None = None) -> Ran:
+        """Call `work` in a unit of work. Only as a `call` can it be interrupted."""
+        unit = self._unit
         unit.begin()
         try:
-            if timer:
-                # This comes first, so that the command may start its own timer again.
-                self.timers.cancel(timer)
-            if method is None:
-                result = given()
+            if call is None:
+                outcome, changed = work(argument)
             elif not self._held:
-                result = method.invoke(self._served.instance, given, how)
+                outcome, changed = unit.run(call, work, argument)
             else:
-                with holding(self._held):
-                    result = method.invoke(self._served.instance, given, how)
-            changed = unit.changes()
-            if method is None:
-                outcome = "", pack(result)
-            else:
-                outcome = "", method.encoded_result(result, changed)
+                with Holding(self._held):
+                    outcome, changed = unit.run(call, work, argument)
             guard = self._guard() if self._operations or self._conditions is not None else b""
+            growth_bytes = unit.growth_bytes + (self._job_bytes(guard) if guard else 0)
+            if growth_bytes > 0 and call is not None and call.kind != "migration":
+                self._quota.check(unit.store, growth_bytes, changed)
+        except CallAborted as aborted:
+            self._operations = []
+            unit.abandon()
+            if aborted.__cause__ is not None:
+                self.log_exception(aborted.__cause__)
+            raise
         except BaseException:
             unit.roll_back()
             raise
-        return NOTHING if result is None else outcome, unit.commit(changed), guard
+        return outcome, unit.commit(changed), guard
+
+    def _run_method(self, request: tuple[Operation, object, str]) -> Done:
+        method, given, timer = request
+        if timer:
+            # This comes first, so that the command may start its own timer again.
+            self.timers.cancel(timer)
+        how = self.served.timer_input if timer else INPUT
+        result = method.invoke(self.served.instance, given, how)
+        self._unit.call.has_returned = True
+        changed = self._unit.changes()
+        content = method.encoded_result(result, changed)
+        return NOTHING if result is None else ("", content), changed
+
+    def _run_function(self, function: Callable[[], object]) -> Done:
+        result = function()
+        return NOTHING if result is None else ("", pack(result)), self._unit.changes()
+
+    def _run_data(self, words: list[object]) -> Ran:
+        """Carry out a request of `raft data`. An import stores its rows without the unit."""
+        unit = self._unit
+        direct: list[Write] = []
+
+        def work(time: float) -> Done:
+            done = self._run_function(partial(self.data.answer, words, time, direct))
+            unit.growth_bytes += unit.store.growth_by(direct)
+            self._quota.check(unit.store, unit.growth_bytes, done[1])
+            return done
+
+        outcome, writes, guard = self._atomically(work, self._run.time)
+        unit.store.put(direct)
+        return outcome, writes + direct, guard
+
+    def _job_bytes(self, guard: bytes) -> int:
+        """Return about by how much the jobs that a command puts and finishes enlarge the state."""
+        verbs = [each[0] for each in self._operations]
+        count = verbs.count("put")
+        return (count and len(guard)) + JOB_OVERHEAD_BYTES * (count - verbs.count("done"))
 
     def _guard(self) -> bytes:
         """Return the conditions and jobs of a command, or raise if they would be refused now."""
+        if self._migration is not None:
+            text = "a migration cannot enqueue a job; let it start a timer that does"
+            raise CommandError("bad-command", text)
         guard = pack([self._conditions, self._operations])
         if len(guard) > JOB_BYTES or len(self._operations) > MOST_JOBS:
             raise CommandError(
@@ -294,18 +376,21 @@ class Commands:
         """Return the error that carries a refusal to the caller, or None for any other."""
         if isinstance(error, Refusal):
             try:
-                return self._served.plan.error_for(error)
+                return self.served.plan.error_for(error)
             except Exception as cause:
                 return bad_value(class_name(error), cause)
         if not isinstance(error, CommandError):
             return None
-        if self._due and self._migration is None and error.reason == "stored-types":
+        if self._due and error.reason == "stored-types":
             names = ", ".join(self.unusable_fields)
             text = f"the migration of {names} has not run; `raft status` says what it waits for"
             return CommandError(error.reason, text)
         return error
 
-    def _error_for(self, error: BaseException) -> CommandError | CommandFailed:
+    def error_for(self, error: BaseException) -> CommandError | CommandFailed:
+        """Return what a caller gets for an exception, and log an unexpected one."""
+        if isinstance(error, CallAborted):
+            return error.error
         if isinstance(error, KeyboardInterrupt) and _signal_raises():
             raise error
         if (found := self.typed_error(error)) is not None:
@@ -315,27 +400,44 @@ class Commands:
 
     def _fire(self, name: str) -> Ran:
         timers, now, began = self.timers, self._run.time, self.clock()
-        if (command := timers.due_command(name, now)) is None or not self._coordination.is_ready:
+        command = timers.due_command(name, now)
+        if command is None or not self._coordination.is_ready or self._ends_batch:
             return NOTHING, [], b""
         is_retry = timers.is_failing(name)
         try:
-            _, writes, guard = self._atomically(self.operation(command[0], True), command[1], name)
+            _, writes, guard = self._command(command[0], command[1], name)
+        except CallAborted:
+            raise
         except BaseException as error:
             writes, guard = self._fail_timer(name, error), b""
-        self.batches.record(command[0], is_retry, began, self.clock())
+        finally:
+            self.batches.record(command[0], is_retry, began, self.clock())
         return NOTHING, writes, guard
+
+    def _interrupts_of(self, timer: str) -> int:
+        count, last = self.timers.failures(timer)
+        return count if last in (TOO_LONG, INTERRUPTED) else 0
 
     def _fail_timer(self, name: str, error: BaseException) -> list[Write]:
         """End a timer after a `Refusal`, or else plan its retry."""
         self._conditions, self._operations = None, []
         if isinstance(error, Refusal):
             return self._own(self.timers.cancel, name)[1]
-        found = self._error_for(error)
-        reason = reason_of(found) if isinstance(found, CommandError) else class_name(error)
-        text = "The timer {name!r} has failed with {problem}; it is tried each minute"
+        delay, retry = RETRY_SECONDS, "each minute"
+        if isinstance(error, CallAborted):
+            # The other timers of this batch may have the same fault, and callers have waited.
+            self._ends_batch = True
+            least = RETRY_SECONDS if error.call.lacks_memory else 0
+            delay = pause_after(self._interrupts_of(name), max(error.call.seconds, least))
+            retry = f"again in {delay:.0f} s"
+        found = self.error_for(error)
+        cause = MemoryError() if isinstance(error, CallAborted) else error
+        reason = reason_of(found) if isinstance(found, CommandError) else class_name(cause)
+        text = "The timer {name!r} has failed with {problem}; it is tried {retry}"
         problem = f"{reason} ({found.detail})" if isinstance(found, CommandError) else reason
-        self._lines.warn(text, self.timers.command_name(name), name=name, problem=problem)
-        return self._own(self.timers.failed, name, reason, self._run.time)[1]
+        command = self.timers.command_name(name)
+        self._lines.warn(text, command, name=name, problem=problem, retry=retry)
+        return self._own(self.timers.failed, name, reason, self._run.time, delay)[1]
 
     # What a command calls.
 
@@ -355,7 +457,7 @@ class Commands:
         """See `Durable.start_timer`."""
         method = getattr(getattr(call, "func", None), "__self__", None)
         operation = self._methods.get(getattr(method, "name", ""))
-        is_plain = getattr(call, "args", ()) == (self._served.instance,) and not call.keywords
+        is_plain = getattr(call, "args", ()) == (self.served.instance,) and not call.keywords
         if operation is None or not operation.is_command or not is_plain:
             raise TypeError(
                 "start_timer() needs a command, such as self.expire, followed by its arguments; a "
@@ -381,14 +483,18 @@ class Commands:
             raise bad_value("the job", error) from None
         options = {"delay": _seconds("delay", delay), "attempts": attempts}
         self._operations.append(["put", queue := checked_name(queue), job, options])
-        if queue not in (names := self._served.hidden._raft_queues):
+        if queue not in (names := self.served.hidden._raft_queues):
             names[queue] = None
 
     def former(self, name: str) -> Iterator[tuple[Any, Any]]:
         """See `Durable.former`."""
+        return self.migration_for("self.former()").former(name)
+
+    def migration_for(self, function: str) -> Migration:
+        """Return the running migration, or raise TypeError for a `function` that needs one."""
         if self._migration is None:
-            raise TypeError("self.former() works only in a migration")
-        return self._migration.former(name)
+            raise TypeError(f"{function} works only in a migration")
+        return self._migration
 
 
 def _seconds(name: str, delay: Any) -> float:

@@ -69,6 +69,7 @@ class Evolution:
         """Add the shape of `field` to `recorded`, or return why it does not fit."""
         name, mark = field.stored_name, fingerprint(field.shape.outline())
         part = recorded.fields.get(name) or Part(field.shape, since=since)
+        field.is_new = 0 < since == part.since
         shape, is_known = part.shape, mark in recorded.accepted.get(name, ())
         if not is_known:
             comparison = compatibility.Comparison(field.name, self._retired)

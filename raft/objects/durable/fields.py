@@ -40,6 +40,8 @@ class Field:
         place: how a message names one of its rows.
         problem: why this code cannot read what is stored, or an empty string.
         initial: its rows in a new cluster, which count until it `is_recorded`.
+        is_new: whether the last release that changed the set of fields has added it.
+        refusal_count: how often `check_usable` has raised.
         is_tracked: whether a command must remember the rows that it has only read.
         last: the latest bytes of an immutable field that is no table, with their value.
     """
@@ -65,6 +67,8 @@ class Field:
         self.last: tuple[bytes | None, Any] = None, None
         self._decode_flat: Callable[[bytes], Any] | None = None
         self._is_reported = False
+        self.is_new = False
+        self.refusal_count = 0
 
     def learn(self, recorded: Shape, release: Release) -> None:
         """Prepare to read all that the `recorded` shape of this field covers."""
@@ -77,6 +81,7 @@ class Field:
     def check_usable(self) -> None:
         """Raise `CommandError` if this code cannot read what is stored."""
         if self.problem:
+            self.refusal_count += 1
             raise CommandError("stored-types", self.problem)
 
     def begin_with(self, value: Any) -> None:

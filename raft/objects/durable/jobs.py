@@ -13,6 +13,7 @@ from raft.machines.coordination.machine import _not_ready
 from raft.machines.coordination.state import Tables
 from raft.objects.coordination import ClassCoordination
 
+JOB_OVERHEAD_BYTES: Final = 400
 MOST_JOBS: Final = 50_000
 JOB_BYTES: Final = 16 << 20
 """The limits for the jobs of one command. Each node applies them at once."""
@@ -36,6 +37,12 @@ def _try(state: Tables, operations: list[Any]) -> None:
 
 class Jobs(ClassCoordination):
     """Applies the operations of one command, all or none, and delays the retries of its jobs."""
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of the jobs and keys, as the quota counts it."""
+        used = self._state.used
+        return used["bytes"] + JOB_OVERHEAD_BYTES * (used["items"] + used["keys"])
 
     def try_out(self, operations: list[Any], index: int, time: float) -> None:
         """Raise `CommandError` if `operations` would be refused now; change nothing."""

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import copy
 import inspect
 import itertools
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Any, Final
 
 from raft.errors import BadConfiguration, CommandError
@@ -38,9 +39,17 @@ class LocalState:
         values: those that can change in place, and the initial values of shared fields.
     """
 
-    def __init__(self, instance: Any, fields: Collection[str], caches: Collection[str]) -> None:
+    def __init__(
+        self,
+        instance: Any,
+        fields: Collection[str],
+        caches: Collection[str],
+        has_other_calls: Callable[[], bool],
+    ) -> None:
         """Raise `BadConfiguration` for an attribute that can only be meant as state."""
         self._kind = kind = type(instance)
+        self._has_other_calls = has_other_calls
+        self._watched: dict[str, Images] = {}
         self._shared = shared_values(instance, fields)
         self.attributes = _attributes(instance, {*fields, *caches})
         self.values: dict[str, Any] = {}
@@ -72,7 +81,7 @@ class LocalState:
             if not (parts := images.mutable_ids):
                 continue
             self.values[name] = value
-            if parts & in_helpers:
+            if parts & in_helpers.keys():
                 self._in_helpers.add(name)
             # A field may begin with a constant, such as a setting, and then differ from it.
             if id(value) in in_helpers and id(value) not in reachable(constants_of(classes)):
@@ -85,14 +94,27 @@ class LocalState:
             if images.size <= WATCHED_ITEMS or name in self._in_helpers:
                 self._images[name] = images
 
+    def for_migration(self) -> LocalState:
+        """Return a copy for a call that may itself run in another thread."""
+        other = copy.copy(self)
+        other._has_other_calls = bool
+        return other
+
     def begin(self) -> None:
         """Begin a command. The program may have changed the attributes since the last one."""
+        if self._has_other_calls():
+            # A long query may be filling a cache, for which the command must not be blamed.
+            self._watched = {at: it for at, it in self._images.items() if at in self._in_helpers}
+            return
         if any(each.changed() for each in self._images.values()):
             self._take()
+        self._watched = self._images
 
     def end(self, changed_fields: Iterable[str]) -> None:
         """Raise `CommandError` if the command has changed an attribute or a shared field."""
-        for name, each in self._images.items():
+        if self._watched is self._images and self._has_other_calls():
+            self.begin()
+        for name, each in self._watched.items():
             if each.changed():
                 raise (shared_field if name in self._shared else no_field)(self._kind, name)
         if self._fixed and (names := self._fixed.intersection(changed_fields)):
@@ -100,7 +122,7 @@ class LocalState:
 
     def undo(self) -> None:
         """Undo the changes of the command."""
-        for each in self._images.values():
+        for each in self._watched.values():
             each.restore()
 
 

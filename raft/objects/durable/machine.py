@@ -13,8 +13,9 @@ from typing import Any, Final
 import msgspec
 
 from raft.errors import CommandError
-from raft.interfaces import Context, Value
-from raft.internal_interfaces import DATA, NO_CALL, TIMERS, NewerState, Write
+from raft.interfaces import Context, IReadView, Value
+from raft.internal_interfaces import DATA, NO_CALL, TIMERS, NewerState, RunContext, Write
+from raft.isolation.calls import Call
 from raft.machines.coordination import checks
 from raft.objects import changes
 from raft.objects.changes import Change, ChangeLog
@@ -26,7 +27,10 @@ from raft.objects.durable.date_guard import DateGuard
 from raft.objects.durable.dated_timers import REACH
 from raft.objects.durable.fields import Field
 from raft.objects.durable.jobs import Jobs
+from raft.objects.durable.migration_run import MigrationRun, attempts_in, attempts_write
 from raft.objects.durable.pending_timers import pending
+from raft.objects.durable.queries import Queries
+from raft.objects.durable.quota import Quota
 from raft.objects.durable.served import Served
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.store import FIELDS, TYPES, Head, Opened, Store
@@ -81,7 +85,9 @@ class DurableMachine:
         self.store, self.coordination = Store(), Jobs()
         self.served = served = Served(instance, HiddenFields, self.store)
         self.schema, self.active_schema = schema_of(served.kind._version), b""
-        self.commands = Commands(served, self.coordination, version_in(self.schema))
+        self.quota = Quota(lambda: self.store, self.coordination)
+        self.commands = Commands(served, self.coordination, self.quota, version_in(self.schema))
+        self.queries = Queries(self.commands)
         self.timers, self.changes = self.commands.timers, _Changes(served.fields)
         self.date_guard = DateGuard(self.timers)
         self._role_of_call = role_hook(instance, served.operations) or (lambda _: "writer")
@@ -92,7 +98,11 @@ class DurableMachine:
     @property
     def progress(self) -> int:
         """See `IProgressingStateMachine`."""
-        return self.served.unit.progress
+        return self.served.bindings.main.unit.progress
+
+    def running_call(self) -> Call:
+        """See `IOutcomeMachine`."""
+        return self.served.bindings.main.unit.call
 
     # Entries.
 
@@ -110,7 +120,7 @@ class DurableMachine:
             self.commands.data.expire(context.time)
         is_plain = not guard
         for writes in parts:
-            self.store.put(writes)
+            self.store.apply(writes)
             self.served.unit.progress += 1
             visible = []
             for name, key, row in writes:
@@ -195,7 +205,7 @@ class DurableMachine:
     def backup_restored(self, seconds: float, context: Context) -> None:
         """See `ITimerMachine`."""
         offset = pack(self.served.hidden._raft_offset + seconds)
-        self.store[FIELDS].exchange(b"_raft_offset", offset)
+        self.store.apply([(FIELDS, b"_raft_offset", offset)])
         self.coordination.continue_revisions()
 
     def skipped(self, command: Value, context: Context) -> bool:
@@ -229,18 +239,30 @@ class DurableMachine:
         self.commands.switch_to(version_in(schema or self.schema))
         self.active_schema = schema
 
+    def migration(self, context: RunContext) -> MigrationRun:
+        """See `IOutcomeMachine`."""
+        return MigrationRun(self.commands, self.store, context)
+
+    def migration_attempts(self) -> int:
+        """See `IOutcomeMachine`."""
+        return attempts_in(self.store)
+
+    def attempts_write(self, count: int) -> Write:
+        """See `IOutcomeMachine`."""
+        return attempts_write(count)
+
     # Queries.
 
-    def query(self, words: Any) -> Value:
+    def query(self, words: Any, may_move: bool = False) -> Value:
         """Answer a query of the class, about its changes or timers, or of coordination."""
         is_call = type(words) is list and len(words) == 2 and type(words[1]) is dict
         if is_call and words[0] != "limits":
-            return self._answer(*words)
+            return self.queries.answer(words[0], words[1], may_move)
         if self.commands.is_for_all(words):
             return self.coordination.query(words)
         match words:
             case [name]:
-                return self._answer(name, {})
+                return self.queries.answer(name, {}, may_move)
             case [changes.QUERY, int(revision), int(history)]:
                 found = self.changes.since(revision, history).keys
                 listed = found and self.served.plan.plain_keys(found)
@@ -251,14 +273,9 @@ class DurableMachine:
                 return checks.page(limit, self.timers.listed_at(last, only_failing, ahead))
         raise CommandError("bad-command", NO_CALL)
 
-    def _answer(self, name: object, given: Any) -> Value:
-        try:
-            plain: Value = self.served.answer(self.commands.operation(name, False), given)
-        except Exception as error:
-            if (found := self.commands.typed_error(error)) is None:
-                raise
-            raise found from None
-        return plain
+    def read_view(self) -> IReadView | None:
+        """See `ILongQueryStateMachine`."""
+        return self.queries.view(self.store)
 
     def prepare(self, query: Value, may_work: bool) -> bool:
         """See `IPreparingStateMachine`."""
@@ -305,6 +322,7 @@ class DurableMachine:
             # The backup of a `Replicated` class has none.
             chunks = chain([first], rest) if (first := next(rest, b"")) else Jobs().snapshot()
             yield from self.coordination.restoring(chunks)
+        yield from store.measuring()
         for rows in former.values():
             yield from rows.dropping()
 

@@ -6,17 +6,19 @@ end, the deleted fields that the class statement calls `retired` are erased.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
 from raft.errors import CommandError
+from raft.internal_interfaces import TIMERS, RowCount
 from raft.objects.durable import keys, plain_rows
 from raft.objects.durable.evolution import recorded_in
 from raft.objects.durable.fields import Field
+from raft.objects.durable.migration_unit import MigrationUnit
 from raft.objects.durable.served import Served
-from raft.objects.durable.shapes import Part, Recorded, Shape
+from raft.objects.durable.shapes import Misfit, Part, Recorded, Shape
 from raft.objects.durable.store import FIELDS, TYPES, Store, Write
 from raft.objects.durable.values import pack, unpack
 from raft.objects.table import MISSING, SortedRows
@@ -41,7 +43,9 @@ class _Version:
 class Migration:
     """One switch to a higher version, on the leader's copy of the state."""
 
-    def __init__(self, served: Served) -> None:
+    def __init__(self, served: Served, unit: MigrationUnit) -> None:
+        self._unit = unit
+        unit.on_scan = self._check_scan
         self._served, self._fork, self._retired = served, served.unit.store, served.kind._retired
         self._unfit: dict[Field, str] = {}
         """The fields whose types have changed, with their problems."""
@@ -49,6 +53,8 @@ class Migration:
         """The number of the migration that has asked for the former rows of such a field."""
         self._read: set[str] = set()
         self._step = 0
+        self._edited = ""
+        """A changed field whose former rows were edited in place, before any row was stored."""
 
     def begin(self) -> list[Write]:
         """Empty each field that does not fit the stored data, and record this code's types."""
@@ -84,6 +90,36 @@ class Migration:
 
     def former(self, name: str) -> Iterator[tuple[Any, Any]]:
         """See `Durable.former`."""
+        return ((keys.decode(key) if key else None, row) for key, row in self._former(name))
+
+    def convert(self, field: Field, function: Callable[[Any], object]) -> None:
+        """See `convert_rows`."""
+        rows = self._former(field.name)
+        before = self._first.fields[field.stored_name].shape
+        if before.kind != "table":
+            raise _other_keys(field)
+        for key, row in rows:
+            try:
+                if field.checked_key(field.key_of(key)) != key:
+                    raise _other_keys(field)
+            except (Misfit, ValueError, TypeError):
+                raise _other_keys(field) from None
+            if (new := function(row)) is None and row is not None:
+                text = "the function of convert_rows() has returned None; let it return the new row"
+                raise CommandError("bad-value", text)
+            self._unit.write(field, key, new)
+
+    def _check_scan(self, field: Field) -> None:
+        """Refuse a loop over a table that only looks empty."""
+        is_early = field in self._unfit and field not in self._taken_in
+        if is_early and self._first.store[field.table].count and not self._fork[field.table].count:
+            raise CommandError(
+                "stored-types",
+                f"the type of {field.name} has changed, so it is empty until the migration has "
+                f"filled it; first call convert_rows(self.{field.name}, function)",
+            )
+
+    def _former(self, name: str) -> Iterator[tuple[bytes, Any]]:
         field = next((each for each in self._served.fields if each.name == name), None)
         stored_name, version = field.stored_name if field else self._stored_name(name), self._latest
         field = next((it for it in self._unfit if it.stored_name == stored_name), None)
@@ -91,7 +127,7 @@ class Migration:
             if self._taken_in.setdefault(field, self._step) != self._step:
                 raise CommandError("stored-types", _too_many(field))
             field.problem, version = "", self._first
-        return self._rows(version, stored_name)
+        return self._rows(version, stored_name, name, field is not None)
 
     def _stored_name(self, name: str) -> str:
         """Return the stored name of a field that this code lacks, or has renamed."""
@@ -103,18 +139,51 @@ class Migration:
             raise CommandError("bad-command", text)
         return found[0]
 
-    def _rows(self, version: _Version, name: str) -> Iterator[tuple[Any, Any]]:
+    def _rows(
+        self, version: _Version, name: str, given_name: str, is_emptied: bool
+    ) -> Iterator[tuple[bytes, Any]]:
+        unit = self._unit
         (table, rows), shape = version.place(name), version.fields[name].shape
         shape = shape if table == FIELDS else shape.items[1]
         for count, (key, row) in enumerate(rows.forwards(MISSING), 1):
-            self._served.unit.progress += 1
+            unit.touch(name, key)
+            unit.last_row = None if table == FIELDS else (given_name, key)
             if count == rows.count and version is self._first:
                 self._read.add(name)
             found = plain_rows.as_last_read(shape, unpack(row))
-            yield None if table == FIELDS else keys.decode(key), found
+            is_watched = is_emptied and not (unit.write_count or self._edited)
+            before = repr(found) if is_watched else ""
+            yield b"" if table == FIELDS else key, found
+            if is_watched and repr(found) != before:
+                self._edited = given_name
+        unit.last_row = None
 
-    def end(self) -> list[Write]:
-        """Raise `CommandError` if former rows were left unread; return the last writes."""
+    def row_counts(self) -> list[RowCount]:
+        """Return the tables whose number of rows the migrations have changed."""
+        tables = [each for each in self._served.fields if each.is_table]
+        stores = self._first.store, self._fork
+        counts = [RowCount(it.name, *(each[it.table].count for each in stores)) for it in tables]
+        return [each for each in counts if each.before != each.after]
+
+    def _check_timers(self) -> None:
+        """Raise `CommandError` if this code could not run a timer that has not failed so far."""
+        failing = self._fork["_raft_failing"]
+        timers = (
+            it for it in self._fork[TIMERS].forwards(MISSING) if failing.get(it[0]) is MISSING
+        )
+        if problems := self._served.problems_of(timers):
+            text = f"{'. '.join(problems)}. Or let the migration cancel or replace such timers"
+            raise CommandError("stored-types", text)
+
+    def end(self, has_written: bool) -> list[Write]:
+        """Raise `CommandError` if rows or timers would be lost; return the last writes."""
+        if self._edited and not has_written:
+            raise CommandError(
+                "stored-types",
+                f"it has changed copies of the rows of {self._edited}, and stored none; use "
+                f"convert_rows(self.{self._edited}, function), or assign them",
+            )
+        self._check_timers()
         writes: list[Write] = []
         for field, problem in self._unfit.items():
             table, rows = self._first.place(name := field.stored_name)
@@ -162,6 +231,14 @@ def _without_retired(shape: Shape, retired: Collection[str]) -> Shape:
     }
     items = tuple(_without_retired(each, retired) for each in shape.items)
     return replace(shape, items=items, fields=fields)
+
+
+def _other_keys(field: Field) -> CommandError:
+    return CommandError(
+        "stored-types",
+        f"convert_rows() keeps the keys, but those of {field.name} have another type now; loop "
+        f"over self.former({field.name!r}), and assign each row to its new key",
+    )
 
 
 def _too_many(field: Field) -> str:

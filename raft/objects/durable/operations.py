@@ -169,8 +169,9 @@ class Operation:
         except Exception as error:
             raise bad_value(f"the result of {self.name}()", error) from error
 
-    def plain_result(self, result: Any) -> Any:
-        """Return the plain form of a query's result, which must come back equal too."""
+    def answer(self, instance: Any, given: Any) -> Any:
+        """Run a query, and return the plain form of its result, which must come back equal too."""
+        result = self.invoke(instance, given)
         try:
             return check.plain_of(self.result, result, Dumping())
         except Exception as error:

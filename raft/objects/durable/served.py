@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import copy
 import inspect
+import threading
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from typing import Any, TypeVar
 
 from raft.errors import BadConfiguration, CommandError
+from raft.isolation.calls import Call
+from raft.objects.base import ClusterObject
 from raft.objects.durable import pending_timers
+from raft.objects.durable.bindings import Binding, Bindings
 from raft.objects.durable.declaration import decorated_defaults, own_classes
 from raft.objects.durable.evolution import SIGNATURES, Evolution, recorded_in
-from raft.objects.durable.fields import Field
 from raft.objects.durable.local_state import LocalState, no_field
 from raft.objects.durable.operations import Operation
 from raft.objects.durable.plan import plan_of
@@ -22,6 +26,8 @@ from raft.objects.durable.unit import Unit
 from raft.objects.durable.values.nodes import Loading
 from raft.objects.durable.values.record_classes import cached_names
 from raft.objects.table import MISSING, Table
+
+T = TypeVar("T")
 
 
 class Served:
@@ -42,31 +48,60 @@ class Served:
         self.plan = plan = plan_of(self.kind)
         retired = self.kind._retired
         self.operations = [it for it in plan.operations.values() if it.name not in retired]
-        self.unit = Unit(store)
-        self.fields = plan.new_fields()
         self.timer_input = Loading(is_input=True)
         self.timer_input.retired, self.timer_input.keeps_given = self.kind._retired, True
         self._commands = [each for each in plan.operations.values() if each.is_command]
         self._signatures = pending_timers.signatures(self._commands)
-        self.evolution = Evolution(self.fields, self.kind._retired, self._signatures)
+        self._hidden_class = hidden
+        self._use(Unit(store))
+        self.bindings = bindings = Bindings(self.binding)
         self._initial_tables: dict[str, tuple[Table[Any, Any], Forwarding]] = {}
-        members: dict[str, Any] = {it.name: self._member(it, instance) for it in self.fields}
+        members: dict[str, Any] = self._members(bindings, instance)
         caches = dict(_cached_properties(self.kind))
-        self._local = LocalState(instance, members, caches)
-        if self._local.values:
-            self.unit.guard = self._local
+        self.local = LocalState(instance, members, caches, bindings.has_other_calls)
+        if self.local.values:
+            self.unit.guard = self.local
         members = {at: self._per_call(it) for at, it in caches.items()} | members
+        members["_machine"] = property(lambda _: bindings.current().machine)
         members |= {"__slots__": (), "__setattr__": self._setter(members)}
         members |= {at: getattr(self.kind, at) for at in ("__module__", "__qualname__")}
         metaclass: Any = type(self.kind)
         self._class = metaclass(plan.name, (self.kind,), members)
-        own = {it.name: self._member(it, hidden()) for it in plan.new_fields(hidden)}
-        self.hidden: Any = type(hidden.__name__, (), own)()
         self.show(store)
 
-    def _member(self, field: Field, source: Any) -> property:
+    def _use(self, unit: Unit) -> None:
+        """Make all that depends on the store. Converters learn its types, so none is shared."""
+        self.unit = unit
+        self.fields = self.plan.new_fields()
+        self.binding = Binding(unit, self.fields)
+        self.evolution = Evolution(self.fields, self.kind._retired, self._signatures)
+        hidden = self._hidden_class
+        own = self._members(Bindings(Binding(unit, self.plan.new_fields(hidden))), hidden())
+        self.hidden: Any = type(hidden.__name__, (), own)()
+
+    def copy_with(self, unit: Unit) -> Served:
+        """Return a binding of the same object to another unit, which takes effect in `bound`."""
+        self.bindings.reactor_thread = threading.get_ident()
+        other = copy.copy(self)
+        other._use(unit)
+        for field, own in zip(other.fields, self.fields, strict=True):
+            field.initial = own.initial
+        unit.guard = self.unit.guard and self.unit.guard.for_migration()
+        other.show(unit.store)
+        return other
+
+    def bound(self, work: Callable[[], T]) -> T:
+        """Call `work` while the object uses this copy's store in this thread."""
+        return self.bindings.run(self.binding, work)
+
+    def _members(self, bindings: Bindings, source: object) -> dict[str, property]:
+        fields = enumerate(bindings.main.fields)
+        return {each.name: self._member(bindings, at, source) for at, each in fields}
+
+    def _member(self, bindings: Bindings, position: int, source: object) -> property:
         """Encode the default of a field, and return the property that replaces it."""
-        path, unit = f"{self.plan.name}.{field.name}", self.unit
+        field = bindings.main.fields[position]
+        path = f"{self.plan.name}.{field.name}"
         try:
             if (value := getattr(source, field.name, MISSING)) is MISSING:
                 raise Misfit("it has no value in a new cluster", "give it a default")
@@ -74,11 +109,10 @@ class Served:
         except Misfit as error:
             raise BadConfiguration(error.at(f"the default of {path}")) from error
         if not field.is_table:
-            return property(
-                lambda _: unit.get(field), lambda _, it: unit.write(field, field.key, it)
-            )
-        table = ServedTable(unit, field)
-        if isinstance(value, Table) and not isinstance(value, ServedTable):
+            return _single_value(bindings, position)
+        table = ServedTable(bindings, position)
+        is_own = source is self.instance and not isinstance(value, ServedTable)
+        if is_own and isinstance(value, Table):
             self._initial_tables[field.name] = value, Forwarding(unforwarded(value)._storage, table)
 
         def refuse(_: object, value: object) -> None:
@@ -91,12 +125,12 @@ class Served:
 
     def _setter(self, members: dict[str, Any]) -> Callable[[Any, str, Any], None]:
         """Return a `__setattr__` that lets a command or query assign only what is stored."""
-        unit, kind, assign = self.unit, self.kind, self.kind.__setattr__
+        bindings, kind, assign = self.bindings, self.kind, self.kind.__setattr__
         descriptors = inspect.getmembers_static(kind, inspect.isdatadescriptor)
         allowed = {*members, *(at for at, it in descriptors if not inspect.ismemberdescriptor(it))}
 
         def set_attribute(instance: Any, name: str, value: Any) -> None:
-            if name not in allowed and (unit.rows is not None or unit.copies is not None):
+            if name not in allowed and bindings.current().unit.is_in_call:
                 raise no_field(kind, name)
             assign(instance, name, value)
 
@@ -104,20 +138,25 @@ class Served:
 
     def _per_call(self, function: Callable[[Any], Any]) -> property:
         """Return a cached property that lasts for one call, since the state may then change."""
-        unit, cache = self.unit, list[Any]()
+        bindings = self.bindings
 
         def get(instance: Any) -> Any:
-            call = unit.copies if unit.rows is None else unit.rows
-            if call is None or not cache or cache[0] is not call:
-                cache[:] = call, function(instance)
-            return cache[1]
+            if not (unit := bindings.current().unit).is_in_call:
+                return function(instance)
+            if function not in unit.cached:
+                unit.cached[function] = function(instance)
+            return unit.cached[function]
 
-        return property(get, lambda *_: cache.clear(), lambda _: cache.clear())
+        def forget(*_: object) -> None:
+            bindings.current().unit.cached.pop(function, None)
+
+        return property(get, forget, forget)
 
     def serve(self, machine: object) -> None:
         """Make the object's fields use the store, and its base class call `machine`."""
+        self.binding.machine = machine
+        vars(ClusterObject)["_machine"].__set__(self.instance, machine)
         object.__setattr__(self.instance, "__class__", self._class)
-        object.__setattr__(self.instance, "_machine", machine)
         for table, forwarding in self._initial_tables.values():
             table._storage = forwarding
 
@@ -129,7 +168,7 @@ class Served:
 
     def tables_in(self, attributes: Iterable[str]) -> set[str]:
         """Return the names of the tables that `__init__` has given to these attributes."""
-        found = reachable(map(self._local.attributes.get, attributes))
+        found = reachable(map(self.local.attributes.get, attributes))
         return {name for name, (table, _) in self._initial_tables.items() if id(table) in found}
 
     def show(self, store: Store) -> None:
@@ -164,8 +203,7 @@ class Served:
         if any(each > version for each in self.plan.migrations):
             problems = self.evolution.renamings
         elif self._signatures not in recorded_in(recorded).accepted.get(SIGNATURES, ()):
-            retired = self.kind._retired
-            problems += pending_timers.problems(timers, self._commands, retired, self.timer_input)
+            problems += self.problems_of(timers)
         self.show(self.unit.store)
         if problems:
             raise BadConfiguration(
@@ -173,13 +211,34 @@ class Served:
                 + ". ".join(problems)
             )
 
-    def answer(self, query: Operation, given: Any) -> Any:
+    def problems_of(self, timers: Iterable[pending_timers.Timer]) -> list[str]:
+        """Return why some of `timers` would fail with this code."""
+        return pending_timers.problems(timers, self._commands, self.kind._retired, self.timer_input)
+
+    def answer(self, call: Call, query: Operation, given: Any) -> Any:
         """Run a query with plain arguments, and return its plain result."""
-        self.unit.copies = {}
+        unit = self.unit
+        unit.copies = {}
         try:
-            return query.plain_result(query.invoke(self.instance, given))
+            return unit.run(call, query.answer, self.instance, given)
         finally:
-            self.unit.copies = None
+            unit.copies = None
+            unit.cached.clear()
+
+
+def _single_value(bindings: Bindings, position: int) -> property:
+    """Return the property of a field that is no table."""
+
+    def get(_: object) -> object:
+        binding = bindings.current()
+        return binding.unit.get(binding.fields[position])
+
+    def assign(_: object, value: object) -> None:
+        binding = bindings.current()
+        field = binding.fields[position]
+        binding.unit.write(field, field.key, value)
+
+    return property(get, assign)
 
 
 def _cached_properties(kind: Any) -> Iterator[tuple[str, Callable[[Any], Any]]]:

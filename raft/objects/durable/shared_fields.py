@@ -39,38 +39,38 @@ class Forwarding(Storage):
 
     def __init__(self, own: Storage, served: Table[Any, Any]) -> None:
         self.own = own
-        self._served = served
+        self.served = served
 
     def count(self) -> int:
         """See `Storage`."""
-        return len(self._served)
+        return len(self.served)
 
     def has(self, key: object) -> bool:
         """See `Storage`."""
-        return key in self._served
+        return key in self.served
 
     def find(self, key: object) -> object:
         """See `Storage`."""
-        return self._served.get(key, MISSING)
+        return self.served.get(key, MISSING)
 
     def put(self, key: object, value: object) -> None:
         """See `Storage`."""
         if value is MISSING:
-            del self._served[key]
+            del self.served[key]
         else:
-            self._served[key] = value
+            self.served[key] = value
 
     def keys(self, reverse: bool) -> Iterator[object]:
         """See `Storage`."""
-        return reversed(self._served) if reverse else iter(self._served)
+        return reversed(self.served) if reverse else iter(self.served)
 
     def range(self, start: object, end: object, reverse: bool) -> Iterator[tuple[object, object]]:
         """See `Storage`."""
-        return self._served.range(start, end, reverse=reverse)
+        return self.served.range(start, end, reverse=reverse)
 
     def starting_with(self, prefix: Any) -> Iterator[tuple[object, object]]:
         """See `Storage`."""
-        return self._served.starting_with(prefix)
+        return self.served.starting_with(prefix)
 
 
 def unforwarded(table: Table[Any, Any]) -> Table[Any, Any]:
@@ -107,9 +107,9 @@ def constants_of(classes: list[type]) -> list[object]:
     return [value for name, value in variables if not name.startswith(("__", "_raft_"))]
 
 
-def reachable(roots: Iterable[object]) -> set[int]:
-    """Return the `id` of `roots` and of what they refer to, except through classes and modules."""
-    found: set[int] = set()
+def reachable(roots: Iterable[object]) -> dict[int, object]:
+    """Return `roots` and what they refer to, except through classes and modules, by their `id`."""
+    found: dict[int, object] = {}
     level = list(roots)
     for _ in range(SEARCHED_LEVELS):
         new = {id(each): each for each in level if id(each) not in found}

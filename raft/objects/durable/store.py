@@ -12,6 +12,9 @@ The state is a set of tables, each of which maps encoded keys to encoded rows:
                     _raft_claim     the timers that the leader is running
                     _raft_date      the latest date that a leader has trusted, if there is one
                     _raft_queues    name -> None, for each queue into which the class has put a job
+                    and two rows of $fields, which may be absent:
+                    _raft_attempts  how many leaders have begun a migration and not seen its end
+                    _raft_inherited the size of the state when a release with quotas first led
 
 A snapshot is a series of MessagePack arrays, followed by a snapshot of the coordination machine:
 
@@ -38,6 +41,8 @@ from raft.objects.table import LEAF_ROWS, MISSING, SortedRows
 MARK: Final = "durable 1"
 FIELDS: Final = "$fields"
 END: Final = "$end"
+ROW_OVERHEAD_BYTES: Final = 110
+"""The memory that a row needs besides the bytes of its key and content."""
 SLICE_ROWS: Final = 512
 CHUNK_BYTES: Final = 1 << 20
 
@@ -85,6 +90,9 @@ class Opened(NamedTuple):
 class Store(dict[str, SortedRows]):
     """The tables by their stored names. One that was never written is empty."""
 
+    size_bytes = 0
+    """The size as the quota counts it. `apply` and `measuring` keep it, and `put` does not."""
+
     def __missing__(self, name: str) -> SortedRows:
         return self.setdefault(name, SortedRows())
 
@@ -96,6 +104,29 @@ class Store(dict[str, SortedRows]):
         """Store and delete rows."""
         for name, key, row in writes:
             self[name].exchange(key, MISSING if row is None else row)
+
+    def apply(self, writes: Iterable[Write]) -> None:
+        """Store and delete rows, and count their size."""
+        size_bytes = self.size_bytes
+        for name, key, row in writes:
+            if row is not None:
+                size_bytes += len(key) + len(row) + ROW_OVERHEAD_BYTES
+            before = self[name].exchange(key, MISSING if row is None else row)[1]
+            if before is not MISSING:
+                size_bytes -= len(key) + len(before) + ROW_OVERHEAD_BYTES
+        self.size_bytes = size_bytes
+
+    def growth_by(self, writes: Iterable[Write]) -> int:
+        """Return by how many bytes writes of different rows would enlarge the state."""
+        return sum(_size(key, row) - _size(key, self[name].get(key)) for name, key, row in writes)
+
+    def measuring(self) -> Iterator[None]:
+        """Set `size_bytes`, in steps."""
+        self.size_bytes = ROW_OVERHEAD_BYTES * sum(rows.count for rows in self.values())
+        for leaves in [part for rows in self.values() for part in rows.frozen()]:
+            for at in range(0, len(leaves), SLICE_ROWS):
+                self.size_bytes += sum(map(len, chain.from_iterable(leaves[at : at + SLICE_ROWS])))
+                yield
 
     def deleted(self, name: str, key: bytes) -> None:
         """Note that a command has deleted a row, or that its new row was undone."""
@@ -116,6 +147,10 @@ class Store(dict[str, SortedRows]):
                 self[name].extend(keys[at : at + LEAF_ROWS], rows[at : at + LEAF_ROWS])
             yield
         raise ValueError("the snapshot is cut off")
+
+
+def _size(key: bytes, row: object) -> int:
+    return len(key) + len(row) + ROW_OVERHEAD_BYTES if isinstance(row, bytes) else 0
 
 
 def _slices(tables: dict[str, tuple[list[Any], list[Any]]]) -> Iterator[bytes]:

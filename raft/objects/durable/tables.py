@@ -6,61 +6,64 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from raft.objects.durable import keys
+from raft.objects.durable.bindings import Binding, Bindings
 from raft.objects.durable.fields import Field, bad_value
 from raft.objects.durable.shapes import Misfit
+from raft.objects.durable.shared_fields import Forwarding
 from raft.objects.durable.unit import Unit
 from raft.objects.table import MISSING, SortedRows, Table
+
+Pairs = Iterable[tuple[bytes, bytes]]
 
 
 class ServedTable(Table[Any, Any]):
     """A `Table` over a unit of work. As in a dict, a key of another type has no row."""
 
-    def __init__(self, unit: Unit, field: Field) -> None:
-        self._unit, self._field = unit, field
+    def __init__(self, bindings: Bindings, position: int) -> None:
+        self._bindings = bindings
+        self._position = position
 
-    def _stored(self) -> SortedRows:
-        field = self._field
+    def _open(self) -> tuple[Unit, Field, SortedRows]:
+        bindings = self._bindings
+        binding = bindings.current() if bindings.others else bindings.main
+        unit = binding.unit
+        field = binding.fields[self._position]
+        if unit.call.reason:
+            unit.call.raise_interrupt()
         if field.problem:
             field.check_usable()
-        return self._unit.store[field.table] if field.is_recorded else field.initial
-
-    _rows = property(_stored)
-
-    def _bound(self, key: Any) -> bytes:
-        try:
-            return self._field.encode_key(key)
-        except Misfit as error:
-            raise bad_value(f"a key of {self._field.name}", error) from None
-
-    def _key(self, content: bytes) -> Any:
-        try:
-            return self._field.key_of(content)
-        except Misfit as error:
-            raise self._field.unreadable(error) from None
-
-    def _scan(self, pairs: Iterable[tuple[bytes, bytes]]) -> Iterable[tuple[bytes, bytes]]:
-        return pairs if self._unit.rows is None else self._unit.scan(self._field, pairs)
+        return unit, field, unit.store[field.table] if field.is_recorded else field.initial
 
     def __reduce__(self) -> Any:
         """Let `copy` and `pickle` make a table of the same values that is no part of the state."""
         return Table, (list(self.range()),)
 
     def __len__(self) -> int:
-        return self._stored().count
+        return self._open()[2].count
 
     def __contains__(self, key: object) -> bool:
+        unit, field, rows = self._open()
         try:
-            return self._stored().get(self._field.encode_key(key)) is not MISSING
+            is_found = rows.get(at := field.encode_key(key)) is not MISSING
         except Misfit:
             return False
+        if is_found or unit.rows is None:
+            unit.touch(field, at)
+        return is_found
 
     def get(self, key: Any, /, default: Any = None) -> Any:
         """See `Table`."""
+        unit, field, rows = self._open()
         try:
-            content = self._stored().get(at := self._field.encode_key(key))
+            content = rows.get(at := field.encode_key(key))
         except Misfit:
             return default
-        return default if content is MISSING else self._unit.read(self._field, at, content)
+        if content is not MISSING:
+            return unit.read(field, at, content)
+        # A command that waits for a key makes no progress, but a query must give way.
+        if unit.rows is None:
+            unit.touch(field, at)
+        return default
 
     def __getitem__(self, key: Any) -> Any:
         if (value := self.get(key, MISSING)) is MISSING:
@@ -68,44 +71,88 @@ class ServedTable(Table[Any, Any]):
         return value
 
     def __setitem__(self, key: Any, value: Any) -> None:
+        unit, field, _ = self._open()
         try:
-            at = self._field.checked_key(key)
+            at = field.checked_key(key)
         except Misfit as error:
-            raise bad_value(f"a key of {self._field.name}", error) from None
-        self._unit.write(self._field, at, value)
+            raise bad_value(f"a key of {field.name}", error) from None
+        unit.write(field, at, value)
 
     def __delitem__(self, key: Any) -> None:
         if key not in self:
             raise KeyError(key)
-        self._unit.write(self._field, self._bound(key), MISSING)
+        unit, field, _ = self._open()
+        unit.write(field, _bound(field, key), MISSING)
 
     def __iter__(self) -> Iterator[Any]:
-        return (self._key(key) for key, _ in self._scan(self._rows.forwards(MISSING)))
+        unit, field, rows = self._open()
+        return _keys(unit, field, rows.forwards(MISSING))
 
     def __reversed__(self) -> Iterator[Any]:
-        return (self._key(key) for key, _ in self._scan(self._rows.backwards(MISSING)))
+        unit, field, rows = self._open()
+        return _keys(unit, field, rows.backwards(MISSING))
 
     def clear(self) -> None:
         """See `Table`."""
-        for key, _ in self._rows.forwards(MISSING):
-            self._unit.write(self._field, key, MISSING)
+        unit, field, rows = self._open()
+        for key, _ in rows.forwards(MISSING):
+            unit.write(field, key, MISSING)
 
     def range(self, start: Any = None, end: Any = None, *, reverse: bool = False) -> Iterator[Any]:
         """See `Table`."""
-        low, high = (MISSING if each is None else self._bound(each) for each in (start, end))
-        rows: Iterable[Any] = self._rows.backwards(high) if reverse else self._rows.forwards(low)
-        for key, row in self._scan(rows):
+        unit, field, rows = self._open()
+        low, high = (MISSING if each is None else _bound(field, each) for each in (start, end))
+        for key, row in _scan(unit, field, rows.backwards(high) if reverse else rows.forwards(low)):
             if (start is not None and key < low) if reverse else (end is not None and key >= high):
                 return
-            yield self._key(key), self._unit.read(self._field, key, row)
+            yield _key(field, key), unit.read(field, key, row)
 
     def starting_with(self, prefix: Any) -> Iterator[Any]:
         """See `Table`."""
+        unit, field, rows = self._open()
         try:
-            begin = keys.prefix_of(self._bound(prefix))
+            begin = keys.prefix_of(_bound(field, prefix))
         except Misfit as error:
-            raise bad_value(f"a key of {self._field.name}", error) from None
-        for key, row in self._scan(self._rows.forwards(begin)):
+            raise bad_value(f"a key of {field.name}", error) from None
+        for key, row in _scan(unit, field, rows.forwards(begin)):
             if not key.startswith(begin):
                 return
-            yield self._key(key), self._unit.read(self._field, key, row)
+            yield _key(field, key), unit.read(field, key, row)
+
+
+def binding_of(table: object) -> tuple[Binding, Field] | None:
+    """Return what a table uses in this thread, or None if it is no field of a served object."""
+    if isinstance(storage := getattr(table, "_storage", None), Forwarding):
+        table = storage.served
+    if not isinstance(table, ServedTable):
+        return None
+    binding = table._bindings.current()
+    return binding, binding.fields[table._position]
+
+
+def _bound(field: Field, key: object) -> bytes:
+    try:
+        return field.encode_key(key)
+    except Misfit as error:
+        raise bad_value(f"a key of {field.name}", error) from None
+
+
+def _key(field: Field, content: bytes) -> object:
+    try:
+        return field.key_of(content)
+    except Misfit as error:
+        raise field.unreadable(error) from None
+
+
+def _scan(unit: Unit, field: Field, pairs: Pairs) -> Pairs:
+    if unit.rows is not None:
+        return unit.scan(field, pairs)
+    # A query may spend its time on ranges that are empty.
+    unit.touch(field, b"")
+    return pairs
+
+
+def _keys(unit: Unit, field: Field, pairs: Pairs) -> Iterator[object]:
+    for key, _ in _scan(unit, field, pairs):
+        unit.touch(field, key)
+        yield _key(field, key)

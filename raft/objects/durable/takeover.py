@@ -17,6 +17,7 @@ from raft import interfaces
 from raft.errors import BadConfiguration
 from raft.interfaces import Context
 from raft.internal_interfaces import IOutcomeMachine, NewerState
+from raft.isolation.placement import Placement
 from raft.machines.coordination import checks
 from raft.machines.slices import packed
 from raft.objects.durable.conversion import converting
@@ -35,6 +36,7 @@ def _is_old(schema: bytes) -> bool:
 @implementer(
     IOutcomeMachine,
     interfaces.IGradualStateMachine,
+    interfaces.ILongQueryStateMachine,
     interfaces.IPreparingStateMachine,
     interfaces.IProgressingStateMachine,
     interfaces.IQueueingStateMachine,
@@ -58,6 +60,10 @@ class Takeover:
         # A request that is authorized before the switch may run after it.
         self.role_of = self.new.role_of
         self.check_known = self.new.check_known
+        self.running_call = self.new.running_call
+        self.read_view = self.new.read_view
+        self.quota = self.new.quota
+        self.migration_row = ""
         self.format_switch_index, self.migration_error = 0, ""
         self.record_effects: Callable[[int, bytes, bool], None] = lambda *_: None
         self.record_exception: Callable[[int, BaseException], None] = lambda *_: None
@@ -71,6 +77,14 @@ class Takeover:
     changed = property(attrgetter("engine.changed"))
     active_schema = property(attrgetter("engine.active_schema"))
     plain_entries = property(attrgetter("new.plain_entries"))
+
+    def quick_query(self, words: object) -> Any:
+        """See `ILongQueryStateMachine`."""
+        return self.new.query(words, True) if self.old is None else self.old.query(words)
+
+    def use_placement(self, placement: Placement) -> None:
+        """See `IOutcomeMachine`."""
+        self.new.queries.placement = placement
 
     @property
     def logs_outcomes(self) -> bool:

@@ -16,10 +16,11 @@ from weakref import ref
 import msgspec
 
 from raft.errors import CommandError
+from raft.isolation.calls import CallSite
 from raft.objects.durable.fields import LARGE_ROW_BYTES, Field, bad_value
 from raft.objects.durable.local_state import LocalState
 from raft.objects.durable.shapes import Misfit
-from raft.objects.durable.store import FIELDS, Store, Write
+from raft.objects.durable.store import FIELDS, ROW_OVERHEAD_BYTES, Store, Write
 from raft.objects.durable.values import check, pack, unpack
 from raft.objects.durable.values.in_place import Images, is_shared
 from raft.objects.durable.values.nodes import Dumping, Loading
@@ -71,18 +72,22 @@ class Savepoint:
         self.scope, self.writes, self.images = scope, writes, Images()
 
 
-class Unit:
+class Unit(CallSite):
     """The rows of the running command, over the applied `store` or the leader's copy of it.
 
     Attributes:
-        progress: counts the rows that commands have read or written.
         rows: those of the running command, or None.
         copies: the fields other than tables that the running query has read, or None.
         guard: watches the attributes that are no fields, if any can change in place.
+        cached: the values of the cached properties in the running call.
+        growth_bytes: by how much the last `changes` enlarge the state.
     """
 
     def __init__(self, store: Store) -> None:
-        self.store, self.progress = store, 0
+        super().__init__()
+        self.store = store
+        self.cached: dict[object, object] = {}
+        self.growth_bytes = 0
         self.rows: dict[Place, Row] | None = None
         self.copies: dict[Field, Any] | None = None
         self.guard: LocalState | None = None
@@ -92,6 +97,11 @@ class Unit:
         self._journal: list[tuple[Place, Row | None]] = []
         """The rows that writes have replaced within inner commands."""
         self._scope, self._most_rows = 0, KEPT_ROWS
+
+    @property
+    def is_in_call(self) -> bool:
+        """Whether a command or a query is running."""
+        return self.rows is not None or self.copies is not None
 
     def begin(self) -> None:
         """Begin a command."""
@@ -103,9 +113,9 @@ class Unit:
 
     def read(self, field: Field, key: bytes, content: bytes) -> Any:
         """Return the object of a row that exists. `content` is what the store has for it."""
+        self.touch(field, key)
         if (rows := self.rows) is None:
             return field.decode(content)
-        self.progress += 1
         if (row := rows.get((field, key))) is not None:
             for each in self._live_savepoints() if self._savepoints else ():
                 if row.scope < each.scope:
@@ -114,7 +124,7 @@ class Unit:
         if not field.is_tracked:
             return field.decode(content)
         if len(rows) >= self._most_rows:
-            self._forget_unchanged(rows)
+            self._forget_rows(rows)
         if field.lacks_fields:
             row = self._read_with_origins(field, content)
         else:
@@ -149,6 +159,8 @@ class Unit:
 
     def get(self, field: Field) -> Any:
         """Return a field that is no table."""
+        if self.call.reason:
+            self.call.raise_interrupt()
         if field.problem:
             field.check_usable()
         if self.rows and (field, field.key) in self.rows:
@@ -166,7 +178,7 @@ class Unit:
             self.copies[field] = field.decode(content)
         return self.copies[field]
 
-    def _forget_unchanged(self, rows: dict[Place, Row]) -> None:
+    def _forget_rows(self, rows: dict[Place, Row]) -> None:
         """Forget the rows that were only read, and that the command can no longer change."""
         noted = self._unknown.origins if self._unknown else ()
         for place, row in list(rows.items()):
@@ -189,7 +201,7 @@ class Unit:
             raise CommandError("read-only", f"only a command can change {field.name}")
         if field.problem:
             field.check_usable()
-        self.progress += 1
+        self.touch(field, key, True)
         table, place = self.store[field.table], (field, key)
         before, present = rows.get(place), table.get(key)
         if before is None:
@@ -212,21 +224,28 @@ class Unit:
     def changes(self) -> list[Changed]:
         """Encode and check the touched rows, and return those that have changed."""
         found: list[Changed] = []
+        growth_bytes = 0
         if self._unknown is not None:
             self._unknown.begin_encoding()
         for (field, key), row in (self.rows or {}).items():
-            self.progress += 1
+            self.touch(field, key, True)
+            if row.stored is not MISSING:
+                growth_bytes -= len(key) + len(row.stored) + ROW_OVERHEAD_BYTES
             if row.value is MISSING:
                 found += [(field, key, MISSING, None)] if row.stored is not MISSING else []
                 continue
             try:
                 content = self._checked_content(field, key, row)
+            except MemoryError:
+                raise
             except Exception as error:
                 raise bad_value(field.place, error) from error
+            growth_bytes += len(key) + len(content) + ROW_OVERHEAD_BYTES
             if content != row.stored:
                 found.append((field, key, row.value, content))
             elif row.is_assigned:
                 self.store[field.table].exchange(key, row.stored)
+        self.growth_bytes = growth_bytes
         if self.guard is not None:
             self.guard.end(each[0].name for each in found)
         try:
@@ -277,6 +296,7 @@ class Unit:
         except BaseException:
             self.roll_back()
             raise
+        self.store.size_bytes += self.growth_bytes
         self._end()
         return writes
 
@@ -284,9 +304,13 @@ class Unit:
         """End the command, and drop its changes."""
         for (field, key), row in (self.rows or {}).items():
             self._put_back(field, key, row.stored)
+        self.abandon()
+
+    def abandon(self) -> None:
+        """End the command, and leave `store` in any state."""
+        self._end()
         if self.guard is not None:
             self.guard.undo()
-        self._end()
 
     def _put_back(self, field: Field, key: bytes, content: Any) -> None:
         if (table := self.store[field.table]).get(key) is not content:
@@ -296,6 +320,7 @@ class Unit:
 
     def _end(self) -> None:
         self.rows = self._unknown = None
+        self.cached.clear()
         if self._scope:
             self._scope, self._savepoints, self._journal = 0, [], []
 

@@ -30,9 +30,9 @@ def simulate_date(instance: object) -> None:
         travels.pop().stop()
         end()
 
-    def query_at_date(words: object) -> object:
+    def query_at_date(*arguments: object) -> object:
         with travel(commands.outside.wall_clock(), tick=False):
-            return query(words)
+            return query(*arguments)
 
     commands.begin, commands.end, machine.new.query = begin_at_date, end_at_date, query_at_date
 

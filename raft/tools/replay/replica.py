@@ -11,7 +11,13 @@ from typing import Final
 from raft.codec import ENCODE_ERRORS, Codec
 from raft.errors import BadConfiguration, StateMachineFailed
 from raft.interfaces import HIGHEST_INDEX, ILongQueryStateMachine
-from raft.internal_interfaces import IOutcomeMachine, ITimerMachine, MigrationFailed, Write
+from raft.internal_interfaces import (
+    IOutcomeMachine,
+    ITimerMachine,
+    Migrated,
+    MigrationFailed,
+    at_row,
+)
 from raft.replica import Replica, Result
 from raft.replica.machine import LeaderContext
 from raft.replica.outcomes import Outcomes, where
@@ -118,29 +124,27 @@ class ReplayingReplica(Replica):
                 f"the switch would stop every node: {type(error).__name__} in {where(error)}"
             ) from error
 
-    def migrate_as_leader(self) -> int:
-        """Switch a `Durable` class to this code's schema; return the number of changed rows.
+    def migrate_as_leader(self) -> Migrated:
+        """Switch a `Durable` class to this code's schema, and return what that changes.
 
         Raises:
             StateMachineFailed: a migration has failed.
         """
-        machine, writes = IOutcomeMachine(self.machine), list[Write]()
+        machine = IOutcomeMachine(self.machine)
+        migrated = Migrated([], [])
         if machine.logs_outcomes:
             index, time_seconds = self.last_applied + 1, self.last_time_us / 1_000_000
             context = LeaderContext(
                 self.last_applied_term, Random(), time.time, time_seconds, index
             )
-            machine.commands.begin(machine.fork(), context)
             try:
-                writes = machine.commands.migrate()
+                migrated = machine.migration(context).run()
             except MigrationFailed as error:
                 text = f"the switch to this code's schema would not happen: {error}"
-                raise StateMachineFailed(text) from error
-            finally:
-                machine.commands.end()
+                raise StateMachineFailed(text + at_row(error.row)) from error
         self.switch_to_own_schema()
-        machine.put([writes], b"", self._context)
-        return len(writes)
+        machine.put([migrated.writes], b"", self._context)
+        return migrated
 
     def ask(self, payload: bytes) -> Result:
         """Return the outcome of an encoded query, as a node would answer it, however long it takes.

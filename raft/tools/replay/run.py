@@ -205,11 +205,13 @@ class _Run:
             return
         began = time.monotonic()
         with _as_a_node():
-            count = replica.migrate_as_leader()
+            migrated = replica.migrate_as_leader()
         self.report.note(
             f"The switch to this code succeeds; it took {time.monotonic() - began:.1f} s, and "
-            f"changes {count:,} rows."
+            f"changes {len(migrated.writes):,} rows."
         )
+        for each in migrated.row_counts:
+            self.report.note(f"{'Warning:' if each.after < each.before else 'With it,'} {each}.")
 
     @contextmanager
     def _replica(self, snapshot_index: int) -> Iterator[ReplayingReplica]:

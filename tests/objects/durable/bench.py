@@ -5,6 +5,7 @@ from random import Random
 import msgspec
 
 from raft.errors import CommandError
+from raft.isolation.calls import CallAborted
 from raft.node.requests.answers import error_of
 from raft.objects import BlockingProxy
 from raft.replica.machine import CommandContext, LeaderContext, adapted
@@ -46,7 +47,11 @@ class Bench:
         self.machine.put([writes], guard, self.context)
 
     def write(self, command, timeout=None):
-        outcome, writes, guard = self._on_fork(self.machine.commands.run, _sent(command))
+        runner = self.machine.commands
+        try:
+            outcome, writes, guard = self._on_fork(runner.run, _sent(command))
+        except CallAborted as aborted:
+            outcome, writes, guard = self._on_fork(runner.refuse, _sent(command), aborted)
         self._put(writes, guard)
         if outcome[0]:
             raise error_of(outcome)
@@ -60,7 +65,9 @@ class Bench:
 
     def migrate(self):
         """Switch to this release's version, or raise `MigrationFailed` and change nothing."""
-        writes = self._on_fork(self.machine.commands.migrate)
+        self.context.index += 1
+        context = LeaderContext(1, Random(self.context.index), float, entry=self.context.index)
+        writes, self.row_counts = self.machine.migration(context).run()
         self.machine.switch_to(self.machine.schema, self.context)
         self._put(writes)
 

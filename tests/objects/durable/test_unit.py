@@ -120,9 +120,13 @@ def rows_after(release, code):
     """Run a command that fails, and return the leader's copy of the state, which would go on."""
     machine = release.machine
     fork = machine.fork()
-    machine.fork = lambda: fork
+    uses = []
+    machine.fork = lambda: uses.append(fork) or fork
     with pytest.raises(CommandFailed):
         release.do(code)
+    if len(uses) > 1:
+        # It was aborted, and the leader has asked for a new copy.
+        fork = machine.new.fork()
     return {
         name: list(rows.forwards(MISSING)) for name, rows in machine.fork().items() if rows.count
     }

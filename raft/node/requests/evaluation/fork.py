@@ -11,7 +11,8 @@ from attrs import Factory, define
 from raft.codec import DECODE_ERRORS, WIDE_BYTES
 from raft.errors import CommandError, ResultDropped
 from raft.formats.records import SESSION_HEADER_BYTES
-from raft.internal_interfaces import CORRECTION, CommandRunner, Write
+from raft.internal_interfaces import CORRECTION, CommandRunner, Ran, Write
+from raft.isolation.calls import CallAborted
 from raft.node.requests.answers import NO_FACTS, Outcome
 from raft.node.requests.evaluation.notices import Notices
 from raft.node.requests.evaluation.requests import MOST_CONFLICTS, Proposal, Request, Span
@@ -55,6 +56,7 @@ class Fork:
         last_entries: for each session, the number of the last entry with one of its commands.
         may_wait: whether a command that needs a migration is left for later, instead of failing.
         is_waiting: becomes true when that happens.
+        is_interrupted: whether a command was interrupted, so that nothing more may run on it.
     """
 
     replica: Replica
@@ -69,6 +71,7 @@ class Fork:
     last_entries: dict[bytes, int] = Factory(dict)
     may_wait: bool = False
     is_waiting: bool = False
+    is_interrupted: bool = False
     _ends: dict[bytes, int] = Factory(dict)
     """For each session, one more than the highest sequence number that has run on this fork."""
     _rows: int = 0
@@ -118,6 +121,7 @@ class Fork:
         runner, notices, clock, context = self.runner, self.notices, self.clock, self.context
         payloads, has_session, entry_writes = request.payloads, bool(request.session), self._writes
         outcomes: list[Outcome] = []
+        runner.deadline = request.awaited_until
         following, guard, now = -1, b"", clock()
         for position in range(request.sent, len(payloads)):
             if has_session:
@@ -134,10 +138,9 @@ class Fork:
                 if name == CORRECTION:
                     request.corrections += ((position, runner.change_in(words)),)
             has_conflicts = position in request.conflicts
-            if has_conflicts and request.conflicts[position] >= MOST_CONFLICTS:
-                outcome, writes, guard = runner.refuse(words, CommandError("conflict", _CONFLICT))
-            else:
-                outcome, writes, guard = runner.run(words)
+            if (ran := self._run_command(request, position, name, words)) is None:
+                break
+            outcome, writes, guard = ran
             if outcome[0] and runner.needs_migration and self.may_wait:
                 self.is_waiting = True
                 break
@@ -154,6 +157,23 @@ class Fork:
             if ends_entry or size_bytes >= ENTRY_BYTES or now >= deadline:
                 break
         return outcomes, guard
+
+    def _run_command(self, request: Request, position: int, name: str, words: object) -> Ran | None:
+        """Return None after an interrupt. The command then fails on the next fork [RULES A1]."""
+        if request.conflicts and request.conflicts.get(position, 0) >= MOST_CONFLICTS:
+            return self.runner.refuse(words, CommandError("conflict", _CONFLICT))
+        for at, method, aborted in request.aborted:
+            # Otherwise a batch of a hundred such commands would take a hundred times the limit.
+            is_like = at < position and method == name and self.clock() > request.awaited_until
+            if at == position or is_like:
+                return self.runner.refuse(words, aborted)
+        try:
+            return self.runner.run(words)
+        except CallAborted as error:
+            error.log()
+            request.aborted += ((position, name, CallAborted(error.call)),)
+            self.is_interrupted = True
+            return None
 
     def close(self, guard: bytes = b"") -> None:
         """Complete the entry that is being built, if any, behind parts if its writes are large."""
@@ -189,16 +209,13 @@ class Fork:
             *parts, writes = _in_parts(writes)
             self._add(chain.Entry(0, self.basis, writes, parts=self._stage(parts)))
 
-    def migrate(self, schema: bytes) -> None:
-        """Run the migrations to `schema`, and build the parts that hold their writes.
+    def store(self, write: Write) -> None:
+        """Build an entry with one write of txraft's own. This fork must then be dropped."""
+        self._add(chain.Entry(0, self.basis, [write]))
 
-        Raises:
-            MigrationFailed: nothing was built, and this fork must be dropped.
-        """
-        name, began = "$migration", self.clock()
-        self.notices.give(name)
-        *parts, last = _in_parts(self.runner.migrate())
-        self.notices.record(name, began, self.clock())
+    def migrate(self, schema: bytes, writes: list[Write]) -> None:
+        """Build the parts that hold the writes of the migrations to `schema`."""
+        *parts, last = _in_parts(writes)
         count = self._stage(parts)
         self._add(chain.Entry(0, self.basis, last, parts=count, is_part=True, schema=schema))
 

@@ -19,7 +19,6 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable
-from functools import partial
 from itertools import islice
 from random import Random
 from typing import Final
@@ -31,11 +30,11 @@ from raft.core import outputs as out
 from raft.core.roles import Leader
 from raft.errors import NodeStopped, NotAppended, RaftError, StateMachineFailed, StorageFull
 from raft.formats.records import Kind, decode_schema
-from raft.internal_interfaces import MigrationFailed
 from raft.node.context import NodeContext
 from raft.node.requests.answers import Outcome
 from raft.node.requests.batches import Batch
 from raft.node.requests.evaluation.fork import Fork, words_of
+from raft.node.requests.evaluation.migration_wait import MigrationWait, State
 from raft.node.requests.evaluation.notices import Notices
 from raft.node.requests.evaluation.requests import (
     MOST_CONFLICTS,
@@ -61,10 +60,8 @@ SLICE_SECONDS: Final = 0.02
 UNCOMMITTED_BYTES: Final = 8 << 20
 """No further entries are proposed while this much is uncommitted."""
 TURN_BYTES: Final = 2 << 20
-MIGRATION_WAIT_SECONDS: Final = 10.0
-"""Once in a term, the queue waits so long for a migration that its first command needs. This covers
-the restart of the last node, or a change of the leader. The command fails earlier if the timeout of
-any queued one is near."""
+EXAMINED_REQUESTS: Final = 1000
+"""How many of the requests behind a migration are checked for their timeouts in one turn."""
 
 _COMMANDS: Final = (Kind.COMMAND, Kind.SESSION_COMMAND)
 _QUEUED: Final = frozenset({*_COMMANDS, Kind.SCHEMA, Kind.RESTORE})
@@ -89,6 +86,7 @@ class Evaluation:
     order: SessionOrder
     now_us: Callable[[], int]
     date: Callable[[], float]
+    migration: MigrationWait
     waiting_bytes: int = 0
     admission: Admission = Factory(Admission)
     stale_count: int = 0
@@ -113,9 +111,6 @@ class Evaluation:
     """The last command of the first stale entry. Only such a command has conditions or jobs."""
     _must_record: bool = False
     _term: int = 0
-    _awaits_switch: bool = False
-    _wait_end: float = math.inf
-    _resume_at: float = math.inf
     _notices: Notices = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -171,10 +166,14 @@ class Evaluation:
             return False
         if self._flights and (self._must_drain or self._answered_number < self._awaited_number):
             return False
-        is_waiting = self._awaits_switch and self.context.clock() < self._resume_at
-        if is_waiting and (self._flights or self._queued_switch() is None):
+        if self.migration.state is not State.IDLE and self._awaits_migration():
             return False
         return self._obstacle() is None and self._room_bytes() > 0
+
+    def _awaits_migration(self) -> bool:
+        if self.migration.is_expected:
+            return bool(self._flights) or self._queued_switch() is None
+        return self.migration.is_busy
 
     def _queued_switch(self) -> Request | None:
         return next((each for each in self._waiting if each.batch.kind == Kind.SCHEMA), None)
@@ -183,6 +182,8 @@ class Evaluation:
         """Queue batches that the leader has accepted, or pass on those that need not wait."""
         if (error := self._obstacle()) is not None:
             self.give_up(error)
+        if self.migration.has_begun:
+            self._drop_expired()
         has_backlog, now = bool(self._waiting), self.context.clock()
         for batch in batches:
             session = batch.sequence_range.session if batch.sequence_range else NO_SESSION
@@ -199,8 +200,16 @@ class Evaluation:
             self._requests_of[session] = self._requests_of.get(session, 0) + 1
             request = Request(batch, batch.payloads, session, size_bytes, self.waiting_bytes, now)
             self._waiting.append(request)
-            if self._awaits_switch:
-                self._resume_at = min(self._resume_at, request.urgent_at)
+            if self.migration.state is State.EXPECTED:
+                self.migration.resume_by(request.urgent_at)
+
+    def _drop_expired(self) -> None:
+        """Drop timed-out requests, which would fill the queue and delay their sessions' leases."""
+        for request in list(islice(self._waiting, 1, EXAMINED_REQUESTS)):
+            if request.batch.answered and not request.outcomes:
+                self._waiting.remove(request)
+                self.waiting_bytes -= request.size_bytes
+                self._forget(request)
 
     def _may_overtake(self, batch: Batch, session: bytes) -> bool:
         """Return whether a batch is one command of coordination, with none of its session ahead."""
@@ -225,7 +234,7 @@ class Evaluation:
     def give_up(self, error: RaftError) -> None:
         """Drop the fork, and refuse all commands that have not been proposed."""
         self._fork, self._barrier, self._must_drain = None, None, True
-        self._awaits_switch = False
+        self.migration.end()
         self.admission.forget()
         if self._waiting or self._started or self._ready:
             self.order.forget(error)
@@ -268,12 +277,13 @@ class Evaluation:
             return
         if self._term != self.context.server.current_term:
             self._term, self._must_record = self.context.server.current_term, True
-            self._wait_end = math.inf
+            self.migration.renew()
             self._notices.began_term()
-        if self._awaits_switch and not self._flights and (switch := self._queued_switch()):
-            self._waiting.remove(switch)
-            self._waiting.appendleft(switch)
-        self._awaits_switch = False
+        if self.migration.state is State.EXPECTED:
+            self.migration.end()
+            if not self._flights and (switch := self._queued_switch()):
+                self._waiting.remove(switch)
+                self._waiting.appendleft(switch)
         if self._must_drain or self._barrier is not None:
             self._fork, self._barrier, self._must_drain = None, None, False
         if not self.chain.machine.logs_outcomes:
@@ -304,7 +314,7 @@ class Evaluation:
     def _propose_barrier(self, batch: Batch) -> None:
         self._ready.append(batch)
         self._barrier, self._must_drain, self._must_record = batch, True, True
-        self._wait_end = math.inf
+        self.migration.renew()
 
     def _new_fork(self) -> Fork:
         context, machine = self.context, self.chain.machine
@@ -323,14 +333,14 @@ class Evaluation:
             if is_new:
                 fork.record_types()
             self._must_record, deadline = False, context.clock() + SLICE_SECONDS
-            fork.may_wait = deadline < self._wait_end and not self.chain.machine.migration_error
+            fork.may_wait = self.migration.may_expect(deadline)
             while self._waiting and self._advance(fork, self._waiting[0], deadline):
                 if context.clock() >= deadline:
                     break
             self._collect(fork)
         finally:
             fork.runner.end()
-        self._must_drain |= fork.is_large
+        self._must_drain |= fork.is_large or fork.is_interrupted
 
     def _advance(self, fork: Fork, request: Request, deadline: float) -> bool:
         """Handle the next commands of the first request; return whether more may follow now."""
@@ -338,6 +348,7 @@ class Evaluation:
         if not request.outcomes:
             if batch.answered or not self.order.in_order([batch]):
                 self._forget(self._pop())
+                self.migration.end()
                 return True
             if batch.kind not in _COMMANDS:
                 self._switch_or_restore(fork, batch)
@@ -345,12 +356,13 @@ class Evaluation:
             self._start(request)
         has_run = fork.run(request, deadline)
         if fork.is_waiting:
-            if self._await_switch(fork):
+            fork.is_waiting = False
+            if self.migration.expect(it.urgent_at for it in self._waiting if not it.batch.answered):
                 return False
             fork.may_wait = False
             has_run = fork.run(request, deadline)
             fork.may_wait = True
-        if not (has_run or self._send_to_all(fork, request)):
+        if fork.is_interrupted or not (has_run or self._send_to_all(fork, request)):
             return False
         if request.sent == len(request.payloads):
             self._pop()
@@ -358,15 +370,6 @@ class Evaluation:
             self._awaited_number = fork.number
             return False
         return True
-
-    def _await_switch(self, fork: Fork) -> bool:
-        """Begin to wait for a migration; return False if there is no time for that."""
-        fork.is_waiting, now = False, self.context.clock()
-        self._wait_end = min(self._wait_end, now + MIGRATION_WAIT_SECONDS)
-        ends = (each.urgent_at for each in self._waiting if not each.batch.answered)
-        self._resume_at = min([self._wait_end, *ends])
-        self._awaits_switch = now < self._resume_at
-        return self._awaits_switch
 
     def _start(self, request: Request) -> None:
         self.admission.learn(request.ahead_bytes, request.arrived_at, self.context.clock())
@@ -404,24 +407,21 @@ class Evaluation:
             decode_schema(batch.payloads[0]) if batch.kind == Kind.SCHEMA else ("", b"")
         )
         if replaced != fingerprint(machine.active_schema):
+            self.migration.end()
             self._forget(self._pop())
             self._propose_barrier(batch)
             return
         self._must_drain = True
         if self._flights:
             return
-        self._forget(self._pop())
         try:
-            fork.migrate(schema)
-        except MigrationFailed as error:
-            machine.migration_error = f"the migration failed, and changed nothing: {error}"
-            _log.error("The switch did not happen: {error}", error=machine.migration_error)
-            self.writes.answers.put(batch, NotAppended(machine.migration_error))
-            return
-        self._collect(fork)
-        # The migration may have outlasted the deadline of the request for it.
-        answer = partial(self.writes.answers.put, batch)
-        self._propose_barrier(Batch(batch.payloads, math.inf, answer, Kind.SCHEMA, taken=True))
+            if self.migration.advance(fork, schema):
+                self._collect(fork)
+                self._forget(self._pop())
+                self._propose_barrier(batch)
+        except NotAppended as error:
+            self._forget(self._pop())
+            self.writes.answers.put(batch, error)
 
     # Entries in flight.
 

@@ -8,6 +8,7 @@ from attrs import Factory, define
 from twisted.logger import Logger
 
 from raft.errors import NotApplied, RaftError
+from raft.isolation.calls import CallAborted
 from raft.node.requests.answers import Outcome
 from raft.node.requests.batches import Batch
 from raft.node.requests.outcome_collector import outcome_of
@@ -35,6 +36,7 @@ class Request:
         corrections: the position and description of each of its changes by `raft data`.
         reruns: how often it has returned to the queue because of a stale entry.
         conflicts: by the position of a command, how many entries were stale because of it.
+        aborted: the position and the name of each command that was interrupted.
     """
 
     batch: Batch
@@ -51,6 +53,7 @@ class Request:
     corrections: tuple[tuple[int, str], ...] = ()
     reruns: int = 0
     conflicts: dict[int, int] = Factory(dict)
+    aborted: tuple[tuple[int, str, CallAborted], ...] = ()
 
     @property
     def is_finished(self) -> bool:
@@ -61,6 +64,11 @@ class Request:
     def urgent_at(self) -> float:
         """The time from which it must wait no longer, so that it is answered before its timeout."""
         return self.arrived_at + 0.8 * (self.batch.deadline - self.arrived_at)
+
+    @property
+    def awaited_until(self) -> float:
+        """The time by which its caller has left. Clients send only 95 % of their timeouts."""
+        return self.arrived_at + 1.1 * (self.batch.deadline - self.arrived_at)
 
     def log_corrections(self) -> None:
         """Say who has changed data, unless the change was certainly not made."""

@@ -13,7 +13,9 @@ Nor does one that this release has deleted, or it could never be used again.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import Enum
+from sys import getrefcount
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from raft.objects.durable.shapes import Misfit
@@ -77,6 +79,22 @@ class UnknownFields:
         """Forget records of a row that the command no longer has."""
         for each in origins:
             del self.origins[id(each.record)]
+
+    @property
+    def has_newer_fields(self) -> bool:
+        """Whether a record that was read has a field that must not be dropped."""
+        return any(each.newer for each in self.origins.values())
+
+    def forget_unused(self, needed: Iterable[Origin]) -> None:
+        """Forget the records to which nothing refers, except for those `needed` by `forget`."""
+        self.recent = []
+        kept = {id(each.record) for each in needed}
+        probe = [object()]
+        unused = getrefcount(probe[0])
+        # A record is noted after its parts, to which it refers.
+        for at in reversed(list(self.origins)):
+            if at not in kept and getrefcount(self.origins[at].record) <= unused:
+                del self.origins[at]
 
     def begin_encoding(self) -> None:
         """Forget the findings of earlier encodings."""

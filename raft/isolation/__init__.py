@@ -1,0 +1,11 @@
+"""Runs, watches and interrupts the calls of a `Durable` class, so that a bad one fails alone.
+
+    calls       one running call, and the exception that ends it
+    watch       decides when a call in the reactor's thread is interrupted
+    signals     delivers that interrupt
+    memory      notices a call that is about to fill the memory
+    threads     runs long queries and migrations in other threads
+    placement   decides which queries those are
+
+Nothing here is replicated, and nothing here touches a hand-written state machine.
+"""

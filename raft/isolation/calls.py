@@ -1,0 +1,217 @@
+"""One call of the application's code, which another thread can ask to end.
+
+This module enforces these rules:
+
+A1  An interrupt is an exception that `except Exception` does not catch. A call in which one was
+    raised fails, even if it catches that. The copy of the state on which it ran is never used
+    again, so the interrupt may arrive anywhere.
+"""
+
+from __future__ import annotations
+
+import math
+import sys
+import sysconfig
+import traceback
+from collections.abc import Callable, Hashable, Iterable, Iterator
+from contextlib import suppress
+from itertools import takewhile
+from types import FrameType
+from typing import Final, Literal, NoReturn, TypeVar, TypeVarTuple
+
+import msgspec
+from twisted.logger import Logger
+
+from raft.errors import CommandError, CommandFailed
+
+_log = Logger()
+
+TOO_LONG: Final = "too-long"
+OUT_OF_MEMORY: Final = "because the node was running out of memory"
+MEMORY_ERROR: Final = "by a MemoryError"
+PACED_ROWS: Final = 8
+"""The number of rows between two calls of `Call.pace`."""
+
+_NO_LINE: Final = "its end"
+_LIBRARIES: Final = (*map(sysconfig.get_path, ("stdlib", "purelib", "platlib")), "<")
+
+T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
+Kind = Literal["command", "timer", "query", "migration"]
+Line = tuple[FrameType, int]
+
+
+class Interrupt(BaseException):
+    """Ends the call in which it is raised."""
+
+
+class Call(msgspec.Struct, eq=False, gc=False):
+    """A call that is running.
+
+    Attributes:
+        name: that of its method.
+        module: that of the application's class.
+        deadline: until when its caller waits, by the node's clock.
+        patience: the factor for its time limits.
+        seconds: how long it had run when it was last watched.
+        reason: why it must end, once it must.
+        line: the application's line at which the first `Interrupt` was raised, once one was.
+        has_returned: whether only the encoding of its changes remains.
+        check_at: the count of rows from which each row needs a `check`.
+        touched: the hashes of the rows that it has touched, once it is suspected of a loop.
+        pace: lets a query give way to other work.
+        paced_from: when `pace` was first called.
+    """
+
+    name: str
+    kind: Kind
+    module: str = ""
+    deadline: float = -math.inf
+    patience: int = 1
+    seconds: float = 0.0
+    reason: str = ""
+    line: str = ""
+    has_returned: bool = False
+    check_at: float = math.inf
+    touched: set[int] | None = None
+    pace: Callable[[Call], None] | None = None
+    paced_from: float | None = None
+
+    @property
+    def lacks_memory(self) -> bool:
+        """Whether that is why it must end."""
+        return self.reason in (OUT_OF_MEMORY, MEMORY_ERROR)
+
+    def interrupt(self, reason: str) -> None:
+        """Let the next use of the state raise `Interrupt`. Any thread may call this."""
+        self.reason = self.reason or reason
+        self.check_at = 0
+
+    def check(self, count: int, row: Hashable) -> None:
+        """Note that the call touches `row`, and raise `Interrupt` if it must end."""
+        if self.touched is not None:
+            self.touched.add(hash(row))
+        elif self.pace is not None:
+            self.check_at = count + PACED_ROWS
+            self.pace(self)
+        if self.reason:
+            self.raise_interrupt()
+
+    def raise_interrupt(self, frame: FrameType | None = None) -> NoReturn:
+        """Raise `Interrupt`, in the call's own thread [RULES A1]."""
+        self.line = self.line or self.line_in(frame or sys._getframe())
+        raise Interrupt
+
+    def line_in(self, frame: FrameType | None) -> str:
+        """Return the application's line in the stack that ends with `frame`."""
+        return application_line(traceback.walk_stack(frame) if frame else (), self.module)
+
+    def ran_out_of_memory(self, error: MemoryError) -> None:
+        """Treat `error` as an interrupt, since it too can arise anywhere."""
+        self.reason = self.reason or MEMORY_ERROR
+        self.line = _NO_LINE
+        # The search for the line needs memory too.
+        with suppress(MemoryError):
+            traceback.clear_frames(error.__traceback__)
+            self.line = line_of(error, self.module)
+
+
+NO_CALL: Final = Call("", "command")
+"""Stands for a call between calls. It is never interrupted."""
+
+
+class CallAborted(Exception):
+    """A call was interrupted, and the copy of the state on which it ran must be dropped."""
+
+    def __init__(self, call: Call) -> None:
+        super().__init__(f"{call.name}() was interrupted {call.reason}")
+        self.call = call
+        call.touched = None
+
+    @property
+    def error(self) -> CommandError | CommandFailed:
+        """What its caller gets."""
+        if self.call.reason == MEMORY_ERROR:
+            return CommandFailed("MemoryError")
+        return CommandError(TOO_LONG, f"{self}; it has changed nothing")
+
+    def log(self) -> None:
+        """Name the method and its line."""
+        text = "The {kind} {event}. It was at {line}, and has changed nothing"
+        _log.warn(text, kind=self.call.kind, event=str(self), line=self.call.line)
+
+
+class CallSite:
+    """Makes calls on one copy of the state, one at a time.
+
+    Attributes:
+        call: the running call, or `NO_CALL`.
+        progress: counts the rows that calls have read or written.
+    """
+
+    def __init__(self) -> None:
+        self.call = NO_CALL
+        self.progress = 0
+
+    def run(self, call: Call, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+        """Return what `function` returns, or raise `CallAborted` [RULES A1]."""
+        if call.pace is not None:
+            call.check_at = self.progress + PACED_ROWS
+        call.has_returned = False
+        self.call = call
+        try:
+            result = function(*arguments)
+            if not call.line:
+                return result
+        except MemoryError as error:
+            self.call = NO_CALL
+            call.ran_out_of_memory(error)
+            raise CallAborted(call) from error
+        except BaseException:
+            if not call.line:
+                raise
+        finally:
+            self.call = NO_CALL
+            call.has_returned = True
+        raise CallAborted(call)
+
+    def touch(self, table: Hashable, key: bytes, is_write: bool = False) -> None:
+        """Count a row, and raise `Interrupt` if the call must end."""
+        self.progress += 1
+        if self.progress >= self.call.check_at:
+            self.call.check(self.progress, (table, key, is_write))
+
+
+def package_of(frame: FrameType) -> str:
+    """Return the top-level package of a frame's code."""
+    return str(frame.f_globals.get("__name__")).partition(".")[0]
+
+
+def may_raise_in(frame: FrameType) -> bool:
+    """Return whether an exception from outside would leave no lock or shared state broken."""
+    is_logging = frame.f_globals.get("__name__") == "logging"
+    return not is_logging and package_of(frame) not in ("raft", "twisted", "importlib")
+
+
+def within_call(lines: Iterable[Line]) -> Iterator[Line]:
+    """Yield `lines`, the innermost first, up to those of the program that has made the call."""
+    return takewhile(lambda line: line[0].f_code is not CallSite.run.__code__, lines)
+
+
+def application_line(lines: Iterable[Line], module: str, default: str = _NO_LINE) -> str:
+    """Return the first of `lines` that is in the package of `module`, or else in no library."""
+    package = module.partition(".")[0]
+    found = default
+    for frame, number in within_call(lines):
+        file = frame.f_code.co_filename
+        if package_of(frame) != "raft":
+            found = f"{file}:{number}"
+            if package_of(frame) == package or not file.startswith(_LIBRARIES):
+                break
+    return found
+
+
+def line_of(error: BaseException, module: str, default: str = _NO_LINE) -> str:
+    """Return the application's line at which `error` was raised."""
+    lines = traceback.walk_tb(vars(BaseException)["__traceback__"].__get__(error))
+    return application_line(reversed(list(lines)), module, default)

@@ -1,0 +1,156 @@
+"""Runs the due migrations of a `Durable` class once, for a switch or a rehearsal.
+
+This module enforces these rules:
+
+A12  A migration runs in a thread, on a copy of the applied state. It has no time limit while it
+    touches rows. After `call_timeout` without one it is given up, unless an operator waits for it.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+from collections.abc import Callable
+from random import Random
+from typing import Final
+
+from attrs import define, frozen
+from twisted.logger import Logger
+
+from raft.errors import CommandError
+from raft.internal_interfaces import (
+    IOutcomeMachine,
+    Migrated,
+    MigrationFailed,
+    MigrationWork,
+    at_row,
+)
+from raft.isolation.calls import CallAborted
+from raft.isolation.placement import may_be_due_to_thread
+from raft.isolation.threads import CallThreads
+from raft.node.context import NodeContext
+from raft.node.requests.evaluation.notices import Notices
+from raft.replica.machine import LeaderContext
+from raft.runtime.collector import without_full_collections
+
+_log = Logger()
+
+_NAME: Final = "$migration"
+
+
+@frozen
+class MigrationLimits:
+    """Where a migration runs, and how long it may touch no row unless it `is_awaited`."""
+
+    threads: CallThreads | None = None
+    idle_seconds: float = math.inf
+    is_awaited: Callable[[], bool] = bool
+
+
+@define(eq=False)
+class MigrationTask:
+    """One run at the cluster time `time`. It has the node take a turn when `result` is set."""
+
+    context: NodeContext
+    machine: IOutcomeMachine
+    limits: MigrationLimits
+    notices: Notices
+    date: Callable[[], float]
+    time: float
+    result: Migrated | MigrationFailed | None = None
+    _is_cancelled: bool = False
+    _progress: int = 0
+    _progress_at: float = 0.0
+
+    def start(self) -> None:
+        """Begin on the state that is applied now."""
+        if (threads := self.limits.threads) is None:
+            self._run_in_reactor()
+            return
+        # A thread of the reactor's pool would keep the process from exiting.
+        arguments = threads, self._new_work()
+        threading.Thread(target=self._supervise, args=arguments, daemon=True).start()
+
+    def cancel(self) -> None:
+        """End the run soon, without a result."""
+        self._is_cancelled = True
+
+    def log_result(self, subject: str) -> None:
+        """Log a failure with its row, or the tables whose sizes have changed."""
+        if isinstance(result := self.result, MigrationFailed):
+            row = "" if self.context.settings.log_tracebacks is False else at_row(result.row)
+            text = "The {subject} failed, and changed nothing: {error}{row}"
+            _log.error(text, subject=subject, error=str(result), row=row)
+        elif result is not None:
+            for each in result.row_counts:
+                log = _log.warn if each.after < each.before else _log.info
+                log("In the {subject}, {row_count}", subject=subject, row_count=str(each))
+
+    def _new_work(self) -> MigrationWork:
+        server = self.context.server
+        random = Random(b"%s migration %d" % (self.context.replica.seed, server.log.last_index))
+        entry = server.log.last_index + 1
+        return self.machine.migration(
+            LeaderContext(server.current_term, random, self.date, self.time, entry)
+        )
+
+    def _run_in_reactor(self) -> None:
+        work = self._new_work()
+        work.call.deadline = math.inf if self.limits.is_awaited() else -math.inf
+
+        def run() -> Migrated:
+            began = self.context.clock()
+            self.notices.give(_NAME)
+            migrated = without_full_collections(work.run)
+            self.notices.record(_NAME, began, self.context.clock())
+            return migrated
+
+        try:
+            self._finish(self.context.calls.run("evaluate", run))
+        except MigrationFailed as failure:
+            self._finish(failure)
+
+    def _supervise(self, threads: CallThreads, work: MigrationWork) -> None:
+        """Wait for the migration's thread, in another one."""
+        result: Migrated | MigrationFailed
+        try:
+            result = threads.run(work.call, work.run, lambda: self._reason_to_end(work))
+        except MigrationFailed as failure:
+            result = failure
+        except Exception as error:
+            result = work.failure(error)
+        if not self._is_cancelled:
+            self.context.reactor.callFromThread(self._thread_ended, result, work.call.seconds)
+
+    def _reason_to_end(self, work: MigrationWork) -> str:
+        """[RULES A12]."""
+        if self._is_cancelled:
+            return "because it was no longer needed"
+        if self._progress != work.progress or work.call.has_returned:
+            self._progress = work.progress
+            self._progress_at = work.call.seconds
+        seconds = work.call.seconds - self._progress_at
+        if seconds < self.limits.idle_seconds or self.limits.is_awaited():
+            return ""
+        return (
+            f"{seconds:.0f} s after it had last touched a row (timings.call_timeout, which does "
+            "not apply while `raft upgrade finalize` waits)"
+        )
+
+    def _thread_ended(self, result: Migrated | MigrationFailed, seconds: float) -> None:
+        if self._is_cancelled:
+            return
+        cause = result.__cause__ if isinstance(result, MigrationFailed) else None
+        # A query in the reactor may have changed the attribute for which it was refused.
+        is_doubtful = isinstance(cause, CommandError) and cause.reason == "no-field"
+        if cause is None or isinstance(cause, CallAborted):
+            self._finish(result)
+        elif is_doubtful or may_be_due_to_thread(cause, seconds):
+            _log.info("The migration has failed in a thread, so it runs again in the reactor's")
+            self._run_in_reactor()
+        else:
+            self._finish(result)
+
+    def _finish(self, result: Migrated | MigrationFailed) -> None:
+        self.result = result
+        self.context.turns.review()

@@ -1,0 +1,189 @@
+"""The leader's way from a due migration to its entries, during which the class's commands wait.
+
+This module enforces these rules:
+
+A13  Before a migration, the leader saves a backup and commits a count of the attempts. Once two
+    leaders were lost during it, only `raft upgrade finalize` tries again.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable
+from enum import Enum, auto
+from typing import Final
+
+from attrs import define, frozen
+from twisted.internet.defer import Deferred, succeed
+from twisted.logger import Logger
+
+from raft.errors import NotAppended
+from raft.internal_interfaces import Migrated, MigrationFailed
+from raft.node.context import NodeContext
+from raft.node.requests.evaluation.fork import Fork
+from raft.node.requests.evaluation.migration_task import MigrationLimits, MigrationTask
+from raft.replica.chain import NO_BASIS, Chain, Link
+
+_log = Logger()
+
+WAIT_SECONDS: Final = 10.0
+"""Once in a term, the queue waits so long for a migration that its first command needs. This covers
+the restart of the last node, or a change of the leader. The command fails earlier if the timeout of
+any queued one is near."""
+MOST_ATTEMPTS: Final = 2
+
+
+class State(Enum):
+    """The states of a `MigrationWait`, in their order."""
+
+    IDLE = auto()
+    EXPECTED = auto()
+    """A command needs the migration, and waits for the request to switch."""
+    BACKING_UP = auto()
+    BACKED_UP = auto()
+    COUNTING = auto()
+    """The entry that counts this attempt is in flight."""
+    RUNNING = auto()
+    """The task is running, or its result waits for the next turn."""
+
+
+@frozen
+class MigrationSupport:
+    """What a leader's migration needs from the rest of the node.
+
+    Attributes:
+        back_up: saves the present state. Its Deferred never fails.
+        is_rolled_back: returns whether a member runs the former release again.
+    """
+
+    limits: MigrationLimits = MigrationLimits()
+    back_up: Callable[[], Deferred[None]] = lambda: succeed(None)
+    is_rolled_back: Callable[[], bool] = bool
+
+
+@define(eq=False)
+class MigrationWait:
+    """Says when the queue of commands must wait for a migration, and runs that."""
+
+    context: NodeContext
+    chain: Chain
+    support: MigrationSupport
+    date: Callable[[], float]
+    state: State = State.IDLE
+    _wait_end: float = math.inf
+    _resume_at: float = math.inf
+    _backup: Deferred[None] | None = None
+    _task: MigrationTask | None = None
+    _basis: Link = NO_BASIS
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether the request to switch is at the head of the queue, and is being carried out."""
+        return self.state is not State.IDLE and self.state is not State.EXPECTED
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether the queue waits for another thread."""
+        if self._task is not None:
+            return self._task.result is None and not self.support.is_rolled_back()
+        return self.state is State.BACKING_UP
+
+    # Before the request to switch.
+
+    @property
+    def is_expected(self) -> bool:
+        """Whether the queue waits for the request to switch."""
+        return self.state is State.EXPECTED and self.context.clock() < self._resume_at
+
+    def may_expect(self, now: float) -> bool:
+        """Return whether a command that needs the migration may still wait for it."""
+        return now < self._wait_end and not self.chain.machine.migration_error
+
+    def expect(self, urgent_times: Iterable[float]) -> bool:
+        """Wait at most until a queued command is urgent; return False if there is no time."""
+        now = self.context.clock()
+        self._wait_end = min(self._wait_end, now + WAIT_SECONDS)
+        self._resume_at = min([self._wait_end, *urgent_times])
+        self.state = State.EXPECTED if now < self._resume_at else State.IDLE
+        return self.state is State.EXPECTED
+
+    def resume_by(self, time: float) -> None:
+        """Expect the request no longer than until `time`."""
+        self._resume_at = min(self._resume_at, time)
+
+    def renew(self) -> None:
+        """Allow another wait, in a new term or after a switch or restore."""
+        self._wait_end = math.inf
+
+    def end(self) -> None:
+        """Stop waiting, and cancel a migration that has begun."""
+        if self._task is not None:
+            self._task.cancel()
+        self._task = self._backup = None
+        self.state = State.IDLE
+
+    # After it.
+
+    def advance(self, fork: Fork, schema: bytes) -> bool:
+        """Take the next step, and return whether `fork` has built the parts of the migration.
+
+        No entry may be in flight, and `fork` must be dropped afterwards.
+
+        Raises:
+            NotAppended: the switch does not happen.
+        """
+        machine = self.chain.machine
+        if self.state is State.IDLE:
+            self._begin()
+        if self.state is State.BACKED_UP:
+            fork.store(machine.attempts_write(machine.migration_attempts() + 1))
+            self.state = State.COUNTING
+        elif self.state is State.COUNTING:
+            self.state = State.RUNNING
+            self._basis = self.chain.basis
+            limits, time = self.support.limits, fork.context.time
+            self._task = MigrationTask(self.context, machine, limits, fork.notices, self.date, time)
+            self._task.start()
+        if self._task is None or self.is_busy:
+            return False
+        self._finish(self._task, fork, schema)
+        return True
+
+    def _begin(self) -> None:
+        """[RULES A13]."""
+        machine = self.chain.machine
+        count = machine.migration_attempts()
+        if count >= MOST_ATTEMPTS and not self.support.limits.is_awaited():
+            machine.migration_row = ""
+            machine.migration_error = (
+                f"{count} leaders were lost during the migration, which may need too much memory; "
+                "only `raft upgrade finalize` tries it again"
+            )
+            _log.error("The switch did not happen: {error}", error=machine.migration_error)
+            raise NotAppended(machine.migration_error)
+        self.state = State.BACKING_UP
+        self._backup = backup = self.support.back_up()
+        backup.addCallback(lambda _: self._backed_up(backup))
+
+    def _backed_up(self, backup: Deferred[None]) -> None:
+        if backup is self._backup:
+            self.state = State.BACKED_UP
+            self.context.turns.schedule()
+
+    def _finish(self, task: MigrationTask, fork: Fork, schema: bytes) -> None:
+        machine, result = self.chain.machine, task.result
+        self.end()
+        if isinstance(result, Migrated) and not self.support.is_rolled_back():
+            task.log_result("migration")
+            # If the state has changed after all, the parts are stale [RULES C1].
+            fork.basis = self._basis
+            fork.migrate(schema, [*result.writes, machine.attempts_write(0)])
+            return
+        fork.store(machine.attempts_write(0))
+        if not isinstance(result, MigrationFailed):
+            _log.warn("The migration was cancelled, because a member runs the former release again")
+            raise NotAppended("a member runs the former release again")
+        task.log_result("migration")
+        machine.migration_error = f"the migration failed, and changed nothing: {result}"
+        machine.migration_row = result.row
+        raise NotAppended(machine.migration_error)

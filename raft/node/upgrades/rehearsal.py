@@ -1,0 +1,110 @@
+"""Halts a rolling deploy at its first node if the migration of a `Durable` class would fail.
+
+This module enforces these rules:
+
+A14  With automatic upgrades, a node whose peers all run the former version tries its migration on a
+    copy of its state. It is not ready until that succeeds, and tries again after a failure. No
+    other node does so, because a fatal migration would then kill them all.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Final
+
+from attrs import define
+from twisted.logger import Logger
+
+from raft.internal_interfaces import IOutcomeMachine, MigrationFailed
+from raft.node.context import NodeContext
+from raft.node.requests.evaluation.migration_task import MigrationLimits, MigrationTask
+from raft.node.requests.evaluation.notices import Notices
+from raft.node.upgrades.policy import Upgrades
+
+_log = Logger()
+
+RETRY_SECONDS: Final = 5.0
+PAUSE_FACTOR: Final = 3
+"""The pause after a failure is this many times the length of the run, plus `RETRY_SECONDS`."""
+
+
+@define(eq=False)
+class Rehearsal:
+    """Runs the due migrations, and drops their writes.
+
+    Attributes:
+        is_current: returns whether the node has caught up with the cluster.
+        error: why the last rehearsal has failed, while one is needed.
+    """
+
+    context: NodeContext
+    machine: IOutcomeMachine
+    upgrades: Upgrades
+    limits: MigrationLimits
+    date: Callable[[], float]
+    is_current: Callable[[], bool]
+    error: str = ""
+    _has_passed: bool = False
+    _task: MigrationTask | None = None
+    _began_at: float = 0.0
+    _not_before: float = -math.inf
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether this is the first node of a deploy, and has not passed yet [RULES A14]."""
+        upgrades = self.upgrades
+        if self._has_passed or not (upgrades.has_new_schema and self.machine.logs_outcomes):
+            return False
+        peers = upgrades.handshakes()
+        is_first = bool(peers) and all(map(upgrades.runs_active_schema, peers))
+        return is_first and not upgrades.is_set_to_manual
+
+    def unready(self) -> str:
+        """Return why the node is not ready, or ""."""
+        if not self.is_needed:
+            return ""
+        if self.error:
+            return f"its migration would fail: {self.error}; its log has the details"
+        return "it is rehearsing its migration"
+
+    def update(self) -> None:
+        """Begin, conclude or cancel a rehearsal, at the end of a turn."""
+        if not self.is_needed:
+            self.stop()
+        elif self._task is not None:
+            self._conclude(self._task)
+        elif self.context.clock() >= self._not_before and self.is_current():
+            self._begin()
+
+    def stop(self) -> None:
+        """Cancel a running rehearsal."""
+        if self._task is not None:
+            self._task.cancel()
+        self._task = None
+        self.error = ""
+
+    def _begin(self) -> None:
+        context = self.context
+        if not self.error:
+            _log.info("Rehearsing the migration on a copy of the data; the node is ready after it")
+        self._began_at = context.clock()
+        time = context.replica.last_time_us / 1_000_000
+        notices = Notices(context, math.inf)
+        self._task = MigrationTask(context, self.machine, self.limits, notices, self.date, time)
+        self._task.start()
+
+    def _conclude(self, task: MigrationTask) -> None:
+        if task.result is None:
+            return
+        now = self.context.clock()
+        self._task = None
+        task.log_result("rehearsal of the migration")
+        if isinstance(task.result, MigrationFailed):
+            self.error = str(task.result)
+            self._not_before = now + RETRY_SECONDS + PAUSE_FACTOR * (now - self._began_at)
+        else:
+            self.error = ""
+            self._has_passed = True
+            text = "The rehearsal has succeeded in {seconds:.1f} s. Writes will wait about as long"
+            _log.info(text, seconds=now - self._began_at)

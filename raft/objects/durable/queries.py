@@ -1,0 +1,121 @@
+"""Answers the queries of a class: short ones from the live state, and long ones from a copy."""
+
+from __future__ import annotations
+
+import contextvars
+from functools import partial
+from typing import Any, Final
+
+from zope.interface import implementer
+
+from raft.errors import CommandError
+from raft.interfaces import IReadView, LongQuery, Value
+from raft.isolation.calls import Call, CallAborted
+from raft.isolation.placement import MOVED, NeedsReactor, Placement
+from raft.isolation.threads import CallThreads
+from raft.objects.durable.commands import Commands
+from raft.objects.durable.store import Store
+
+_CALLER_LEFT: Final = "because its caller had stopped waiting"
+
+
+class Queries:
+    """The queries of one object. Until a node sets `placement`, none leaves the caller's thread."""
+
+    def __init__(self, commands: Commands) -> None:
+        self.placement: Placement | None = None
+        self._commands = commands
+        self._spare: list[Commands] = []
+
+    def answer(self, name: object, given: object, may_move: bool) -> Value:
+        """Answer from the live state. If it `may_move`, a long query raises `LongQuery`."""
+        commands, placement = self._commands, self.placement
+        query = commands.operation(name, False)
+        call = Call(query.name, "query", commands.module, commands.deadline)
+        if may_move and placement is not None and placement.needs_thread(call, given):
+            raise LongQuery
+        try:
+            found: Value = commands.answer(call, query, given)
+        except CallAborted as aborted:
+            if call.reason != MOVED:
+                aborted.log()
+            if placement is None or call.pace is None or call.lacks_memory:
+                raise _error_of(aborted) from None
+            placement.moved(call, given)
+            raise LongQuery from None
+        except Exception as error:
+            if placement is not None:
+                placement.raised_in_reactor(call, error)
+            raise
+        return found
+
+    def view(self, store: Store) -> View | None:
+        """Return a view of `store` as it is now."""
+        if self.placement is None or self.placement.threads is None:
+            return None
+        copy = self._spare.pop() if self._spare else self._commands.for_copy(store)
+        copy.served.show(store.fork())
+        if copy.active != self._commands.active:
+            copy.switch_to(self._commands.active)
+        return View(copy, self.placement, self.placement.threads, self._spare)
+
+
+@implementer(IReadView)
+class View:
+    """A copy of the state. Its converters go back to `spare`, unless a query was interrupted."""
+
+    def __init__(
+        self, copy: Commands, placement: Placement, threads: CallThreads, spare: list[Commands]
+    ) -> None:
+        self._copy = copy
+        self._placement = placement
+        self._threads = threads
+        self._spare = spare
+        # The rounding of `decimal`, for one, is a context variable.
+        self._context = contextvars.copy_context()
+        self._is_wanted = True
+        self._is_reusable = True
+
+    def query(self, query: Any, timeout_seconds: float) -> Value:
+        """See `IReadView`. It raises `NeedsReactor` if the query must run again there."""
+        copy = self._copy
+        operation = copy.operation(query[0], False)
+        given = query[1] if query[1:] else {}
+        call = Call(operation.name, "query", copy.module)
+        if timeout_seconds <= 0 or not self._is_reusable:
+            call.interrupt(_CALLER_LEFT if self._is_reusable else "with another query of its batch")
+            raise CallAborted(call).error
+
+        def must_end() -> str:
+            is_awaited = self._is_wanted and call.seconds < timeout_seconds
+            return "" if is_awaited else f"after {call.seconds:.1f} s, {_CALLER_LEFT}"
+
+        answer = partial(copy.answer, call, operation, given)
+        work = partial(self._context.run, copy.served.bound, answer)
+        try:
+            found: Value = self._threads.run(call, work, must_end)
+        except CallAborted as aborted:
+            self._is_reusable = False
+            aborted.log()
+            raise _error_of(aborted) from None
+        except Exception as error:
+            if self._placement.confines(call, error):
+                raise NeedsReactor from None
+            raise
+        self._placement.ran_in_thread(call, given)
+        return found
+
+    def interrupt(self) -> None:
+        """See `IReadView`."""
+        self._is_wanted = False
+
+    def close(self) -> None:
+        """See `IReadView`."""
+        self._copy.served.unit.store = Store()
+        if self._is_reusable:
+            self._spare.append(self._copy)
+
+
+def _error_of(aborted: CallAborted) -> Exception:
+    """Return what a query must raise, so that its caller gets `aborted.error`."""
+    return aborted.error if isinstance(aborted.error, CommandError) else MemoryError()
