@@ -2,8 +2,11 @@
 
     python benchmarks/durable.py --rows 100000 1000000
 
-For each size it imports and exports the rows with `raft data`, scans them in a command, puts many
-jobs in one command, and migrates every row. Each step shows its duration, the leader's CPU time,
+For each size it imports and exports the rows with `raft data`, scans them in a command and in
+queries, puts many jobs in one command, and migrates every row. It measures the slowest write during
+the queries, and the slowest read during the migration.
+
+Each step shows its duration, the leader's CPU time,
 the elections, and the peak memory above that of an empty node. The bytes per row must not grow with
 the size. It needs Linux.
 """
@@ -12,12 +15,15 @@ import argparse
 import filecmp
 import os
 import re
+import statistics
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -39,6 +45,7 @@ class Account:
 
 class Bank(Durable):
     accounts: Table[int, Account]
+    visits: int = 0
 
     @command
     def total(self) -> int:
@@ -48,6 +55,18 @@ class Bank(Durable):
     def bill(self, count: int) -> None:
         for number in range(count):
             self.enqueue("bills", self.accounts[number % len(self.accounts)])
+
+    @query
+    def report(self) -> int:
+        return sum(each.balance for each in self.accounts.values())
+
+    @command
+    def visit(self) -> None:
+        self.visits += 1
+
+    @query
+    def visit_count(self) -> int:
+        return self.visits
 
     @query
     def find(self, number: int) -> Account:
@@ -117,6 +136,22 @@ class Run:
             flush=True,
         )
 
+    def beside(self, kind: str, method: str, *works: Callable[[], object]) -> list[object]:
+        """Return the results of `works`, and print the durations of short calls meanwhile."""
+        seconds: list[float] = []
+        other = BlockingClient(self.cluster.addresses, timeout_seconds=TIMEOUT_SECONDS)
+        with other, ThreadPoolExecutor() as pool:
+            getattr(other, kind)([method])
+            running = [pool.submit(each) for each in works]
+            while not seconds or not all(each.done() for each in running):
+                began = time.monotonic()
+                getattr(other, kind)([method])
+                seconds.append(time.monotonic() - began)
+                time.sleep(0.005)
+        usual, slowest = 1000 * statistics.median(seconds), 1000 * max(seconds)
+        print(f"{len(seconds):>9,} {kind}s below: median {usual:.1f} ms, slowest {slowest:.0f} ms")
+        return [each.result() for each in running]
+
     def data(self, verb: str, path: Path) -> None:
         program = [sys.executable, "-c", "from raft.cli.main import main; main()"]
         words = ["data", verb, "accounts", path, "-e", self.cluster.addresses[0]]
@@ -141,9 +176,14 @@ class Run:
             pass
         with self.step("scan"):
             assert self.client.write(["total", {}]) == 250 * self.rows
+        for name, count in ("report", 1), ("4 reports", 4):
+            with self.step(name):
+                reports = [partial(self.client.read, ["report"])] * count
+                assert self.beside("write", "visit", *reports) == [250 * self.rows] * count
         self.start(SECOND)
         with self.step("migration"):
-            assert self.client.finalize_upgrade(TIMEOUT_SECONDS)
+            finalize = partial(self.client.finalize_upgrade, TIMEOUT_SECONDS)
+            assert self.beside("read", "visit_count", finalize) == [True]
         assert self.client.read(["find", {"number": self.rows - 1}])["balance"] == "2.5"
 
 

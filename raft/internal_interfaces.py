@@ -234,6 +234,15 @@ class MigrationWork(Protocol):
         """Describe an exception that has ended them."""
 
 
+class StagedState(Protocol):
+    """The applied state with the writes of `part_count` staged parts. No query sees it."""
+
+    part_count: int
+
+    def add(self, writes: list[Write]) -> None:
+        """Store the writes of the next part."""
+
+
 class StateQuota(Protocol):
     """The size of a state, and its limit; see `IQuotaStateMachine`."""
 
@@ -270,8 +279,16 @@ class IOutcomeMachine(ITimerMachine):
     def fork() -> object:
         """Return an independent copy of the applied state, for `commands`."""
 
-    def put(parts: Iterable[list[Write]], guard: bytes, context: Context) -> None:
-        """Check the guard's conditions, put its jobs, and store the writes.
+    def staging() -> StagedState:
+        """Return a copy of the applied state, which is valid until that changes."""
+
+    def put(
+        parts: Iterable[list[Write]],
+        guard: bytes,
+        context: Context,
+        staged: StagedState | None = None,
+    ) -> None:
+        """Check the guard's conditions, put its jobs, and store `staged` and then the writes.
 
         No code of the class runs. Raises `CommandError`, and changes nothing, if the guard fails.
         """

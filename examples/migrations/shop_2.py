@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from decimal import Decimal
 
-from raft.objects import Durable, Table, command, migration, query
+from raft.objects import Durable, Table, command, convert_rows, migration, query
 
 
 @dataclass
@@ -18,8 +18,9 @@ class Shop(Durable, version=2):
 
     @migration(2)
     def convert_prices(self) -> None:
-        for number, row in self.former("orders"):
-            self.place(number, Order(row["customer"], Decimal(row["price"])))
+        convert_rows(self.orders, lambda row: Order(row["customer"], Decimal(row["price"])))
+        for number, order in self.orders.items():
+            self.by_customer[order.customer, number] = None
 
     @command
     def place(self, number: int, order: Order) -> None:

@@ -8,16 +8,16 @@ A6  An interrupt is raised when the call uses the state. In the main thread SIGV
 
 from __future__ import annotations
 
+import _thread
 import atexit
 import signal
-import sys
 import threading
-import traceback
 from collections.abc import Callable
+from functools import partial
 from types import FrameType
 from typing import Final
 
-from raft.isolation.calls import Interrupt, may_raise_in, within_call
+from raft.isolation.calls import Interrupt
 
 SIGNAL: Final = signal.SIGVTALRM
 CPU_SECONDS: Final = 1.0
@@ -63,29 +63,11 @@ def send(handler: Handler) -> None:
         signal.pthread_kill(threading.main_thread().ident or 0, SIGNAL)
 
 
-def pass_next_except(frame: FrameType) -> None:
-    """Raise a second `Interrupt` behind the `except` clause that catches the next one.
+class RepeatedInterrupt(Interrupt):
+    """An interrupt that brings the signal again at the end of the `except` clause that catches it.
 
     A retry loop with a bare `except` spends no time outside its `try`, where a signal could end it.
+    The finalizer has no Python code, which would itself get the signal.
     """
-    if sys.gettrace() not in (None, _trace_nothing):
-        return
-    for each, _ in within_call(traceback.walk_stack(frame)):
-        if may_raise_in(each):
-            each.f_trace = _raise_when_caught
-    sys.settrace(_trace_nothing)
 
-
-def end_tracing() -> None:
-    """Undo `pass_next_except`, after the call has ended."""
-    if sys.gettrace() is _trace_nothing:
-        sys.settrace(None)
-
-
-def _trace_nothing(*_: object) -> None:
-    return None
-
-
-def _raise_when_caught(_frame: FrameType, event: str, _: object) -> None:
-    if event == "line" and not isinstance(sys.exception(), Interrupt):
-        raise Interrupt
+    __del__ = staticmethod(partial(_thread.interrupt_main, SIGNAL))

@@ -138,7 +138,6 @@ class CallWatch:
         call = NO_CALL if self._watched is None else self._watched.call
         self._watched = None
         if call.line:
-            signals.end_tracing()
             self._interrupted_at[call.name] = self.clock()
         return call
 
@@ -149,7 +148,7 @@ class CallWatch:
             watched.raised_at = call.seconds
         if may_raise_in(frame) and call.seconds >= watched.raised_at + CLEANUP_SECONDS:
             if call.line:
-                signals.pass_next_except(frame)
+                raise signals.RepeatedInterrupt
             call.raise_interrupt(frame)
 
     def _judge(self) -> _Watched | None:

@@ -591,10 +591,12 @@ def _no_majority(status: Facts) -> Problem:
     else:
         which = _names(missing, "or") if needed == 1 else f"{needed} of {_names(missing)}"
         start = _started(missing[0]) if away else ""
+        is_durable = status.get("unusable_fields") is not None
+        stuck = "restart them" if is_durable else "see docs/howto/skip.md"
         remedy = [
             (f"Start {which} again, with the data directory as it is:", start),
             (f"If they are running, check the network: they may be serving without {id}.", ""),
-            ("If their logs report a call that does not return, see docs/howto/skip.md.", ""),
+            (f"If their logs report a call that does not return, {stuck}.", ""),
             (f"Only if their disks are permanently lost: {recovery}", command),
         ]
     effect = (

@@ -51,7 +51,7 @@ from attrs import Factory, define
 from raft.errors import CommandError
 from raft.formats.records import Kind, Record, SessionLimits
 from raft.interfaces import Context
-from raft.internal_interfaces import TIMERS, TYPES, IOutcomeMachine, Write
+from raft.internal_interfaces import TIMERS, TYPES, IOutcomeMachine, StagedState, Write
 from raft.replica.outcomes import Result
 from raft.replica.sessions import Session
 
@@ -145,6 +145,8 @@ class Chain:
     staged: list[bytes] = Factory(list)
     staged_for: bytes = b""
     takeover_index: int = 0
+    _prepared: StagedState | None = None
+    """The state with the staged parts. It is local, and only saves time."""
 
     def apply(
         self,
@@ -159,7 +161,8 @@ class Chain:
         staged = self.staged[: entry.parts]
         if entry.is_part:
             staged.append(encode(entry.writes))
-        elif self._put(chain(map(_decode_writes, staged), [entry.writes]), entry.guard, context):
+            self._prepare(entry)
+        elif self._put(staged, [entry.writes], entry.guard, context):
             staged = []
         else:
             return False
@@ -192,10 +195,25 @@ class Chain:
             found.append(session)
         return found
 
-    def _put(self, parts: Iterable[list[Write]], guard: bytes, context: Context) -> bool:
+    def _prepare(self, part: Entry) -> None:
+        if not part.parts:
+            self._prepared = self.machine.staging()
+        if self._prepared is not None and self._prepared.part_count == part.parts:
+            self._prepared.add(part.writes)
+        else:
+            self._prepared = None
+
+    def _put(
+        self, staged: list[bytes], last: list[list[Write]], guard: bytes, context: Context
+    ) -> bool:
         """Store the writes, unless a lock or job is lost, or a queue is full [RULES C3]."""
+        prepared = self._prepared
+        self._prepared = None
         try:
-            self.machine.put(parts, guard, context)
+            if prepared is not None and prepared.part_count == len(staged):
+                self.machine.put(last, guard, context, prepared)
+            else:
+                self.machine.put(chain(map(_decode_writes, staged), last), guard, context)
         except CommandError:
             return False
         return True
@@ -209,13 +227,14 @@ class Chain:
         if self.basis == NO_BASIS and self.machine.logs_outcomes and not is_first:
             self.takeover_index = context.index
         if self.staged:
-            self.machine.put(map(_decode_writes, self.staged), b"", context)
+            self._put(self.staged, [], b"", context)
         self.cut(context.index)
 
     def cut(self, index: int) -> None:
         """Make all entries stale that were computed before entry `index` [RULES C5]."""
         if self.machine.logs_outcomes:
             self.basis, self.staged, self.staged_for = (0, index), [], b""
+            self._prepared = None
 
     def section(self) -> Iterator[bytes]:
         """Return the slices for a snapshot [RULES C4]."""
@@ -225,6 +244,7 @@ class Chain:
         """Load what `section` has returned. No slices means no basis."""
         head, *self.staged = [bytes(each) for each in slices] or [encode((NO_BASIS, b"", 0))]
         self.basis, self.staged_for, self.takeover_index = _decode_head(head)
+        self._prepared = None
 
 
 def _outcomes(results: list[bytes | int | Result], writes: list[Write]) -> list[Result]:

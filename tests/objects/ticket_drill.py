@@ -7,7 +7,10 @@ paid or expired, as its customer saw, and its job must have been finished exactl
 seed decides the faults and the customers' choices, but not how the processes interleave.
 
 The nodes run two releases of the `Durable` class side by side, and a killed node may come back with
-the other one. `--base Coordinated` runs the service with that base class instead.
+the other one. Further faults are commands, timers and queries that never end. Meanwhile long
+queries add up accounts between which money moves, and each sum must be exact.
+
+`--base Coordinated` runs the service with that base class instead.
 """
 
 from __future__ import annotations
@@ -39,6 +42,7 @@ from tests.objects.ticket_service import TICKETS
 CUSTOMERS, WORKERS = 24, 3
 LEASE_SECONDS, TIMEOUT_SECONDS = 2, 90
 FAULTS = ["leader", "leader", "worker", "worker", "leader and worker", "slow worker", "all nodes"]
+BAD_CALLS = ["endless command", "hung command", "hung timer", "endless query", "hung query"]
 TEXTS = {"paid": "Your order is paid.", "expired": "Your reservation has expired."}
 
 
@@ -59,8 +63,10 @@ def work(service, addresses):
 class Drill:
     """A subclass names the `base` class, the `service` for its callers, and the nodes' module."""
 
-    def __init__(self, directory, seed, path, module):
-        settings = {"machine_path": str(path), "snapshot_entries": 500}
+    faults = FAULTS
+
+    def __init__(self, directory, seed, path, module, **settings):
+        settings |= {"machine_path": str(path), "snapshot_entries": 500}
         self.cluster = ProcessCluster(directory, machine=f"{module}:Tickets", settings=settings)
         self.client = BlockingClient(self.cluster.addresses, timeout_seconds=TIMEOUT_SECONDS)
         self.tickets = self.service.RemoteTickets(self.client)
@@ -120,10 +126,13 @@ class Drill:
     def inject_faults(self, seconds):
         assert until(self.mails.read_text, TIMEOUT_SECONDS)
         end = time.monotonic() + seconds
-        for fault in cycle(self.rng.sample(FAULTS, len(FAULTS))):
-            if time.monotonic() > end and self.counts.keys() >= {*FAULTS}:
+        for fault in cycle(self.rng.sample(self.faults, len(self.faults))):
+            if time.monotonic() > end and self.counts.keys() >= {*self.faults}:
                 return
             self.counts[fault] += 1
+            if fault in BAD_CALLS:
+                self.make_bad_call(fault)
+                continue
             leader, number = self.client.leader()[0], self.rng.randrange(WORKERS)
             for id in self.cluster.nodes:
                 if fault == "all nodes" or ("leader" in fault and id == leader):
@@ -194,11 +203,12 @@ class CoordinatedDrill(Drill):
 
 class DurableDrill(Drill):
     base, service = "Durable", ticket_service
+    faults = FAULTS + BAD_CALLS
 
     def __init__(self, directory, seed):
         for number, source in enumerate(ticket_service.releases(), 1):
             Path(directory, f"tickets_{number}.py").write_text(source)
-        super().__init__(directory, seed, directory, "tickets_1")
+        super().__init__(directory, seed, directory, "tickets_1", busy_timeout=1, call_timeout=1)
         self.releases = dict(zip(self.cluster.nodes, (1, 2, 2), strict=True))
 
     def start_nodes(self):
@@ -213,8 +223,41 @@ class DurableDrill(Drill):
             node.config_path.write_text(re.sub(r"tickets_\d:", machine, text))
             node.start()
 
+    def make_bad_call(self, fault):
+        if fault == "hung timer":
+            self.client.write(["spoil_soon"])
+            assert until(lambda: self.client.read(["$timers", True, 1]), TIMEOUT_SECONDS)
+            self.client.write(["$cancel-timer", "spoil"])
+            return
+        with BlockingClient(self.cluster.addresses) as client, suppress(RaftError):
+            call, name = (client.read, "spin") if "query" in fault else (client.write, "spoil")
+            call([name, {"hangs": "hung" in fault}], 0.8)
+            raise AssertionError(f"the {fault} has returned")
+        self.transfer()
+
+    def transfer(self):
+        source, target = random.sample(range(ticket_service.ACCOUNTS), 2)
+        self.client.write(["transfer", {"source": source, "target": target}])
+
+    def add_up(self):
+        total, was_in_thread = self.client.read(["total"])
+        assert total == ticket_service.ACCOUNTS
+        self.counts["exact sums in threads"] += was_in_thread
+
     def inject_faults(self, seconds):
-        super().inject_faults(seconds)
+        def repeat(work):
+            while not is_over.wait(0.02):
+                work()
+
+        is_over = threading.Event()
+        self.transfer()
+        with ThreadPoolExecutor() as pool:
+            loops = pool.map(repeat, [self.transfer, self.add_up])
+            try:
+                super().inject_faults(seconds)
+            finally:
+                is_over.set()
+            list(loops)
         # Whoever has won the elections, the first release ends some orders of the second.
         for release in (2, 1):
             self.lead_with(release)
@@ -235,6 +278,11 @@ class DurableDrill(Drill):
     def check(self):
         super().check()
         self.lead_with(2)
+        self.add_up()
+        logs = "".join(node.log for node in self.cluster.nodes.values())
+        self.counts["interrupts"] = logs.count(", and has changed nothing")
+        assert min(self.counts["interrupts"], self.counts["exact sums in threads"]) > 0
+        assert "cannot be interrupted" not in logs
         audit = self.client.read(["audit", {}])
         assert (audit["orders"], audit["lost"]) == (len(self.expected_ends), 0), audit
         assert 0 < audit["receipts"] < audit["orders"], audit

@@ -33,6 +33,8 @@ PROBLEMS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "switch-paused": ({"paused": ["switch"]}, {}),
     "migration": ({"paused": ["switch"], "migration_error": "it raised"}, {}),
     "unusable-fields": ({"unusable_fields": ["orders"], "role": "leader"}, {}),
+    "rehearsal": ({}, {"migration": "rehearsing", "rehearsal_error": "it raised"}),
+    "migrating": ({}, {"migration": "running"}),
     "timers": ({"failing_timer_count": 2}, {}),
     "jobs": ({"failed_jobs": {"mail": 2}}, {}),
     "engines": ({}, {"engine": "SQLite 3.54.1"}),

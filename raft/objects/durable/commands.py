@@ -136,7 +136,9 @@ class Commands:
     def record_types(self) -> list[Write]:
         """See `CommandRunner`."""
         fork = self._unit.store
-        return self.served.evolution.record(fork) + self._quota.record_inherited(fork)
+        writes = self.served.evolution.record(fork) + self._quota.record_inherited(fork)
+        fork.size_bytes += self._applied.growth_by(writes)
+        return writes
 
     def is_for_all(self, words: Any) -> bool:
         """See `CommandRunner`."""

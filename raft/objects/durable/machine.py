@@ -14,7 +14,15 @@ import msgspec
 
 from raft.errors import CommandError
 from raft.interfaces import Context, IReadView, Value
-from raft.internal_interfaces import DATA, NO_CALL, TIMERS, NewerState, RunContext, Write
+from raft.internal_interfaces import (
+    DATA,
+    NO_CALL,
+    TIMERS,
+    NewerState,
+    RunContext,
+    StagedState,
+    Write,
+)
 from raft.isolation.calls import Call
 from raft.machines.coordination import checks
 from raft.objects import changes
@@ -33,6 +41,7 @@ from raft.objects.durable.queries import Queries
 from raft.objects.durable.quota import Quota
 from raft.objects.durable.served import Served
 from raft.objects.durable.shapes import Misfit
+from raft.objects.durable.staging import AGENDA, Staging, is_own
 from raft.objects.durable.store import FIELDS, TYPES, Head, Opened, Store
 from raft.objects.durable.timer_claims import CLAIM, HiddenFields
 from raft.objects.durable.values import pack, unpack
@@ -110,7 +119,17 @@ class DurableMachine:
         """See `IOutcomeMachine`."""
         return BufferedStore.of(self.store)
 
-    def put(self, parts: Iterable[list[Write]], guard: bytes, context: Context) -> None:
+    def staging(self) -> Staging:
+        """See `IOutcomeMachine`."""
+        return Staging(self.store)
+
+    def put(
+        self,
+        parts: Iterable[list[Write]],
+        guard: bytes,
+        context: Context,
+        staged: StagedState | None = None,
+    ) -> None:
         """See `IOutcomeMachine`."""
         if guard:
             conditions, operations = unpack(guard)
@@ -119,21 +138,29 @@ class DurableMachine:
         if self.commands.data.transfers:
             self.commands.data.expire(context.time)
         is_plain = not guard
+        if isinstance(staged, Staging):
+            self.store.update(staged.store)
+            self.store.size_bytes = staged.store.size_bytes
+            is_plain &= self._announce(staged.summary(), context.index)
         for writes in parts:
             self.store.apply(writes)
             self.served.unit.progress += 1
-            visible = []
-            for name, key, row in writes:
-                if not (key.startswith(b"_raft_") if name == FIELDS else name.startswith(_OWN)):
-                    visible.append((name, key))
-                elif name == "_raft_agenda" and row is not None:
-                    self.timers.planned(keys.decode(key))
-                elif name == TYPES:
-                    self.served.show(self.store)
-            if visible:
-                self.changes.add(context.index, visible)
-            is_plain = is_plain and 0 < len(visible) == len(writes)
+            is_plain &= self._announce(writes, context.index)
         self.plain_entries += is_plain
+
+    def _announce(self, writes: list[Write], index: int) -> bool:
+        """Tell timers, types and observers of stored writes; return whether all are visible."""
+        visible = []
+        for name, key, row in writes:
+            if not is_own(name, key):
+                visible.append((name, key))
+            elif name == AGENDA and row is not None:
+                self.timers.planned(keys.decode(key))
+            elif name == TYPES:
+                self.served.show(self.store)
+        if visible:
+            self.changes.add(index, visible)
+        return 0 < len(visible) == len(writes)
 
     def apply(self, command: Value, context: Context) -> Value:
         """Run a command of coordination, the only kind that every node runs."""
@@ -325,7 +352,3 @@ class DurableMachine:
         yield from store.measuring()
         for rows in former.values():
             yield from rows.dropping()
-
-
-_OWN: Final = ("_raft_", "$")
-"""The beginnings of the names of txraft's own tables."""

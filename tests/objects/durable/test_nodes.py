@@ -20,6 +20,7 @@ from raft.node.bounds import Bounds
 from raft.node.requests.evaluation.queue import Evaluation
 from raft.node.watchdog.calls import Call
 from raft.objects import BlockingProxy, DeferredProxy
+from raft.replica.chain import Chain
 from tests.node.deployment import Deployment, roll_out
 from tests.objects.loading import load
 
@@ -339,3 +340,16 @@ def test_a_command_that_arrives_in_the_turn_of_an_election_is_not_logged_as_it_i
 
     monkeypatch.setattr(Evaluation, "take", take_as_a_candidate)
     assert cluster.bank.pay("ada") == 2
+
+
+def test_parts_that_were_applied_in_advance_give_the_same_state(cluster, monkeypatch):
+    prepare = Chain._prepare
+    unprepared = cluster.nodes[min(cluster.nodes.keys() - {cluster.leader})].replica.chain
+    monkeypatch.setattr(Chain, "_prepare", lambda it, part: it is unprepared or prepare(it, part))
+    cluster.bank.fill(3, 10)
+    cluster.bank.fill(8, 500_000)
+    assert (len(cluster.states()), cluster.bank.count()) == (1, 8)
+    machines = [node.replica.machine for node in cluster.nodes.values()]
+    assert len({each.quota.used_bytes for each in machines}) == 1
+    for log in (each.changes for each in machines):
+        assert len(log.since(log.revision - 1, log.history).keys) == 8

@@ -136,9 +136,9 @@ class SerialOrder:
         """Follow the entries that a node's machine applies, while its process runs."""
         put, apply, revived = machine.put, machine.apply, machine.revived
 
-        def watched_put(parts: Any, guard: bytes, context: Any) -> None:
+        def watched_put(parts: Any, guard: bytes, context: Any, *staged: Any) -> None:
             before, is_held = instance.last, _holds(machine, guard)
-            put(parts, guard, context)
+            put(parts, guard, context, *staged)
             if machine.process.is_alive:
                 if not is_held:
                     self.verdict.violated("C3", f"entry {context.index} lacks its lock or job")

@@ -1,0 +1,235 @@
+"""Bad calls and migrations of a `Durable` class, on nodes that have their own processes."""
+
+import os
+import re
+import resource
+import time
+from contextlib import closing, suppress
+from http.client import HTTPConnection
+
+import pytest
+
+from raft.blocking import BlockingClient
+from raft.errors import CommandError, RaftError
+from raft.testing.processes import ProcessCluster
+from tests.contract.callers import until
+from tests.integration.test_durable import raft
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(120)]
+
+FIRST = """
+import mmap, os, pathlib, re, sqlite3, time
+from raft.objects import Durable, Table, command, convert_rows, migration, query
+HERE, DATABASE = pathlib.Path(__file__).parent, sqlite3.connect(":memory:")
+
+def wait_for(name):
+    while not (HERE / name).exists():
+        time.sleep(0.02)
+
+def fill_memory():
+    # As in a container, this raises no MemoryError.
+    pieces = []
+    for _ in range(500):
+        pieces.append(mmap.mmap(-1, 1 << 20))
+        pieces[-1].write(bytes(1 << 20))
+        time.sleep(0.002)
+    os._exit(9)
+
+class App(Durable):
+    prices: Table[str, str]
+    visits: int = 0
+
+    @command
+    def do(self, code: str) -> None:
+        exec(code, {**globals(), "self": self})
+
+    @query
+    def see(self, code: str):
+        return eval(code, {**globals(), "self": self})
+"""
+
+
+def migrating(before="pass"):
+    source = FIRST.replace("(Durable)", "(Durable, version=2)").replace("str, str]", "str, int]")
+    return f"""{source}
+    @migration(2)
+    def convert(self) -> None:
+        {before}
+        convert_rows(self.prices, int)
+        del self.prices["gone"]
+"""
+
+
+class Shop:
+    def __init__(self, path, size, **settings):
+        self.path = path
+        settings = {"machine_path": str(path), "election_timeout": 1.0, **settings}
+        self.cluster = ProcessCluster(path / "nodes", size, machine="app:App", settings=settings)
+        self.nodes = list(self.cluster.nodes.values())
+        self.client = BlockingClient(self.cluster.addresses, timeout_seconds=30)
+
+    def deploy(self, source, *nodes, limits=None):
+        (self.path / "app.py").write_text(source)
+        for node in nodes or self.nodes:
+            node.destroy()
+        for node in nodes or self.nodes:
+            node.start(limits)
+        for node in nodes or self.nodes:
+            assert until(lambda it=node: self.status(it) or not it.running, 30), node.log
+
+    def do(self, code, *timeout):
+        return self.client.write(["do", {"code": code}], *timeout)
+
+    def see(self, code):
+        with suppress(RaftError):
+            return self.client.read(["see", {"code": code}])
+
+    def status(self, node):
+        with suppress(RaftError):
+            return self.client.status(node.address, 0.5)
+        return {}
+
+    def problem(self, node, kind):
+        def found():
+            return [it for it in self.status(node).get("problems", ()) if it["kind"] == kind]
+
+        assert until(found, 30), (self.status(node), node.log)
+        return found()[0]["effect"]
+
+
+def is_ready(node):
+    port = re.search(r'(?m)^http = "tcp:(\d+)', node.config_path.read_text())[1]
+    with closing(HTTPConnection("127.0.0.1", int(port), timeout=10)) as connection:
+        connection.request("GET", "/health/ready")
+        return connection.getresponse().status == 200
+
+
+@pytest.fixture
+def start(tmp_path, monkeypatch):
+    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
+    shops = []
+
+    def start(size=1, limits=None, **settings):
+        shops.append(shop := Shop(tmp_path, size, **settings))
+        shop.deploy(FIRST, limits=limits)
+        shop.do("self.prices.update(tea='3', gone='0')")
+        return shop
+
+    yield start
+    for each in shops:
+        each.client.close()
+        each.cluster.destroy()
+
+
+def test_the_status_names_a_hung_command_which_then_ends_without_an_election(start):
+    shop = start(3, busy_timeout=4)
+    before = shop.client.leader_status()
+    follower = next(each for each in shop.nodes if each.id != before["id"])
+    assert until(lambda: all(it["uptime_seconds"] for it in shop.status(follower)["members"]), 30)
+    with pytest.raises(RaftError):
+        shop.do("self.visits = 7; wait_for('never')", 0.5)
+    assert shop.problem(follower, "slow-call").startswith("do() has run for")
+    shop.do("self.visits += 1")
+    assert (shop.see("self.visits"), shop.client.leader_status()["term"]) == (1, before["term"])
+    assert "app.py:8, and has changed nothing" in shop.cluster.node(before["id"]).log
+
+
+def test_a_regex_is_interrupted_and_a_wait_in_c_ends_the_node(start):
+    shop = start(busy_timeout=0.5, call_timeout=0.5)
+    with pytest.raises(RaftError):
+        shop.do("re.match('(a+)+b', 'a' * 99)", 0.5)
+    shop.do("pass")
+    with pytest.raises(RaftError):
+        shop.do("os.system('sleep 8')", 0.5)
+    assert until(lambda: shop.nodes[0].exit_code == 1, 30)
+    assert "do() cannot be interrupted" in shop.nodes[0].log
+
+
+@pytest.mark.skipif(not os.path.exists("/proc/self/statm"), reason="needs /proc")
+def test_a_call_that_fills_the_memory_fails_while_its_caller_waits(start):
+    shop = start(limits=lambda: resource.setrlimit(resource.RLIMIT_DATA, (400 << 20,) * 2))
+    with pytest.raises(CommandError, match="running out of memory"):
+        shop.do("self.visits = 7; fill_memory()")
+    for _ in ("in the reactor", "in a thread"):
+        with pytest.raises(CommandError, match="running out of memory"):
+            shop.client.read(["see", {"code": "fill_memory()"}])
+    assert shop.see("self.visits") == 0
+
+
+def test_a_wrong_migration_halts_the_deploy_until_its_row_is_corrected(start):
+    shop = start(3)
+    first, *others = shop.nodes
+    shop.do("self.prices['water'] = 'free'")
+    shop.deploy(migrating(), first)
+    assert "ValueError" in shop.problem(others[0], "rehearsal")
+    assert not is_ready(first)
+    assert "at the row prices['water']" in first.log
+    shop.do("self.prices['water'] = '0'")
+    assert until(lambda: is_ready(first), 30)
+    assert "rehearsal of the migration, the table prices shrinks from 3 to 2" in first.log
+    assert shop.see("dict(self.prices)") == {"tea": "3", "gone": "0", "water": "0"}
+    for each in others:
+        shop.deploy(migrating(), each)
+    assert until(lambda: shop.see("dict(self.prices)") == {"tea": 3, "water": 0}, 30)
+
+
+def test_reads_go_on_during_a_migration_and_the_state_before_it_can_be_restored(start, tmp_path):
+    shop = start()
+    (node,) = shop.nodes
+    shop.cluster.terminate()
+    assert until(lambda: not node.running, 30)
+    (tmp_path / "app.py").write_text(migrating())
+    assert "prices shrinks from 2 to 1" in raft("replay", "--config", node.config_path, "--migrate")
+    shop.deploy(migrating("wait_for('go')"))
+    assert "reads go on" in shop.problem(node, "migrating")
+    with pytest.raises(RaftError):
+        shop.do("self.visits = 7", 0.3)
+    assert (shop.see("self.visits"), is_ready(node)) == (0, True)
+    (tmp_path / "go").touch()
+    shop.do("self.prices['tea'] += self.visits + 1")
+    assert shop.see("dict(self.prices)") == {"tea": 4}
+    (backup,) = tmp_path.glob("nodes/*/before-migration.backup")
+    assert backup.stat().st_mode & 0o777 == 0o600
+    (saved := tmp_path / "saved").write_bytes(backup.read_bytes())
+    os.utime(backup, (0, time.time() - 8 * 86400))
+    shop.deploy(migrating())
+    assert until(lambda: not backup.exists(), 30)
+    node.destroy()
+    backup.parent.rename(tmp_path / "migrated")
+    shop.deploy(FIRST)
+    raft("restore", "-e", node.address, saved, "--replace")
+    assert '"gone": "0"' in raft(
+        "read", "-e", node.address, '["see", {"code": "dict(self.prices)"}]'
+    )
+
+
+def test_after_two_lost_leaders_only_finalize_tries_again(start, tmp_path):
+    shop = start()
+    source = migrating("(HERE / 'go').exists() or os._exit(9); DATABASE.execute('select 1')")
+    for _ in range(2):
+        shop.deploy(source)
+        assert until(lambda: shop.nodes[0].exit_code == 9, 30)
+    shop.deploy(source)
+    assert "2 leaders were lost" in shop.problem(shop.nodes[0], "migration")
+    (tmp_path / "go").touch()
+    assert shop.client.finalize_upgrade()
+    assert shop.see("dict(self.prices)") == {"tea": 3}
+
+
+@pytest.mark.deep
+def test_a_hung_migration_is_given_up_unless_an_operator_waits(start):
+    shop = start(call_timeout=0.5)
+    shop.deploy(migrating("time.sleep(2)"))
+    assert "convert() was interrupted" in shop.problem(shop.nodes[0], "migration")
+    shop.do("self.visits = 1")
+    assert shop.client.finalize_upgrade()
+
+
+@pytest.mark.deep
+def test_a_node_with_the_former_release_cancels_a_running_migration(start):
+    shop = start(3)
+    shop.deploy(migrating("wait_for('never')"))
+    shop.problem(shop.nodes[0], "migrating")
+    shop.deploy(FIRST, next(it for it in shop.nodes if it.id != shop.client.leader()[0]))
+    assert until(lambda: shop.see("self.prices['tea']") == "3", 30)
+    shop.do("self.prices['tea'] = '4'")

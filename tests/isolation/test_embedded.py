@@ -1,0 +1,227 @@
+"""Bad commands and long queries on a real node in this process, with signals and threads."""
+
+import decimal
+import gc
+import sys
+import threading
+
+import pytest
+import pytest_twisted
+from twisted.internet.defer import gatherResults
+
+from raft.core.server import Options
+from raft.errors import CommandFailed
+from raft.isolation import threads, watch
+from raft.node.bounds import Bounds
+from tests.node.running import Nodes, outcome, until
+from tests.objects.durable.releases import module_of
+
+pytestmark = [pytest.mark.real_clock, pytest.mark.slow]
+
+SOURCE = """
+import socket, sqlite3, threading
+from concurrent.futures import ThreadPoolExecutor
+from time import sleep
+DATABASE, LOCAL, GO, BEGUN = sqlite3.connect(":memory:"), threading.local(), threading.Event(), []
+LOCAL.rate = 2
+
+def hang():
+    with (pair := socket.socketpair())[0], pair[1]:
+        pair[0].recv(1)
+
+class Helper:
+    def __init__(self, app, table):
+        self.app, self.table = app, table
+    @cached_property
+    def late(self):
+        return self.app.cents
+
+class App(Durable):
+    cents: Table[int, int]
+    count: int = 0
+
+    def __init__(self):
+        self.helper, self._cache = Helper(self, self.cents), {}
+
+    @query
+    def report(self, code: str, waits: bool = False) -> Any:
+        for _ in self.cents:
+            sleep(0.001)
+        BEGUN.append(threading.current_thread().name)
+        if waits:
+            GO.wait(20)
+        return eval(code, {**globals(), "self": self})
+"""
+
+
+class App:
+    def __init__(self, nodes):
+        self.nodes, self.module = nodes, module_of(SOURCE)
+
+    async def start(self, **settings):
+        options = Options(
+            heartbeat_seconds=0.05, election_timeout_seconds=0.3, busy_timeout_seconds=0.3
+        )
+        settings |= {"options": options, "call_timeout_seconds": 0.3, "timeout_seconds": 20}
+        (self.node,) = await self.nodes.found("a", machine=self.module.App(), **settings)
+        await self.do("self.cents.update(dict.fromkeys(range(120), 1))")
+
+    def do(self, code, *timeout):
+        return self.node.write(["do", {"code": code}], *timeout)
+
+    def report(self, code, *timeout, waits=False):
+        return self.node.read(["report", {"code": code, "waits": waits}], *timeout)
+
+
+@pytest_twisted.async_yield_fixture()
+async def app(tmp_path, monkeypatch):
+    monkeypatch.setattr(watch, "CLEANUP_SECONDS", 0.05)
+    monkeypatch.setattr(threads, "GRACE_SECONDS", 0.05)
+    settings = sys.getswitchinterval(), gc.get_threshold()
+    yield (found := App(Nodes(tmp_path)))
+    found.module.GO.set()
+    found.module.DATABASE.close()
+    await found.nodes.stop()
+    await until(lambda: not report_threads())
+    await until(lambda: (sys.getswitchinterval(), gc.get_threshold()) == settings)
+
+
+def report_threads():
+    return [each for each in threading.enumerate() if each.name == "raft report"]
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "while 1 in self.cents: self.count += 1",
+        "while True: pass",
+        "hang()",
+        "GO.wait()",
+        "while True:\n try: hang()\n except: continue",
+        "while True:\n try: hang(); break\n except: pass",
+        "try: hang()\nexcept BaseException: pass",
+    ],
+)
+@pytest_twisted.ensureDeferred
+async def test_a_command_that_never_ends_changes_nothing(app, code, logged_texts):
+    await app.start()
+    await outcome(app.do(f"del self.cents[0]\n{code}", 0.2))
+    await app.do("self.count += 1")
+    assert await app.report("len(self.cents), self.count") == [120, 1]
+    (line,) = [each for each in logged_texts if each.startswith("The command do() was interrupted")]
+    assert "It was at <string>:" in line or f"It was at {app.module.__name__}:" in line
+    assert app.node.status()["slow_call"]["method"] == "do"
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_batch_of_hanging_commands_costs_the_limit_once(app):
+    await app.start()
+    for each in [app.do("SEEN.append(1); hang()", 0.2) for _ in range(20)]:
+        await outcome(each)
+    await app.do("pass")
+    assert len(app.module.SEEN) == 1
+
+
+@pytest_twisted.ensureDeferred
+async def test_long_commands_complete_while_they_are_awaited_or_reach_new_rows(app):
+    await app.start()
+    await app.do("sleep(0.8); self.count = 1")
+    await outcome(app.do("for key in self.cents: sleep(0.008); self.cents[key] = 2", 0.2))
+    await app.do("pass")
+    assert await app.report("sum(self.cents.values()), self.count") == [240, 1]
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_long_query_reads_one_state_through_any_reference_while_commands_run(app):
+    await app.start()
+    code = "len(self.cents), len(self.helper.table), len(self.helper.late), self.helper.app.count"
+    reports = [app.report(code, waits=True) for _ in range(3)]
+    await until(lambda: len(app.module.BEGUN) == 3)
+    await app.do("del self.cents[0]; self.count = 1")
+    (call, *_) = await until(lambda: app.node.status()["members"][0]["long_calls"])
+    assert (call["method"], call["is_running"]) == ("report", True)
+    app.module.GO.set()
+    assert await gatherResults(reports) == [[120, 120, 120, 0]] * 3
+    await app.do("del self.helper.late[1]")
+    assert await app.report(code) == [118, 118, 118, 1]
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_command_is_not_blamed_for_the_cache_of_a_long_query(app):
+    await app.start()
+    report = app.report("self._cache.setdefault(1, 2)", waits=True)
+    await until(lambda: app.module.BEGUN)
+    await app.do("GO.set()\nwhile not self._cache: sleep(0.01)")
+    assert await report == 2
+    assert (await outcome(app.do("self._cache.clear()"))).reason == "no-field"
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_long_query_rounds_as_the_reactor_does(app):
+    await app.start()
+    rounding = "__import__('decimal').getcontext().rounding"
+    await app.do(f"{rounding} = {decimal.ROUND_HALF_UP!r}")
+    try:
+        assert await app.report("str(round(Decimal('0.125'), 2))") == "0.13"
+    finally:
+        await app.do(f"{rounding} = {decimal.ROUND_HALF_EVEN!r}")
+
+
+@pytest.mark.parametrize("loop", ["self.cents[0]", "1"])
+@pytest_twisted.ensureDeferred
+async def test_an_endless_query_ends_when_its_caller_leaves(app, loop, logged_texts):
+    await app.start()
+    error = await outcome(app.report(f"all({loop} for _ in itertools.count())", 0.6))
+    assert error.reason == "too-long"
+    await until(lambda: any("The query report() was interrupted" in it for it in logged_texts))
+    assert not report_threads()
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_method_is_refused_while_too_many_of_its_threads_hang(app, monkeypatch):
+    monkeypatch.setattr(threads, "MOST_LEFT_THREADS", 1)
+    monkeypatch.setattr(threads, "LEFT_SECONDS", 0.1)
+    await app.start()
+    await outcome(app.report("1", 1, waits=True))
+    await until(lambda: not app.node.components.isolation.threads.running)
+    assert "calls of report() still hang" in (await outcome(app.report("1"))).detail
+    app.module.GO.set()
+    await until(lambda: not report_threads())
+    assert await app.report("1") == 1
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_query_that_has_blocked_the_reactor_starts_in_a_thread(app):
+    await app.start()
+    for _ in range(2):
+        await app.node.read(["see", {"code": "sleep(0.25) or threading.current_thread().name"}])
+    assert app.module.SEEN == ["MainThread", "raft see"]
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "DATABASE.execute('select 2').fetchone()[0]",
+        "LOCAL.rate",
+        "sum(ThreadPoolExecutor(1).map(self.cents.get, (0, 1)))",
+    ],
+)
+@pytest_twisted.ensureDeferred
+async def test_a_query_that_needs_the_reactor_stays_there(app, code):
+    await app.start()
+    assert [await app.report(code) for _ in range(2)] == [2, 2]
+    assert app.module.BEGUN == ["raft report", "MainThread", "MainThread"]
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_long_query_with_a_bug_does_not_block_the_reactor(app):
+    await app.start()
+    assert isinstance(await outcome(app.report("1 / 0")), CommandFailed)
+    assert app.module.BEGUN == ["raft report"]
+
+
+@pytest_twisted.ensureDeferred
+async def test_threads_can_be_turned_off(app):
+    await app.start(bounds=Bounds(long_queries=0))
+    assert await app.report("1") == 1
+    assert app.module.BEGUN == ["MainThread"]
