@@ -212,10 +212,15 @@ class RowCount(NamedTuple):
 
 
 class Migrated(NamedTuple):
-    """The writes of a migration, and the tables whose number of rows they change."""
+    """The writes of a migration, and the tables whose number of rows they change.
+
+    `written_bytes` is the size of the writes, and `state_bytes` that of the state after them.
+    """
 
     writes: list[Write]
     row_counts: list[RowCount]
+    written_bytes: int = 0
+    state_bytes: int = 0
 
 
 class MigrationWork(Protocol):
@@ -268,6 +273,7 @@ class IOutcomeMachine(ITimerMachine):
         "Why the last migration that this node ran as the leader has failed, or empty. It keeps "
         "the node from trying again."
     )
+    instance: object = Attribute("The application's object.")
     migration_row: str = Attribute("The `MigrationFailed.row` of that failure.")
     quota: StateQuota = Attribute("The node sets its limit, which only a leader enforces.")
     commands: CommandRunner = Attribute("Runs the commands on the leader.")

@@ -11,7 +11,7 @@ from raft.cli.all_nodes import Row, gather, members_of
 from raft.cli.cluster_options import DEFAULT_ENDPOINTS, Cluster, cluster_options
 from raft.cli.json_output import to_json
 from raft.cli.tables import print_table, say
-from raft.ops.problems import left_behind, problems, seen_from_outside, verdict
+from raft.ops.problems import describe_call, left_behind, problems, seen_from_outside, verdict
 from raft.transport.endpoints import readable
 
 FAILING = 1
@@ -202,7 +202,8 @@ def _print_problems(rows: Sequence[Row]) -> None:
             say(f"{row.id} last gave up the leadership because {reason}.")
         for member in said.get("members", ()):
             for call in member.get("long_calls", ()) if member["id"] == row.id else ():
-                say(f"{row.id} has been running {call['method']}() for {call['seconds']:.0f} s.")
+                end = ", and still hangs in its thread" if call["was_interrupted"] else ""
+                say(f"On {row.id}, {describe_call(call)}{end}.")
         if (tls := said.get("tls")) and tls["allow_plaintext"]:
             say(f"{row.id} allows plaintext; clients that use it: {tls['plaintext_connections']}.")
     for each in problems_in(rows):

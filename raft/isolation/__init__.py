@@ -6,6 +6,7 @@
     memory      notices a call that is about to fill the memory
     threads     runs long queries and migrations in other threads
     placement   decides which queries those are
+    outside_state  notices a query that cannot begin again
 
 Nothing here is replicated, and nothing here touches a hand-written state machine.
 """

@@ -51,7 +51,7 @@ class Call(msgspec.Struct, eq=False, gc=False):
     Attributes:
         name: that of its method.
         module: that of the application's class.
-        deadline: until when its caller waits, by the node's clock.
+        deadline: until when its caller waits.
         patience: the factor for its time limits.
         seconds: how long it had run when it was last watched.
         reason: why it must end, once it must.
@@ -190,7 +190,13 @@ def package_of(frame: FrameType) -> str:
 def may_raise_in(frame: FrameType) -> bool:
     """Return whether an exception from outside would leave no lock or shared state broken."""
     is_logging = frame.f_globals.get("__name__") == "logging"
-    return not is_logging and package_of(frame) not in ("raft", "twisted", "importlib")
+    # An exception in a finalizer is only printed.
+    is_finalizer = frame.f_code.co_name in ("__del__", "weakref_cb")
+    return not (is_logging or is_finalizer) and package_of(frame) not in (
+        "raft",
+        "twisted",
+        "importlib",
+    )
 
 
 def within_call(lines: Iterable[Line]) -> Iterator[Line]:

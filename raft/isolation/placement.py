@@ -3,8 +3,8 @@
 This module enforces these rules:
 
 A8  A query that has read rows for 10 ms begins again in a thread, on a copy of the state, and ends
-    when its caller leaves. A method that has blocked the reactor in another way starts in a thread
-    from then on, until it has been quick for a while.
+    when its caller leaves. One that is filling a cache stays where it is. A method that has blocked
+    the reactor in another way starts in a thread, until it has been quick for a while.
 A10  A query or migration whose exception may be due to its thread runs once more in the reactor's.
 """
 
@@ -19,6 +19,7 @@ from twisted.logger import Logger
 
 from raft.errors import RaftError
 from raft.isolation.calls import Call
+from raft.isolation.outside_state import OutsideState
 from raft.isolation.threads import CallThreads
 
 _log = Logger()
@@ -27,8 +28,8 @@ MOVED: Final = "to begin again in a thread"
 UNKNOWN_DEADLINE: Final = -math.inf
 QUICK_SECONDS: Final = 0.01
 SLOW_SECONDS: Final = 0.1
-TRIAL_SECONDS: Final = 60.0
-"""How long a method stays in the reactor if its exception in a thread may have been chance."""
+SAMPLE_SECONDS: Final = 0.003
+"""When the caches that a query may be filling are sampled."""
 REMEMBERED_REQUESTS: Final = 32
 
 _ERRORS_OF_DATA: Final = (
@@ -66,22 +67,31 @@ class Placement:
 
     clock: Callable[[], float]
     threads: CallThreads | None
+    instance: object
     _long: dict[str, dict[int, None]] = Factory(dict)
     """For each method, the hashes of the arguments with which it has lately been long."""
     _blocking: dict[str, int] = Factory(dict)
     """How many quick runs in a thread a method needs before it may use the reactor again."""
-    _confined: dict[str, tuple[float, type]] = Factory(dict)
-    """Until when a method stays in the reactor, and what it has raised in a thread."""
+    _confined: set[str] = Factory(set)
+    """The methods that have failed because of their thread."""
+    _trials: dict[str, tuple[int, type]] = Factory(dict)
+    """The request of a method that is to run once in the reactor, and its error in a thread."""
     _own_errors: set[tuple[str, type]] = Factory(set)
     """The exceptions that a method has raised in the reactor too."""
+    _filling: set[str] = Factory(set)
+    """The methods that were seen to fill a cache."""
+    _outside: OutsideState | None = None
+    _tried: tuple[Call, type] | None = None
 
     def needs_thread(self, call: Call, arguments: object) -> bool:
         """Return whether a query should not even begin in the reactor, or else prepare it."""
         name = call.name
-        is_confined = name in self._confined and self.clock() < self._confined[name][0]
-        # A query whose deadline is unknown gives up in any case, and is then queued with it.
-        if (is_confined or self.threads is None) and call.deadline != UNKNOWN_DEADLINE:
-            return False
+        is_trial = name in self._trials and self._trials[name][0] == hash(repr(arguments))
+        if is_trial or name in self._confined or self.threads is None:
+            # A query whose deadline is unknown is then queued, and comes back with it.
+            if is_trial and call.deadline != UNKNOWN_DEADLINE:
+                self._tried = call, self._trials.pop(name)[1]
+            return call.deadline == UNKNOWN_DEADLINE
         call.pace = self._end_if_long
         return name in self._blocking or (
             name in self._long and hash(repr(arguments)) in self._long[name]
@@ -90,8 +100,29 @@ class Placement:
     def _end_if_long(self, call: Call) -> None:
         if call.paced_from is None:
             call.paced_from = self.clock()
-        elif self.clock() - call.paced_from > QUICK_SECONDS:
-            call.interrupt(MOVED)
+            self._outside = None
+        elif (seconds := self.clock() - call.paced_from) < SAMPLE_SECONDS:
+            return
+        elif self._outside is None:
+            self._outside = OutsideState(self.instance)
+        elif seconds > QUICK_SECONDS:
+            if variable := self._outside.changed_name():
+                self._keep_in_reactor(call, variable)
+            else:
+                call.interrupt(MOVED)
+            self._outside = None
+
+    def _keep_in_reactor(self, call: Call, variable: str) -> None:
+        call.pace = None
+        call.check_at = math.inf
+        if call.name not in self._filling:
+            self._filling.add(call.name)
+            _log.warn(
+                "The long query {name}() is changing {variable}, so it cannot begin again in a "
+                "thread, and all other calls wait for it. Let it fill a local variable instead",
+                name=call.name,
+                variable=variable,
+            )
 
     def moved(self, call: Call, arguments: object) -> None:
         """Remember a query that has given up in the reactor [RULES A8]."""
@@ -102,7 +133,7 @@ class Placement:
 
     def blocked(self, call: Call, seconds: float) -> None:
         """Remember a query that has kept the reactor for `seconds` [RULES A8]."""
-        if seconds > SLOW_SECONDS:
+        if seconds > SLOW_SECONDS and (call.pace is not None or call.line):
             self._blocking[call.name] = int(seconds / QUICK_SECONDS)
 
     def ran_in_thread(self, call: Call, arguments: object) -> None:
@@ -112,10 +143,10 @@ class Placement:
         if call.seconds < SLOW_SECONDS and (count := self._blocking.pop(call.name, 0)) > 1:
             self._blocking[call.name] = count - 1
 
-    def confines(self, call: Call, error: BaseException) -> bool:
+    def confines(self, call: Call, arguments: object, error: BaseException) -> bool:
         """Return whether a query that has raised in a thread is now to run in the reactor."""
         if _names_threads(error):
-            self._confined[call.name] = math.inf, NeedsReactor
+            self._confined.add(call.name)
             _log.warn(
                 "The query {name}() uses something that works in one thread only ({error}). So it "
                 "runs in the reactor's thread, and all other calls wait for it",
@@ -126,11 +157,10 @@ class Placement:
         is_known = (call.name, type(error)) in self._own_errors
         if is_known or not may_be_due_to_thread(error, call.seconds):
             return False
-        self._confined[call.name] = self.clock() + TRIAL_SECONDS, type(error)
+        self._trials[call.name] = hash(repr(arguments)), type(error)
         return True
 
     def raised_in_reactor(self, call: Call, error: BaseException) -> None:
-        """Let a method use threads again if these were not the cause of its exception."""
-        if call.name in self._confined and self._confined[call.name][1] is type(error):
-            del self._confined[call.name]
+        """Remember an exception for which the thread was not the cause."""
+        if self._tried == (call, type(error)):
             self._own_errors.add((call.name, type(error)))

@@ -28,6 +28,9 @@ T = TypeVar("T")
 
 POLL_SECONDS: Final = 0.02
 TURN_SECONDS: Final = 0.01
+TURNS_PER_ROUND: Final = 4
+"""One of so many turns goes to each call in order."""
+NEW_SECONDS: Final = 0.2
 ABSENT_SECONDS: Final = 0.05
 """A call that has touched no row for this long, as in a socket read, misses its turns."""
 GRACE_SECONDS: Final = 0.5
@@ -46,7 +49,7 @@ class CallThreads:
 
     gauge: MemoryGauge
     running: dict[Call, float] = Factory(dict)
-    _left: dict[threading.Thread, str] = Factory(dict)
+    _left: dict[threading.Thread, Call] = Factory(dict)
 
     def run(self, call: Call, work: Callable[[], T], must_end: Callable[[], str]) -> T:
         """Run `work`, which makes `call`, and block until it has ended or is left behind.
@@ -109,12 +112,16 @@ class CallThreads:
             thread.join(GRACE_SECONDS if is_first and has_raised else POLL_SECONDS / 10)
         if thread.is_alive():
             call.line = call.line or call.line_in(sys._current_frames().get(thread.ident or 0))
-            self._left[thread] = call.name
+            self._left[thread] = call
 
-    def _check_left(self, name: str) -> None:
+    def left(self) -> list[Call]:
+        """Return the calls whose threads were left behind, and still run."""
         for thread in [each for each in list(self._left) if not each.is_alive()]:
             self._left.pop(thread, None)
-        if list(self._left.values()).count(name) >= MOST_LEFT_THREADS:
+        return list(self._left.values())
+
+    def _check_left(self, name: str) -> None:
+        if [each.name for each in self.left()].count(name) >= MOST_LEFT_THREADS:
             raise CommandError(
                 TOO_LONG,
                 f"{MOST_LEFT_THREADS} earlier calls of {name}() still hang, at the line that the "
@@ -127,9 +134,17 @@ class CallThreads:
             now = self.running[call] = time.monotonic()
             present = [it for it, at in self.running.copy().items() if now - at < ABSENT_SECONDS]
             turn, elapsed = divmod(now, TURN_SECONDS)
-            if present[int(turn) % len(present)] is call:
+            if _owner_of(int(turn), present) is call:
                 return
             time.sleep(TURN_SECONDS - elapsed)
+
+
+def _owner_of(turn: int, calls: list[Call]) -> Call:
+    """Give most turns to a new call, or else to the most urgent. Equal shares would fail all."""
+    number, rest = divmod(turn, TURNS_PER_ROUND)
+    if not rest:
+        return calls[number % len(calls)]
+    return min(calls, key=lambda each: (each.seconds > NEW_SECONDS, each.deadline))
 
 
 def _raise_in(thread: threading.Thread, call: Call) -> bool:

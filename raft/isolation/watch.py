@@ -4,7 +4,7 @@ This module enforces these rules:
 
 A2  No time limit ends a command while its caller waits.
 A3  Once nobody waits, a command or timer is interrupted after `call_timeout`, unless it still
-    reaches rows that it has not touched. `busy_timeout` is the limit for a query, for a command
+    reaches rows that it has not touched. `busy_timeout` is the limit for a query, for a method
     that was interrupted in the last ten minutes, and for a call that touches no row while the
     other voters are about to elect a leader.
 A4  Each retry of an interrupted timer has three times the limits, so that a finite one completes.
@@ -180,7 +180,7 @@ class CallWatch:
             is_over = not is_awaited and stuck_seconds >= limits.call_seconds
             return "because it touched no more rows" if is_over else ""
         last = self._interrupted_at.get(call.name, -math.inf)
-        is_known = call.kind == "command" and self.clock() < last + REMEMBERED_SECONDS
+        is_known = call.patience == 1 and self.clock() < last + REMEMBERED_SECONDS
         limit_seconds = short_seconds if is_known else limits.call_seconds * call.patience
         is_looping = _repeats_rows(watched, limit_seconds, short_seconds * call.patience)
         if is_awaited or not (is_stuck or is_looping):

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import cache
 from typing import Any
 
@@ -14,7 +15,7 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.logger import Logger
 
 from raft.core import outputs as out
-from raft.errors import NodeStopped, Refused
+from raft.errors import NodeStopped, RaftError, Refused
 from raft.interfaces import IStorage
 from raft.node.context import NodeContext, Serving, TurnQueue
 from raft.node.frontend.client_service import ClientService
@@ -267,6 +268,16 @@ class Components:
             self.pending.read(batch)
         else:
             batch.finish(refusal(context.server, out.Refusal.NOT_LEADER))
+
+    async def cancel_migration(self, seconds: float) -> None:
+        """Before a stop, end a running migration so that it does not count as fatal."""
+        if (evaluation := self.pending.evaluation) is None or not self.pending.is_migrating:
+            return
+        evaluation.migration.is_stopping = True
+        self.turns.schedule()
+        attempts = evaluation.chain.machine.migration_attempts
+        with suppress(RaftError):
+            await self.waiters.wait(lambda: not attempts(), seconds, "the migration has not ended")
 
     def has_answered(self) -> bool:
         """Return whether no write is in flight that could still get its result.

@@ -86,6 +86,7 @@ KINDS: Final = {
     "switch-paused": ("warning", "The version switch is paused, because it was skipped"),
     "migration": ("warning", "A migration has failed or is refused, so the switch did not happen"),
     "rehearsal": ("warning", "{id} is not ready, because its migration would fail"),
+    "shrinking": ("warning", "The migration that {id} has rehearsed removes rows"),
     "migrating": ("warning", "{id} is running a migration"),
     "timers": ("warning", "Timers are failing"),
     "jobs": ("warning", "Jobs have failed"),
@@ -214,6 +215,7 @@ def summary(status: Facts) -> str:
 def describe_call(call: Facts) -> str:
     """Name a slow call into a state machine, with its duration and index."""
     verb = "has run for" if call["is_running"] else "took"
+    verb = "was interrupted after" if call.get("was_interrupted") else verb
     return f"{call['method']}() {verb} {call['seconds']:.2f} s at index {call['index']:,}"
 
 
@@ -499,7 +501,7 @@ def _of_code(status: Facts) -> Iterator[Problem]:
 
 
 def _failing_timers(status: Facts, count: int) -> Problem:
-    remedy = [("Correct the data, or deploy corrected code. Each is retried every minute.", "")]
+    remedy = [("Correct the data, or deploy corrected code. Each is retried by itself.", "")]
     if status.get("unusable_fields") is None or status.get("takeover") == "waiting":
         remedy = [
             ("Correct the data, or the code in a new version: docs/reference/replicated.md.", ""),
@@ -542,6 +544,9 @@ def _migrating(member: Facts) -> Problem:
             (f"Correct that row, and {id} tries again by itself:", "raft data set TABLE KEY VALUE"),
             (f"Or restart {id} with a corrected release, or with the previous one.", ""),
         )
+    if warning := member["rehearsal_warning"]:
+        halt = f"If that is not intended, restart no other node, and roll {id} back.", ""
+        return _problem("shrinking", id, f"When it runs, {warning}.", halt)
     if member["migration"] == "rehearsing":
         effect = "It is a rehearsal, which changes nothing. The node is ready once that succeeds."
         return _problem("migrating", id, effect, ("Wait before you restart the next node.", ""))
@@ -740,7 +745,9 @@ def _of_running(status: Facts, member: Facts) -> Iterator[Problem]:
             "slow-call",
             id,
             f"{describe_call(call)}. The node answers no request during such a call.",
-            ("If this recurs, divide the work into smaller commands or queries.", ""),
+            (f"The log of {id} names its line; correct the code there.", "")
+            if call.get("was_interrupted")
+            else ("If this recurs, divide the work into smaller commands or queries.", ""),
         )
     if own["storage_full"]:
         # Failed snapshots and lag are consequences of the full disk, so they are not reported

@@ -66,12 +66,18 @@ def resident_bytes() -> int:
 
 
 def available_bytes() -> float:
-    """Return the memory and swap space that the host has left; infinity without /proc."""
+    """Return the memory that the host, its swap and `ulimit` leave; infinity without /proc."""
     try:
         words = Path("/proc/meminfo").read_bytes().split()
-        return sum(int(words[words.index(it) + 1]) for it in (b"MemAvailable:", b"SwapFree:")) << 10
+        pages = Path("/proc/self/statm").read_bytes().split()
+        free = sum(int(words[words.index(it) + 1]) for it in (b"MemAvailable:", b"SwapFree:")) << 10
     except (OSError, ValueError):
         return math.inf
+    # These limits count more than the resident memory, such as the stacks of threads.
+    for kind, used in (resource.RLIMIT_AS, pages[0]), (resource.RLIMIT_DATA, pages[5]):
+        if (limit := resource.getrlimit(kind)[0]) > 0:
+            free = min(free, limit - int(used) * _PAGE_BYTES)
+    return free
 
 
 def memory_limit_bytes(root: Path = Path("/")) -> int:

@@ -76,7 +76,7 @@ KEYS: Final[Mapping[str, str]] = {
     "`low_memory`, `log_damaged`, `database_damaged`, `quota_bytes` (the quota that the member "
     "wants), `signed_by` and `trusts` (as in `tls`). For a `Durable` class also `long_calls` (the "
     "queries and migrations that are running in threads, each like `slow_call`), `migration` "
-    "(rehearsing, running, or empty) and `rehearsal_error`.",
+    "(rehearsing, rehearsed, running, or empty), `rehearsal_error` and `rehearsal_warning`.",
     "machine_held": "Whether the node was started with `--hold`, and applies nothing.",
     "skipped": "The entries that were skipped.",
     "paused": "What the leader has stopped appending after a skip: `switch`, `ticks`, or nothing.",

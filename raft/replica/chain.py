@@ -161,7 +161,7 @@ class Chain:
         staged = self.staged[: entry.parts]
         if entry.is_part:
             staged.append(encode(entry.writes))
-            self._prepare(entry)
+            self._prepare(entry, sum(map(len, staged)))
         elif self._put(staged, [entry.writes], entry.guard, context):
             staged = []
         else:
@@ -195,10 +195,13 @@ class Chain:
             found.append(session)
         return found
 
-    def _prepare(self, part: Entry) -> None:
+    def _prepare(self, part: Entry, staged_bytes: int) -> None:
+        quota = self.machine.quota
+        # Both versions of the rows are in memory meanwhile.
+        has_room = not 0 < quota.quota_bytes < quota.used_bytes + staged_bytes
         if not part.parts:
             self._prepared = self.machine.staging()
-        if self._prepared is not None and self._prepared.part_count == part.parts:
+        if has_room and self._prepared is not None and self._prepared.part_count == part.parts:
             self._prepared.add(part.writes)
         else:
             self._prepared = None

@@ -166,7 +166,7 @@ def test_a_wrong_migration_halts_the_deploy_until_its_row_is_corrected(start):
     assert "at the row prices['water']" in first.log
     shop.do("self.prices['water'] = '0'")
     assert until(lambda: is_ready(first), 30)
-    assert "rehearsal of the migration, the table prices shrinks from 3 to 2" in first.log
+    assert "the table prices shrinks from 3 to 2" in shop.problem(first, "shrinking")
     assert shop.see("dict(self.prices)") == {"tea": "3", "gone": "0", "water": "0"}
     for each in others:
         shop.deploy(migrating(), each)
@@ -233,3 +233,28 @@ def test_a_node_with_the_former_release_cancels_a_running_migration(start):
     shop.deploy(FIRST, next(it for it in shop.nodes if it.id != shop.client.leader()[0]))
     assert until(lambda: shop.see("self.prices['tea']") == "3", 30)
     shop.do("self.prices['tea'] = '4'")
+
+
+@pytest.mark.deep
+def test_a_clean_stop_during_a_migration_is_no_lost_attempt(start):
+    shop = start()
+    for _ in range(3):
+        shop.deploy(migrating("wait_for('go')"))
+        shop.problem(shop.nodes[0], "migrating")
+        shop.cluster.terminate()
+        assert until(lambda: not shop.nodes[0].running, 30)
+
+
+@pytest.mark.deep
+def test_a_migration_that_outgrows_the_quota_halts_the_deploy(start):
+    shop = start(3, quota_bytes=50_000)
+    shop.deploy(migrating("self.prices.update((str(n), n) for n in range(999))"), shop.nodes[0])
+    assert "its quota is 50,000" in shop.problem(shop.nodes[0], "rehearsal")
+
+
+@pytest.mark.deep
+def test_a_migration_whose_rows_would_not_fit_into_memory_is_refused(start):
+    shop = start()
+    source = migrating("self.prices.update((f'{n:4000}', n) for n in range(35_000))")
+    shop.deploy(source, limits=lambda: resource.setrlimit(resource.RLIMIT_DATA, (500 << 20,) * 2))
+    assert "storing its rows needs about" in shop.problem(shop.nodes[0], "migration")

@@ -4,11 +4,13 @@ import decimal
 import gc
 import sys
 import threading
+from types import SimpleNamespace
 
 import pytest
 import pytest_twisted
 from twisted.internet.defer import gatherResults
 
+from raft.client import RaftClient
 from raft.core.server import Options
 from raft.errors import CommandFailed
 from raft.isolation import threads, watch
@@ -225,3 +227,33 @@ async def test_threads_can_be_turned_off(app):
     await app.start(bounds=Bounds(long_queries=0))
     assert await app.report("1") == 1
     assert app.module.BEGUN == ["MainThread"]
+
+
+@pytest.mark.parametrize("cache", ["self._cache", "CACHE", "HOLDER.rows"])
+@pytest_twisted.ensureDeferred
+async def test_a_query_never_leaves_its_cache_half_full(app, cache, logged_texts):
+    app.module.CACHE, app.module.HOLDER = {}, SimpleNamespace(rows={})
+    await app.start()
+    fill = f"{cache}.update((key, sleep(0.001)) for key in self.cents)"
+    await app.node.read(["see", {"code": f"len({cache} or {fill} or {cache})"}])
+    assert app.module.SEEN == [120]
+    assert any("see() is changing" in each for each in logged_texts)
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_passing_error_in_a_thread_costs_one_run_in_the_reactor(app):
+    await app.start()
+    code = "len(BEGUN) > 1 or (_ for _ in ()).throw(Exception)"
+    assert [await app.report(code) for _ in range(2)] == [True, True]
+    assert app.module.BEGUN == ["raft report", "MainThread", "raft report"]
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_bad_query_does_not_fail_the_others_of_its_batch(app):
+    await app.start()
+    client = RaftClient([app.nodes.member(app.node).client_address], timeout_seconds=2)
+    hung, sound = (client.read(["report", {"code": "1", "waits": it}]) for it in (True, False))
+    await client.read(["see", {"code": "1"}])
+    assert not hung.called
+    assert ((await outcome(hung)).reason, await sound) == ("too-long", 1)
+    await client.close()

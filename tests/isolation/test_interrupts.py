@@ -167,3 +167,14 @@ def test_a_query_that_catches_its_interrupt_gives_no_answer():
     release.module.partial_answer = partial_answer
     with pytest.raises(CommandError, match="was interrupted"):
         release.see("partial_answer(self)")
+
+
+def test_many_timers_of_a_bad_command_become_retries_without_running(stopping):
+    cluster, module = stopping
+    code = "for n in range(9): self.start_timer(f'work {n}', 0, self.work)"
+    machine = cluster.nodes["n1"].replica.machine
+    machine.commands.batches._retries_not_before = float("inf")
+    cluster.write(["do", {"code": code}])
+    cluster.advance(3)
+    errors = [each[4] for each in cluster.run(cluster.client().read(["$timers", True, 9]))]
+    assert (errors, module.SEEN.count("run")) == (["too-long"] * 2 + ["Postponed"] * 7, 2)

@@ -34,6 +34,7 @@ PROBLEMS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "migration": ({"paused": ["switch"], "migration_error": "it raised"}, {}),
     "unusable-fields": ({"unusable_fields": ["orders"], "role": "leader"}, {}),
     "rehearsal": ({}, {"migration": "rehearsing", "rehearsal_error": "it raised"}),
+    "shrinking": ({}, {"migration": "rehearsed", "rehearsal_warning": "a table shrinks"}),
     "migrating": ({}, {"migration": "running"}),
     "timers": ({"failing_timer_count": 2}, {}),
     "jobs": ({"failed_jobs": {"mail": 2}}, {}),

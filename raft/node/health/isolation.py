@@ -38,7 +38,7 @@ class Isolation:
             settings.options.busy_timeout_seconds, settings.call_timeout_seconds
         )
         self.threads = CallThreads(gauge) if has_threads else None
-        self._placement = Placement(context.clock, self.threads)
+        self._placement = Placement(context.clock, self.threads, machine.instance)
         self.watch = CallWatch(
             self.limits,
             gauge,
@@ -68,9 +68,12 @@ class Isolation:
     def long_calls(self) -> list[SlowCall]:
         """Describe the calls that have been running in threads for a while."""
         index = self._context.replica.last_applied
-        calls = [] if self.threads is None else list(self.threads.running)
+        calls = [] if self.threads is None else [*self.threads.running, *self.threads.left()]
         lasting = (each for each in calls if each.seconds >= BUSY_REPORT_SECONDS / 2)
-        return [SlowCall(each.name, index, round(each.seconds, 1), True) for each in lasting]
+        return [
+            SlowCall(each.name, index, round(each.seconds, 1), True, bool(each.line))
+            for each in lasting
+        ]
 
 
 def _exit(reason: str) -> None:

@@ -41,6 +41,7 @@ class SlowCall(msgspec.Struct, frozen=True):
     index: int = 0
     seconds: float = 0.0
     is_running: bool = False
+    was_interrupted: bool = False
 
 
 class Condition(msgspec.Struct, frozen=True):
@@ -66,6 +67,7 @@ class Condition(msgspec.Struct, frozen=True):
     long_calls: list[SlowCall] = []
     migration: str = ""
     rehearsal_error: str = ""
+    rehearsal_warning: str = ""
 
 
 class RowsReport(msgspec.Struct, frozen=True):

@@ -268,4 +268,7 @@ class SelfCheck:
             found["migration"] = "rehearsing"
             error = self._rehearsal.error[: 3 * ERROR_CHARACTERS]
             found["rehearsal_error"] = error.encode(errors="replace").decode()
+        elif self._rehearsal is not None and (warning := self._rehearsal.warning):
+            found["migration"] = "rehearsed"
+            found["rehearsal_warning"] = warning[:ERROR_CHARACTERS]
         return found

@@ -11,6 +11,8 @@ from twisted.logger import Logger
 
 from raft.core import keepalives
 from raft.core.events import Resumed
+from raft.isolation.calls import NO_CALL
+from raft.isolation.placement import MOVED
 from raft.node.context import NodeContext
 from raft.node.health.isolation import Isolation
 from raft.node.health.reports import BUSY_REPORT_SECONDS, Reports, SlowCall
@@ -169,7 +171,8 @@ class SlowCalls:
         self._report_after, self._is_overdue = BUSY_REPORT_SECONDS, False
         self._has_logged_line = False
         is_replicated = call.method == "apply"
-        if self.isolation is not None and (own := self.isolation.ended()).name:
+        own = NO_CALL if self.isolation is None else self.isolation.ended()
+        if own.name:
             call = evolve(call, method=own.name)
             if own.line or own.patience > 1:
                 # The followers have waited for it, so the leader gets its grace period.
@@ -179,12 +182,14 @@ class SlowCalls:
         context.turns.post(Resumed(context.clock() - call.seconds, call.progress_seconds))
         self.slowness.call_stalled(call.seconds, is_replicated=is_replicated)
         if call.replica is context.replica:
-            self._record(call)
+            self._record(call, bool(own.line) and own.reason != MOVED)
 
-    def _record(self, call: Call) -> None:
+    def _record(self, call: Call, was_interrupted: bool) -> None:
         self.count += 1
         self.longest_seconds = max(self.longest_seconds, call.seconds)
-        self.last = SlowCall(call.method, call.index, round(call.seconds, 3))
+        self.last = SlowCall(
+            call.method, call.index, round(call.seconds, 3), False, was_interrupted
+        )
         self._ended_at = self.context.clock()
         self._lines.warn(
             "{id}: {method}() of the state machine took {seconds:.2f} s at index {index}; "

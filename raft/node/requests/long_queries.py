@@ -30,6 +30,9 @@ SLICE_SECONDS: Final = 0.02
 CHECK_SECONDS: Final = 0.25
 """The interval at which running queries are checked for callers that have disconnected."""
 
+MOST_RETRIED: Final = 16
+"""With more long queries in a batch of a `Durable` class, its other queries wait for them."""
+
 TOO_LONG: Final = encoded_error(
     CommandError("too-long", "the query did not end within its timeout")
 )
@@ -75,6 +78,14 @@ class LongQueries:
             self.reads.answers.put(batch, [LATER if each is LONG else each for each in results])
             return
         parts = self.reads.split(batch)
+        if parts == [batch] and len(results) > 1 and self.context.replica.chain is not None:
+            # They are the calls of unrelated tasks, which must not share the fate of a bad one.
+            # The retry reaches those that were not begun, since the long ones are known by then.
+            count = results.count(LONG)
+            if count < len(results) and count <= MOST_RETRIED:
+                self.reads.answers.put(batch, [LATER if it is LONG else it for it in results])
+                return
+            parts = self.reads.separate(batch)
         if parts == [batch]:
             self._take(batch, results)
             return

@@ -85,6 +85,11 @@ class PendingRequests:
             self.evaluation = Evaluation(*parts, self.now_us, self.date, migration)
         self.backlog = Backlog(context, self.writes, self.evaluation)
 
+    @property
+    def is_migrating(self) -> bool:
+        """Whether this leader is running the migration of a `Durable` class."""
+        return self.evaluation is not None and self.evaluation.migration.has_begun
+
     def _applied_end(self, session: bytes) -> int:
         replica = self.context.replica
         return replica.sessions.applied_end(session, replica.last_applied)
@@ -188,7 +193,7 @@ class PendingRequests:
         if (evaluation := self.evaluation) is None:
             return
         if self.writes.deadlines.soonest <= now:
-            self.writes.expire(now)
+            self.writes.expire(now, self.is_migrating)
         if self.writes.queued:
             evaluation.take(self._accepted())
         evaluation.work()
@@ -202,7 +207,7 @@ class PendingRequests:
         writes, reads = self.writes, self.reads
         events: list[ev.Event] = []
         if writes.deadlines.soonest <= now:
-            writes.expire(now)
+            writes.expire(now, self.is_migrating)
         if (reads.asked or reads.deadlines.soonest <= now) and (gone := reads.expire(now)):
             events.append(ev.CancelReads(gone))
         if self.evaluation is not None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from functools import partial
 
 from attrs import Factory, define
 
@@ -16,6 +17,7 @@ from raft.errors import RaftError, Timeout
 from raft.interfaces import PLAIN_TERMS, ReadTerms
 from raft.node.requests.answers import Answered, Answers, Outcome, nobody
 from raft.node.requests.deadlines import Deadlines
+from raft.node.requests.outcome_collector import outcome_of
 
 BATCH_BYTES = 256
 """The approximate memory overhead of a batch, in addition to its queries."""
@@ -186,6 +188,33 @@ class Reads:
         if parts != [batch]:
             for part in parts:
                 self._keep(part)
+        return parts
+
+    def separate(self, batch: ReadBatch) -> list[ReadBatch]:
+        """Replace a batch by one for each query. It is answered when all of those are."""
+        queries, found = batch.queries, dict[int, Outcome]()
+
+        def answered(position: int, result: list[Outcome] | RaftError) -> None:
+            found[position] = outcome_of(result) if isinstance(result, RaftError) else result[0]
+            batch.index = max(batch.index, parts[position].index)
+            if len(found) == len(parts):
+                answer([found[at] for at in range(len(parts))])
+
+        parts = [
+            ReadBatch(
+                [each],
+                batch.deadline,
+                partial(answered, at),
+                batch.terms,
+                index=batch.index,
+                valid_until=batch.valid_until,
+                caller=batch.caller,
+            )
+            for at, each in enumerate(queries)
+        ]
+        answer = batch.close()
+        for part in parts:
+            self._keep(part)
         return parts
 
     def _ready_locally(

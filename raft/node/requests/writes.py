@@ -30,6 +30,7 @@ TURN_BYTES: Final = 64 << 10
 """Callbacks may write again. Once this much is queued, a turn runs before more callbacks do."""
 
 NOT_COMMITTED = "the leader could not commit and apply entries in time; is a majority reachable?"
+MIGRATING = "commands wait while the leader runs a migration; see `raft status`"
 NOT_APPENDED = "the leader could not append entries in time"
 
 
@@ -229,7 +230,7 @@ class Writes:
         self.replaced.clear()
         self.deadlines.clear()
 
-    def expire(self, now: float) -> None:
+    def expire(self, now: float, is_migrating: bool = False) -> None:
         """Time out overdue batches. An appended batch stays in `appended` until it is applied."""
         for batch in self.deadlines.due(now):
             sequence_range = batch.sequence_range
@@ -239,6 +240,7 @@ class Writes:
                     sequence_range is not None and sequence_range.is_copy
                 )
                 cause = NOT_COMMITTED if is_in_flight else NOT_APPENDED
+                cause = MIGRATING if is_migrating and not is_in_flight else cause
                 self.answers.put(batch, Timeout(is_in_flight, cause).after(None, "write"))
             elif sequence_range.is_early:
                 self.answers.put(batch, too_early(sequence_range))

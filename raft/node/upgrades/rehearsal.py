@@ -16,7 +16,7 @@ from typing import Final
 from attrs import define
 from twisted.logger import Logger
 
-from raft.internal_interfaces import IOutcomeMachine, MigrationFailed
+from raft.internal_interfaces import IOutcomeMachine, Migrated, MigrationFailed
 from raft.node.context import NodeContext
 from raft.node.requests.evaluation.migration_task import MigrationLimits, MigrationTask
 from raft.node.requests.evaluation.notices import Notices
@@ -45,6 +45,7 @@ class Rehearsal:
     date: Callable[[], float]
     is_current: Callable[[], bool]
     error: str = ""
+    _shrinking: str = ""
     _has_passed: bool = False
     _task: MigrationTask | None = None
     _began_at: float = 0.0
@@ -59,6 +60,11 @@ class Rehearsal:
         peers = upgrades.handshakes()
         is_first = bool(peers) and all(map(upgrades.runs_active_schema, peers))
         return is_first and not upgrades.is_set_to_manual
+
+    @property
+    def warning(self) -> str:
+        """The tables that will shrink, between a successful rehearsal and the switch."""
+        return self._shrinking if self.upgrades.has_new_schema else ""
 
     def unready(self) -> str:
         """Return why the node is not ready, or ""."""
@@ -99,6 +105,8 @@ class Rehearsal:
             return
         now = self.context.clock()
         self._task = None
+        if isinstance(task.result, Migrated) and (excess := task.excess_of(task.result)):
+            task.result = MigrationFailed(excess)
         task.log_result("rehearsal of the migration")
         if isinstance(task.result, MigrationFailed):
             self.error = str(task.result)
@@ -106,5 +114,8 @@ class Rehearsal:
         else:
             self.error = ""
             self._has_passed = True
+            self._shrinking = ", and ".join(
+                str(it) for it in task.result.row_counts if it.after < it.before
+            )
             text = "The rehearsal has succeeded in {seconds:.1f} s. Writes will wait about as long"
             _log.info(text, seconds=now - self._began_at)

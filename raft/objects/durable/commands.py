@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from attrs import define
 from twisted.logger import Logger
@@ -37,7 +37,7 @@ from raft.objects.durable.migrating import Migration
 from raft.objects.durable.operations import Operation
 from raft.objects.durable.quota import Quota
 from raft.objects.durable.served import Served
-from raft.objects.durable.store import Store
+from raft.objects.durable.store import Store, size_of
 from raft.objects.durable.timer_claims import CLAIM, INTERRUPTED, TimerClaims
 from raft.objects.durable.unit import Changed, Unit
 from raft.objects.durable.values import pack
@@ -51,6 +51,9 @@ from raft.replica.outcomes import NOTHING, Result
 from raft.runtime.rate_limited_log import RateLimitedLog
 
 _log = Logger()
+
+POSTPONED: Final = "Postponed"
+"""The error of a timer that was not run, because others with its command were interrupted."""
 
 T = TypeVar("T")
 Done = tuple[Result, list[Changed]]
@@ -101,6 +104,8 @@ class Commands:
         self.deadline = UNKNOWN_DEADLINE
         self._quota = quota
         self._ends_batch = False
+        self._interrupted: dict[str, set[str]] = {}
+        """For each command, the timers that were interrupted since one has completed."""
         self.needs_migration = False
         self.context: Context | None = None
         self.log_exception: Callable[[BaseException], None] = lambda _: None
@@ -142,7 +147,10 @@ class Commands:
 
     def is_for_all(self, words: Any) -> bool:
         """See `CommandRunner`."""
-        return is_for_coordination(words, self._calls)
+        if not is_for_coordination(words, self._calls):
+            return False
+        # Only the leader knows the quota, so it refuses such a job as it would a call.
+        return words[0] != "put" or not self._quota.is_reached
 
     def name_of(self, words: Any) -> str | None:
         """See `CommandRunner`."""
@@ -205,6 +213,8 @@ class Commands:
             case [verb, list(names)] if verb == CLAIM:
                 self._ends_batch = False
                 return self._own(self.claims.claim, [*map(checked_name, names)], self._run)
+            case ["put", str(), *_]:
+                raise self._quota.refusal()
             case [verb, *rest] if verb == DATA:
                 return self._run_data(rest)
         raise CommandError("bad-command", NO_CALL)
@@ -249,7 +259,11 @@ class Commands:
                 work = partial(function, self.served.instance)
                 writes += self._atomically(self._run_function, work, call)[1]
             writes += migration.end(has_written=len(writes) > own_count)
-            return Migrated(writes, migration.row_counts())
+            for _ in self._unit.store.measuring():
+                pass
+            written_bytes = sum(size_of(key, row) for _, key, row in writes)
+            state_bytes = self._unit.store.size_bytes + self._coordination.size_bytes
+            return Migrated(writes, migration.row_counts(), written_bytes, state_bytes)
         finally:
             self._migration = None
 
@@ -407,8 +421,13 @@ class Commands:
             return NOTHING, [], b""
         is_retry = timers.is_failing(name)
         try:
+            if not is_retry and len(self._interrupted.get(command[0], ())) > 1:
+                # As a retry, it gets a limited share of the time, and holds up no other timer.
+                return self._own(timers.failed, name, POSTPONED, now, 0.0)
             _, writes, guard = self._command(command[0], command[1], name)
+            self._interrupted.pop(command[0], None)
         except CallAborted:
+            self._interrupted.setdefault(command[0], set()).add(name)
             raise
         except BaseException as error:
             writes, guard = self._fail_timer(name, error), b""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import inspect
 import itertools
 from collections.abc import Callable, Collection, Iterable
@@ -94,16 +93,10 @@ class LocalState:
             if images.size <= WATCHED_ITEMS or name in self._in_helpers:
                 self._images[name] = images
 
-    def for_migration(self) -> LocalState:
-        """Return a copy for a call that may itself run in another thread."""
-        other = copy.copy(self)
-        other._has_other_calls = bool
-        return other
-
     def begin(self) -> None:
         """Begin a command. The program may have changed the attributes since the last one."""
         if self._has_other_calls():
-            # A long query may be filling a cache, for which the command must not be blamed.
+            # Another thread may change an attribute, for which this call must not be blamed.
             self._watched = {at: it for at, it in self._images.items() if at in self._in_helpers}
             return
         if any(each.changed() for each in self._images.values()):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextvars
+import math
 from typing import Final
 
 from raft.errors import CommandError
@@ -40,7 +41,7 @@ class MigrationRun:
         self._copy = commands.for_copy(self._unit.store, self._unit)
         self._copy.begin(self._unit.store, context)
         self._variables = contextvars.copy_context()
-        self.call = Call("migration", "migration", commands.module)
+        self.call = Call("migration", "migration", commands.module, math.inf)
 
     @property
     def progress(self) -> int:

@@ -6,8 +6,10 @@ a failure the whole copy of the state is dropped.
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from typing import Final
 
 from raft.objects.durable.fields import Field
 from raft.objects.durable.shapes import Misfit
@@ -15,6 +17,9 @@ from raft.objects.durable.store import Store, Write
 from raft.objects.durable.unit import KEPT_ROWS, Changed, Place, Row, Unit
 from raft.objects.durable.values.in_place import is_shared
 from raft.objects.table import MISSING
+
+MOST_REPEATS: Final = 2
+"""A row that keeps changing stays an object, or a growing list would take quadratic time."""
 
 
 class MigrationUnit(Unit):
@@ -31,7 +36,9 @@ class MigrationUnit(Unit):
         self.last_row: tuple[str, bytes] | None = None
         self.write_count = 0
         self.on_scan: Callable[[Field], None] = lambda _: None
-        self._stored: list[Write] = []
+        self._stored: defaultdict[Field, dict[bytes, bytes]] = defaultdict(dict)
+        self._repeats: Counter[Place] = Counter()
+        """How often a row that was stored early has been stored again."""
         self._added: dict[Field, dict[bytes, int]] = {}
         """For each table that was scanned, the `assigned_at` of the new rows that are stored."""
 
@@ -77,12 +84,19 @@ class MigrationUnit(Unit):
         self._most_rows = max(KEPT_ROWS, 2 * len(rows))
 
     def _store(self, rows: dict[Place, Row], field: Field, key: bytes, row: Row) -> None:
-        if row.value is MISSING:
+        if row.value is MISSING or self._repeats[field, key] >= MOST_REPEATS:
             return
         content = self._checked_content(field, key, row)
-        self.store[field.table].exchange(key, content)
+        if content != row.stored or row.is_assigned:
+            # An equal value is not enough: it may have lost its zone, or be of a base class.
+            is_doubtful = self._dumping.is_doubtful or self._unknown is not None
+            if is_doubtful and repr(field.decode(content)) != repr(row.value):
+                return
+            self.store[field.table].exchange(key, content)
         if content != row.stored:
-            self._stored.append((field.table, key, content))
+            if key in self._stored[field]:
+                self._repeats[field, key] += 1
+            self._stored[field][key] = content
         if row.stored is MISSING and field in self._added:
             self._added[field][key] = row.assigned_at
         del rows[field, key]
@@ -93,8 +107,12 @@ class MigrationUnit(Unit):
 
     def commit(self, changes: list[Changed]) -> list[Write]:
         """See `Unit`."""
-        writes = self._stored + super().commit(changes)
-        self._stored = []
+        for field, key, _, _ in changes:
+            self._stored[field].pop(key, None)
+        writes = super().commit(changes)
+        writes += [(it.table, *pair) for it, rows in self._stored.items() for pair in rows.items()]
+        self._stored.clear()
+        self._repeats.clear()
         self._added = {}
         self.last_row = None
         return writes
@@ -106,6 +124,6 @@ class MigrationUnit(Unit):
     def release(self) -> None:
         """Let go of all rows."""
         self.store.clear()
-        self._stored = []
+        self._stored.clear()
         self._added = {}
         self.on_scan = lambda _: None

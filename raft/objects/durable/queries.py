@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextvars
+import time
 from functools import partial
 from typing import Any, Final
 
@@ -81,7 +82,7 @@ class View:
         copy = self._copy
         operation = copy.operation(query[0], False)
         given = query[1] if query[1:] else {}
-        call = Call(operation.name, "query", copy.module)
+        call = Call(operation.name, "query", copy.module, time.monotonic() + timeout_seconds)
         if timeout_seconds <= 0 or not self._is_reusable:
             call.interrupt(_CALLER_LEFT if self._is_reusable else "with another query of its batch")
             raise CallAborted(call).error
@@ -96,10 +97,14 @@ class View:
             found: Value = self._threads.run(call, work, must_end)
         except CallAborted as aborted:
             self._is_reusable = False
+            # A thread that hangs within a loop over a table would keep all its rows in memory.
+            for rows in list(copy.served.unit.store.values()):
+                for _ in rows.dropping():
+                    pass
             aborted.log()
             raise _error_of(aborted) from None
         except Exception as error:
-            if self._placement.confines(call, error):
+            if self._placement.confines(call, given, error):
                 raise NeedsReactor from None
             raise
         self._placement.ran_in_thread(call, given)

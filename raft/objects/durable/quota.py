@@ -63,9 +63,18 @@ class Quota:
         rows = [row for field, _, _, row in changed if not field.name.startswith("_raft_")]
         is_cleanup = None in rows or (bool(changed) and not rows)
         if not is_cleanup or used_bytes + growth_bytes > CLEANUP_SHARE * self.quota_bytes:
-            raise CommandError(
-                "full",
-                f"the state has {used_bytes:,} bytes, and would grow past its quota of "
-                f"{self.quota_bytes:,}; delete rows, or give every node more memory or a higher "
-                "limits.quota_bytes",
-            )
+            raise self.refusal()
+
+    @property
+    def is_reached(self) -> bool:
+        """Whether the applied state has no room left."""
+        return 0 < self.quota_bytes <= self.used_bytes
+
+    def refusal(self) -> CommandError:
+        """Return the error for a command that does not fit."""
+        return CommandError(
+            "full",
+            f"the state has {self.used_bytes:,} bytes, {self.coordination.size_bytes:,} of them in "
+            f"jobs and keys, and would grow past its quota of {self.quota_bytes:,}; delete some, "
+            "or give every node more memory or a higher limits.quota_bytes",
+        )

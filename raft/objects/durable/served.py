@@ -86,7 +86,7 @@ class Served:
         other._use(unit)
         for field, own in zip(other.fields, self.fields, strict=True):
             field.initial = own.initial
-        unit.guard = self.unit.guard and self.unit.guard.for_migration()
+        unit.guard = copy.copy(self.unit.guard)
         other.show(unit.store)
         return other
 

@@ -118,7 +118,9 @@ class Store(dict[str, SortedRows]):
 
     def growth_by(self, writes: Iterable[Write]) -> int:
         """Return by how many bytes writes of different rows would enlarge the state."""
-        return sum(_size(key, row) - _size(key, self[name].get(key)) for name, key, row in writes)
+        return sum(
+            size_of(key, row) - size_of(key, self[name].get(key)) for name, key, row in writes
+        )
 
     def measuring(self) -> Iterator[None]:
         """Set `size_bytes`, in steps."""
@@ -149,7 +151,8 @@ class Store(dict[str, SortedRows]):
         raise ValueError("the snapshot is cut off")
 
 
-def _size(key: bytes, row: object) -> int:
+def size_of(key: bytes, row: object) -> int:
+    """Return the size of a row as the quota counts it, or 0 for an absent one."""
     return len(key) + len(row) + ROW_OVERHEAD_BYTES if isinstance(row, bytes) else 0
 
 

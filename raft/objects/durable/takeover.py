@@ -53,6 +53,7 @@ class Takeover:
     def __init__(self, instance: Any) -> None:
         """Take over `instance`; raise `BadConfiguration` if its class cannot be replicated."""
         self.new = DurableMachine(instance)
+        self.instance = instance
         self.old: Any = None
         self.engine: Any = self.new
         self.schema, self.commands = self.new.schema, self.new.commands

@@ -202,3 +202,19 @@ def test_the_fixture_lists_the_tables_that_have_shrunk(pytester):
     result = pytester.runpytest_subprocess()
     result.assert_outcomes(passed=1)
     result.stdout.fnmatch_lines(["*test_it: *the table rows shrinks from 2 to 1 rows"])
+
+
+def test_a_value_keeps_its_zone_until_the_migration_ends(few_rows):
+    source = "class App(Durable):\n    dates: Table[int, datetime]\n"
+    body = """self.dates.update((n, datetime(2030, 3, 1, tzinfo=BERLIN)) for n in range(9))
+        for n in range(9): self.dates[n] += timedelta(60)"""
+    (second := Release(source).then(migrating(source, body))).migrate()
+    assert second.see("{it.astimezone(BERLIN).hour for it in self.dates.values()}") == {0}
+
+
+def test_a_row_that_changes_often_is_logged_once(few_rows):
+    source = "class App(Durable):\n    groups: Table[int, list[int]]\n"
+    body = "for n in range(900): self.groups.setdefault(n % 9, []).append(n)"
+    (second := Release(source).then(migrating(source, body))).migrate()
+    assert [table for table, _, _ in second.last_writes].count("groups") == 9
+    assert second.see("sum(map(len, self.groups.values()))") == 900

@@ -345,7 +345,7 @@ def test_a_command_that_arrives_in_the_turn_of_an_election_is_not_logged_as_it_i
 def test_parts_that_were_applied_in_advance_give_the_same_state(cluster, monkeypatch):
     prepare = Chain._prepare
     unprepared = cluster.nodes[min(cluster.nodes.keys() - {cluster.leader})].replica.chain
-    monkeypatch.setattr(Chain, "_prepare", lambda it, part: it is unprepared or prepare(it, part))
+    monkeypatch.setattr(Chain, "_prepare", lambda it, *rest: it is unprepared or prepare(it, *rest))
     cluster.bank.fill(3, 10)
     cluster.bank.fill(8, 500_000)
     assert (len(cluster.states()), cluster.bank.count()) == (1, 8)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raft.errors import CommandError
+from raft.errors import CommandError, LimitReached
 from raft.node.bounds import Bounds
 from raft.node.health import memory
 from raft.objects.durable.quota import Quota
@@ -98,3 +98,10 @@ def test_the_stored_rows_keep_their_format():
     assert machine.attempts_write(2) == (FIELDS, b"_raft_attempts", b"\x02")
     machine.store.put([(FIELDS, b"_raft_inherited", b"\xcd\x01\x00"), machine.attempts_write(2)])
     assert (machine.quota.inherited_bytes, machine.migration_attempts()) == (256, 2)
+
+
+def test_a_client_cannot_put_jobs_far_beyond_the_quota(full):
+    queue = full.blocking_coordination().queue("jobs")
+    queue.put("x" * 500)
+    with pytest.raises(LimitReached, match="in jobs and keys"):
+        queue.put("x" * 500)

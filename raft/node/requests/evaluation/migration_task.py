@@ -17,7 +17,6 @@ from typing import Final
 from attrs import define, frozen
 from twisted.logger import Logger
 
-from raft.errors import CommandError
 from raft.internal_interfaces import (
     IOutcomeMachine,
     Migrated,
@@ -35,6 +34,9 @@ from raft.runtime.collector import without_full_collections
 
 _log = Logger()
 
+NODE_BYTES: Final = 96 << 20
+COPIES: Final = 3
+"""A node holds a migration's rows as entries, as staged parts, and as rows."""
 _NAME: Final = "$migration"
 
 
@@ -85,6 +87,34 @@ class MigrationTask:
             for each in result.row_counts:
                 log = _log.warn if each.after < each.before else _log.info
                 log("In the {subject}, {row_count}", subject=subject, row_count=str(each))
+            if excess := self.excess_of(result):
+                _log.warn("After the {subject}, {excess}", subject=subject, excess=excess)
+
+    def excess_of(self, migrated: Migrated) -> str:
+        """Return a text if a migration takes the state past its quota, or else ""."""
+        quota = self.machine.quota
+        if not quota.quota_bytes or migrated.state_bytes <= max(
+            quota.quota_bytes, quota.used_bytes
+        ):
+            return ""
+        return (
+            f"the state would have {migrated.state_bytes:,} bytes, and its quota is "
+            f"{quota.quota_bytes:,}; delete rows, or give every node more memory or a higher "
+            "limits.quota_bytes"
+        )
+
+    def _checked(self, migrated: Migrated) -> Migrated | MigrationFailed:
+        """Refuse writes whose way through the log would kill the nodes, unless an operator asks."""
+        if (threads := self.limits.threads) is None or self.limits.is_awaited():
+            return migrated
+        present = min(threads.gauge.resident_bytes(), self.machine.quota.used_bytes + NODE_BYTES)
+        needed = present + COPIES * migrated.written_bytes
+        if needed <= threads.gauge.limit_bytes:
+            return migrated
+        return MigrationFailed(
+            f"storing its rows needs about {needed >> 20:,} MiB on each node, and this one has "
+            f"{threads.gauge.limit_bytes >> 20:,}; give every node more memory"
+        )
 
     def _new_work(self) -> MigrationWork:
         server = self.context.server
@@ -141,16 +171,14 @@ class MigrationTask:
         if self._is_cancelled:
             return
         cause = result.__cause__ if isinstance(result, MigrationFailed) else None
-        # A query in the reactor may have changed the attribute for which it was refused.
-        is_doubtful = isinstance(cause, CommandError) and cause.reason == "no-field"
         if cause is None or isinstance(cause, CallAborted):
             self._finish(result)
-        elif is_doubtful or may_be_due_to_thread(cause, seconds):
+        elif may_be_due_to_thread(cause, seconds):
             _log.info("The migration has failed in a thread, so it runs again in the reactor's")
             self._run_in_reactor()
         else:
             self._finish(result)
 
     def _finish(self, result: Migrated | MigrationFailed) -> None:
-        self.result = result
+        self.result = self._checked(result) if isinstance(result, Migrated) else result
         self.context.turns.review()

@@ -70,6 +70,8 @@ class MigrationWait:
     support: MigrationSupport
     date: Callable[[], float]
     state: State = State.IDLE
+    is_stopping: bool = False
+    """Whether the node is about to stop. It then takes its attempt back."""
     _wait_end: float = math.inf
     _resume_at: float = math.inf
     _backup: Deferred[None] | None = None
@@ -85,8 +87,13 @@ class MigrationWait:
     def is_busy(self) -> bool:
         """Whether the queue waits for another thread."""
         if self._task is not None:
-            return self._task.result is None and not self.support.is_rolled_back()
+            return self._task.result is None and not self._obstacle()
         return self.state is State.BACKING_UP
+
+    def _obstacle(self) -> str:
+        if self.support.is_rolled_back():
+            return "a member runs the former release again"
+        return "the leader is stopping" if self.is_stopping else ""
 
     # Before the request to switch.
 
@@ -152,6 +159,8 @@ class MigrationWait:
     def _begin(self) -> None:
         """[RULES A13]."""
         machine = self.chain.machine
+        if self.is_stopping:
+            raise NotAppended(self._obstacle())
         count = machine.migration_attempts()
         if count >= MOST_ATTEMPTS and not self.support.limits.is_awaited():
             machine.migration_row = ""
@@ -173,7 +182,7 @@ class MigrationWait:
     def _finish(self, task: MigrationTask, fork: Fork, schema: bytes) -> None:
         machine, result = self.chain.machine, task.result
         self.end()
-        if isinstance(result, Migrated) and not self.support.is_rolled_back():
+        if isinstance(result, Migrated) and not self._obstacle():
             task.log_result("migration")
             # If the state has changed after all, the parts are stale [RULES C1].
             fork.basis = self._basis
@@ -181,8 +190,8 @@ class MigrationWait:
             return
         fork.store(machine.attempts_write(0))
         if not isinstance(result, MigrationFailed):
-            _log.warn("The migration was cancelled, because a member runs the former release again")
-            raise NotAppended("a member runs the former release again")
+            _log.warn("The migration was cancelled, because {cause}", cause=self._obstacle())
+            raise NotAppended(self._obstacle())
         task.log_result("migration")
         machine.migration_error = f"the migration failed, and changed nothing: {result}"
         machine.migration_row = result.row

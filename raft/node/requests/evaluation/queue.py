@@ -216,7 +216,10 @@ class Evaluation:
         if not session or session in self._requests_of or len(batch.payloads) > 1:
             return False
         words = words_of(self.context.replica, batch.payloads[0], True)
-        return self.chain.machine.logs_outcomes and self.chain.machine.commands.is_for_all(words)
+        if not (self.chain.machine.logs_outcomes and self.chain.machine.commands.is_for_all(words)):
+            return False
+        # A worker could not finish its job with a command, and would repeat the job's effects.
+        return not (self.migration.has_begun and words[0] == "take")
 
     def proposals(self) -> list[Batch]:
         """Return the batches to propose in this turn."""
