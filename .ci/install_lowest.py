@@ -14,6 +14,7 @@ def pinned(requirement: str) -> str:
 
 
 if __name__ == "__main__":
-    declared = tomllib.loads(Path(sys.argv[1]).read_text("utf-8"))["project"]["dependencies"]
+    project = tomllib.loads(Path(sys.argv[1]).read_text("utf-8"))["project"]
+    declared = [*project["dependencies"], *project["optional-dependencies"]["pydantic"]]
     command = [sys.executable, "-m", "pip", "install", "-q", *map(pinned, declared)]
     sys.exit(subprocess.call(command))

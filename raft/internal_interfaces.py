@@ -138,6 +138,9 @@ TYPES: Final = "$types"
 """The table whose only row holds the types that a `Durable` class has stored."""
 TIMERS: Final = "_raft_timers"
 """The table that holds the commands of its timers."""
+JOB_CLASSES: Final = "_raft_job_classes"
+JOB: Final = "$job"
+"""The first word of the query for the `JobFacts` of a job."""
 
 Write = tuple[str, bytes, bytes | None]
 """A table, a key, and the new row or None."""
@@ -197,6 +200,20 @@ class CommandRunner(Protocol):
 
     def refuse(self, words: Any, error: CommandError | CallAborted) -> Ran:
         """Let a command fail with `error` instead of running it. The result has no guard."""
+
+
+class LogFacts(NamedTuple):
+    """What the unapplied entries of a starting node lead to.
+
+    Attributes:
+        rows: what they write to `TIMERS` and `JOB_CLASSES`, by table and key.
+        preview: returns a `stand_in` that has applied them all, or None. That takes long.
+        is_alone: whether the node is the only member.
+    """
+
+    rows: dict[str, dict[bytes, bytes | None]]
+    preview: Callable[[], object | None]
+    is_alone: bool
 
 
 class RowCount(NamedTuple):
@@ -323,14 +340,17 @@ class IOutcomeMachine(ITimerMachine):
     def restoring_backup(chunks: Iterator[bytes]) -> Iterator[None]:
         """Restore like `restoring`, and convert the backup of a former base class."""
 
-    def check_types(
-        recorded: bytes | None, schema: bytes, timers: dict[bytes, bytes | None]
-    ) -> None:
+    def check_types(recorded: bytes | None, schema: bytes, log: LogFacts | None) -> None:
         """Raise `BadConfiguration` unless this code can read or migrate the stored types.
 
         `recorded` is their last record in the unapplied entries, if those have one, and `schema` is
-        the last schema. New code must also fit the pending timers; `timers` has the rows of
-        `TIMERS` that those entries write.
+        the last schema. With `log`, new code must also fit the pending timers and jobs.
+        """
+
+    def stand_in(has_snapshot: bool) -> object:
+        """Return a new machine without fields, which can apply the same entries.
+
+        If this one `has_snapshot` as its state, that one shares the rows when it restores it.
         """
 
 

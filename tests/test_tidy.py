@@ -62,6 +62,7 @@ node.context        core errors interfaces node.settings node.watchdog replica r
 node.requests       codec core errors formats interfaces internal_interfaces node.bounds
 node.requests       isolation node.context replica runtime transport
 node.log            codec core errors formats interfaces node.context replica
+node.integrity      internal_interfaces
 node.integrity      core errors formats interfaces node.context node.log replica storage transport
 node.snapshots      codec core errors formats interfaces node.bounds node.context node.integrity
 node.snapshots      node.log node.requests replica transport

@@ -17,6 +17,7 @@ from raft.client import RaftClient
 from raft.client.checks import checked_timeout
 from raft.coordination.blocks import GRACE_SECONDS, ErrorType
 from raft.coordination.deferreds import Linger, RateLimiter, Slots, shielded, unheard
+from raft.coordination.job_facts import JobInquiries
 from raft.errors import (
     BadCommand,
     CommandError,
@@ -85,6 +86,7 @@ class Access:
         self.client = client
         self.express = client.twin(PAUSE_SECONDS)
         self.clock = clock
+        self.jobs = JobInquiries(client.read)
         self.opens_leases = True
         self.rate_limiter = RateLimiter(clock, *WATCH_PACE)
         self.lines: dict[tuple[str, str], Slots] = {}

@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred, fail
 
 from raft.coordination.access import Access
 from raft.coordination.blocks import ErrorType
-from raft.coordination.deferreds import shielded
+from raft.coordination.deferreds import shielded, unheard
 from raft.coordination.leases import Lease
 from raft.coordination.waiters import AT_QUEUE, WaitingRequest
 from raft.errors import BadCommand, CommandError, LeaseLost
@@ -165,8 +165,21 @@ class WorkQueue(Generic[V]):
             return fail(error)
         return self._put(plain, delay, attempts)
 
-    def _put(self, plain: object, delay: float, attempts: int) -> Deferred[int]:
-        return self._access.write("put", self.name, plain, {"delay": delay, "attempts": attempts})
+    def _put(self, plain: Any, delay: float, attempts: int) -> Deferred[int]:
+        """Put a plain value, which is a `PlainJob` if the queue has a type."""
+        access, options = self._access, dict[str, object](delay=delay, attempts=attempts)
+        if self._type is None:
+            return access.write("put", self.name, plain, options)
+
+        def write(keeps_marks: bool) -> Deferred[int]:
+            if plain.refusal and not keeps_marks:
+                return fail(BadCommand(plain.refusal))
+            marks = {"marks": plain.marks} if plain.marks and keeps_marks else {}
+            return access.write("put", self.name, plain.value, options | marks)
+
+        return (
+            access.jobs.keeps_marks().addCallback(write) if self._type.has_models else write(False)
+        )
 
     def get(self, *, seconds: float = 300, timeout: float | None = None) -> Deferred[Item[V]]:
         """Wait for an `Item`, which the worker keeps for `seconds` or until the lease ends.
@@ -182,14 +195,27 @@ class WorkQueue(Generic[V]):
         while True:
             item = await self._get_plain(seconds)
             try:
-                item.value = item.value if self._type is None else self._type.typed(item.value)
+                item.value = await self._typed(item.id, item.value)
             except ValueError as error:
                 # A worker of a newer release may know its type. If none does, it ends as failed.
                 text = "Item %s of the queue %r has another type, and is put back: %s"
                 _log.warning(text, item.id, self.name, error)
                 await item.back(backoff_seconds(item.attempt))
+            except Exception:
+                unheard(item.leave())
+                raise
             else:
                 return item
+
+    async def _typed(self, id: int, plain: Any) -> Any:
+        """Return the value of an item; raise ValueError if it has another type."""
+        if self._type is None:
+            return plain
+        with suppress(ValueError):
+            if not self._type.needs_facts(plain):
+                return self._type.typed(plain)
+        facts = await self._access.retry(lambda: self._access.jobs.facts(self.name, id))
+        return self._type.typed(plain, facts)
 
     async def _get_plain(self, seconds: float) -> Item[Any]:
         lease = self._lease()
@@ -223,12 +249,13 @@ class WorkQueue(Generic[V]):
         The list has at most `limit` such pairs, in ascending order of id. A value that does not
         have the queue's `item_type` is given in its plain form.
         """
-        return self._access.read("failed", self.name, limit, after).addCallback(self._with_types)
+        return self._access.run(self._failed(limit, after))
 
-    def _with_types(self, pairs: list[list[Any]]) -> list[list[Any]]:
+    async def _failed(self, limit: int, after: int) -> list[list[Any]]:
+        pairs: list[list[Any]] = await self._access.read("failed", self.name, limit, after)
         for pair in pairs:
             with suppress(ValueError):
-                pair[1] = pair[1] if self._type is None else self._type.typed(pair[1])
+                pair[1] = await self._typed(*pair)
         return pairs
 
     def retry(self, id: int) -> Deferred[bool]:

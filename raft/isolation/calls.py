@@ -199,6 +199,13 @@ def may_raise_in(frame: FrameType) -> bool:
     )
 
 
+def is_application(module: str, file: str, own_module: str) -> bool:
+    """Return whether a module is in the package of `own_module`, or else in no library."""
+    package = module.partition(".")[0]
+    is_library = package == "raft" or file.startswith(_LIBRARIES)
+    return package == own_module.partition(".")[0] or not is_library
+
+
 def within_call(lines: Iterable[Line]) -> Iterator[Line]:
     """Yield `lines`, the innermost first, up to those of the program that has made the call."""
     return takewhile(lambda line: line[0].f_code is not CallSite.run.__code__, lines)
@@ -206,13 +213,12 @@ def within_call(lines: Iterable[Line]) -> Iterator[Line]:
 
 def application_line(lines: Iterable[Line], module: str, default: str = _NO_LINE) -> str:
     """Return the first of `lines` that is in the package of `module`, or else in no library."""
-    package = module.partition(".")[0]
     found = default
     for frame, number in within_call(lines):
         file = frame.f_code.co_filename
         if package_of(frame) != "raft":
             found = f"{file}:{number}"
-            if package_of(frame) == package or not file.startswith(_LIBRARIES):
+            if is_application(package_of(frame), file, module):
                 break
     return found
 

@@ -1,74 +1,126 @@
-"""Notices a query that is filling a cache, which would stay half full if the query began again.
+"""What a query can change besides the fields, such as a cache in its module or on its object.
 
-It compares the collections that the running code names, in its modules and on its object, at two
-moments. If one has changed, the query is completed where it is.
+A query that has changed such a thing must not begin again, because it would find a half-full cache
+and take that for complete. The search follows the names in the application's code, from the query
+through the functions and objects that it names.
 """
 
 from __future__ import annotations
 
+import gc
 import sys
-import traceback
-from collections import deque
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator, MutableMapping, MutableSequence, MutableSet
 from contextlib import suppress
+from functools import cache
 from itertools import islice
-from operator import is_
-from types import FunctionType, ModuleType
+from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, Final
 
-from raft.isolation.calls import package_of, within_call
+from raft.isolation.calls import is_application
 
-LEVELS: Final = 3
-MOST_OBJECTS: Final = 200
-SAMPLED_ITEMS: Final = 50
+MOST_OBJECTS: Final = 2000
+SAMPLED_ITEMS: Final = 20
 
-_COLLECTIONS: Final = (dict, list, set, deque)
+_COLLECTIONS: Final = (MutableMapping, MutableSequence, MutableSet)
+_CACHED_FUNCTION: Final = type(cache(int))
+_SCALARS: Final = (bool, int, float, str, bytes)
 
-
-class OutsideState:
-    """Samples of what the call in this thread can change besides the fields of `instance`."""
-
-    def __init__(self, instance: object) -> None:
-        lines = within_call(traceback.walk_stack(sys._getframe()))
-        frames = [frame for frame, _ in lines if package_of(frame) != "raft"]
-        names = {name for frame in frames for name in frame.f_code.co_names}
-        scopes = [each.f_globals for each in frames]
-        scopes += [_attributes(each) for each in (instance, *type(instance).__mro__)]
-        level = [(name, scope[name]) for scope in scopes for name in names if name in scope]
-        self._samples: list[tuple[str, Collection[object], int, list[object]]] = []
-        for _ in range(LEVELS):
-            level = [(name, it) for name, it in level if not _is_of_library(it, instance)]
-            for name, each in level:
-                if issubclass(type(each), _COLLECTIONS):
-                    self._samples.append((name, each, len(each), _items(each)))
-            inner = ((name, it) for name, each in level for it in _parts(each, names))
-            level = list(islice(inner, MOST_OBJECTS))
-
-    def changed_name(self) -> str:
-        """Return the name of a variable whose content has changed since the samples, or ""."""
-        for name, each, count, items in self._samples:
-            if len(each) != count or not all(map(is_, items, _items(each))):
-                return name
-        return ""
+Fingerprints = dict[str, int]
 
 
-def _is_of_library(value: object, instance: object) -> bool:
-    package = str(type(value).__module__).partition(".")[0]
-    return value is instance or package in ("raft", "twisted", "logging")
+def fingerprints(instance: object, method: str) -> Fingerprints:
+    """Return a hash of the content of each variable that a method can reach, by its name."""
+    names = {method, "__call__"}
+    while True:
+        count = len(names)
+        found = _Search(instance, names).run()
+        if len(names) == count:
+            return found
 
 
-def _items(collection: Collection[object]) -> list[object]:
-    # Another thread may be changing it.
-    with suppress(RuntimeError):
-        values = collection.values() if isinstance(collection, dict) else collection
-        return list(islice(values, SAMPLED_ITEMS))
-    return []
+def changed_name(before: Fingerprints, after: Fingerprints) -> str:
+    """Return the name of a variable that differs, or ""."""
+    return min((name for name, _ in before.items() ^ after.items()), default="")
+
+
+class _Search:
+    """One pass over the objects that `names` lead to. It adds the names in the code it meets."""
+
+    def __init__(self, instance: object, names: set[str]) -> None:
+        self._names = names
+        self._module = type(instance).__module__
+        self._waiting: list[tuple[str, Any]] = [("self", instance)]
+
+    def run(self) -> Fingerprints:
+        found: Fingerprints = {}
+        seen: set[int] = set()
+        for name, value in islice(self._waiting, MOST_OBJECTS):
+            kind = type(value)
+            mark = value if kind in _SCALARS else id(value)
+            if kind not in _SCALARS and id(value) not in seen:
+                seen.add(id(value))
+                # It may be a lazy object, or another thread may be changing it.
+                with suppress(Exception):
+                    mark = mark, len(value) if _is_collection(kind) else 0
+                    self._waiting += self._parts(name, value)
+            found[name] = hash((found.get(name), mark))
+        return found
+
+    def _is_own(self, module: object) -> bool:
+        file = getattr(sys.modules.get(str(module)), "__dict__", {}).get("__file__")
+        return is_application(str(module), file or "<none>", self._module)
+
+    def _named(self, scope: Any) -> list[tuple[str, Any]]:
+        return [(name, scope[name]) for name in sorted(self._names) if name in scope]
+
+    def _parts(self, name: str, value: Any) -> Iterator[tuple[str, Any]]:
+        kind = type(value)
+        if kind is FunctionType and self._is_own(value.__globals__.get("__name__")):
+            self._names.update(_names_in(value.__code__))
+            yield from self._named(value.__globals__)
+            cells = [each.cell_contents for each in value.__closure__ or ()]
+            yield from ((name, each) for each in (*cells, *(value.__defaults__ or ())))
+        elif kind in (MethodType, property, staticmethod, classmethod):
+            yield from ((name, each) for each in gc.get_referents(value))
+        elif kind is _CACHED_FUNCTION:
+            yield from ((name, each) for each in _single_result(value))
+        elif issubclass(kind, ModuleType):
+            yield from self._named(vars(value)) if self._is_own(value.__name__) else ()
+        elif issubclass(kind, type):
+            own = (each for each in value.__mro__ if self._is_own(each.__module__))
+            yield from (pair for each in own for pair in self._named(vars(each)))
+        elif issubclass(kind, (dict, list, tuple)):
+            items = dict.values(value) if issubclass(kind, dict) else value
+            yield from ((name, each) for each in list(islice(items, SAMPLED_ITEMS)))
+        elif kind is SimpleNamespace or self._is_own(kind.__module__):
+            yield name, kind
+            yield from self._named(_attributes(value))
+        elif (inner := _attributes(value).get("__wrapped__")) is not None:
+            yield name, inner
+
+
+def _is_collection(kind: type) -> bool:
+    is_table = any(each.__module__.startswith("raft.") for each in kind.__mro__)
+    return issubclass(kind, _COLLECTIONS) and not is_table
+
+
+def _names_in(code: CodeType) -> Iterator[str]:
+    yield from code.co_names
+    for each in code.co_consts:
+        if isinstance(each, CodeType):
+            yield from _names_in(each)
+
+
+def _single_result(function: Any) -> list[object]:
+    """Return the collection that a cached function without parameters has made, if any."""
+    code = getattr(function.__wrapped__, "__code__", None)
+    is_single = code is not None and not code.co_argcount + code.co_kwonlyargcount
+    found = [function()] if is_single and function.cache_info().currsize == 1 else []
+    return [each for each in found if _is_collection(type(each))]
 
 
 def _attributes(value: object) -> dict[str, object]:
     """Return the attributes of an object, without running its code."""
-    if issubclass(type(value), (type, ModuleType)):
-        return vars(value)
     found: dict[str, object] = {}
     with suppress(AttributeError):
         found |= object.__getattribute__(value, "__dict__")
@@ -77,12 +129,3 @@ def _attributes(value: object) -> dict[str, object]:
             with suppress(AttributeError, KeyError):
                 found[name] = vars(kind)[name].__get__(value)
     return found
-
-
-def _parts(value: Any, names: set[str]) -> Iterator[object]:
-    if issubclass(type(value), _COLLECTIONS):
-        yield from _items(value)
-    elif issubclass(type(value), (type, ModuleType)):
-        yield from (vars(value)[name] for name in names if name in vars(value))
-    elif type(value) is not FunctionType:
-        yield from _attributes(value).values()

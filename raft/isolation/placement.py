@@ -3,8 +3,8 @@
 This module enforces these rules:
 
 A8  A query that has read rows for 10 ms begins again in a thread, on a copy of the state, and ends
-    when its caller leaves. One that is filling a cache stays where it is. A method that has blocked
-    the reactor in another way starts in a thread, until it has been quick for a while.
+    when its caller leaves. One that may have changed a cache is completed. A method that has
+    blocked the reactor starts in a thread, until it has been quick for a while.
 A10  A query or migration whose exception may be due to its thread runs once more in the reactor's.
 """
 
@@ -19,7 +19,7 @@ from twisted.logger import Logger
 
 from raft.errors import RaftError
 from raft.isolation.calls import Call
-from raft.isolation.outside_state import OutsideState
+from raft.isolation.outside_state import Fingerprints, changed_name, fingerprints
 from raft.isolation.threads import CallThreads
 
 _log = Logger()
@@ -28,8 +28,6 @@ MOVED: Final = "to begin again in a thread"
 UNKNOWN_DEADLINE: Final = -math.inf
 QUICK_SECONDS: Final = 0.01
 SLOW_SECONDS: Final = 0.1
-SAMPLE_SECONDS: Final = 0.003
-"""When the caches that a query may be filling are sampled."""
 REMEMBERED_REQUESTS: Final = 32
 
 _ERRORS_OF_DATA: Final = (
@@ -80,7 +78,8 @@ class Placement:
     """The exceptions that a method has raised in the reactor too."""
     _filling: set[str] = Factory(set)
     """The methods that were seen to fill a cache."""
-    _outside: OutsideState | None = None
+    _outside: dict[str, Fingerprints] = Factory(dict)
+    """For each method, what it can change outside the fields, from before one of its calls."""
     _tried: tuple[Call, type] | None = None
 
     def needs_thread(self, call: Call, arguments: object) -> bool:
@@ -93,24 +92,23 @@ class Placement:
                 self._tried = call, self._trials.pop(name)[1]
             return call.deadline == UNKNOWN_DEADLINE
         call.pace = self._end_if_long
-        return name in self._blocking or (
+        if name in self._blocking or (
             name in self._long and hash(repr(arguments)) in self._long[name]
-        )
+        ):
+            return True
+        if name not in self._outside:
+            self._outside[name] = fingerprints(self.instance, name)
+        return False
 
     def _end_if_long(self, call: Call) -> None:
         if call.paced_from is None:
             call.paced_from = self.clock()
-            self._outside = None
-        elif (seconds := self.clock() - call.paced_from) < SAMPLE_SECONDS:
-            return
-        elif self._outside is None:
-            self._outside = OutsideState(self.instance)
-        elif seconds > QUICK_SECONDS:
-            if variable := self._outside.changed_name():
+        elif self.clock() - call.paced_from > QUICK_SECONDS and not call.reason:
+            before = self._outside.pop(call.name)
+            if variable := changed_name(before, fingerprints(self.instance, call.name)):
                 self._keep_in_reactor(call, variable)
             else:
                 call.interrupt(MOVED)
-            self._outside = None
 
     def _keep_in_reactor(self, call: Call, variable: str) -> None:
         call.pace = None
@@ -118,8 +116,8 @@ class Placement:
         if call.name not in self._filling:
             self._filling.add(call.name)
             _log.warn(
-                "The long query {name}() is changing {variable}, so it cannot begin again in a "
-                "thread, and all other calls wait for it. Let it fill a local variable instead",
+                "The long query {name}() may have changed {variable}, so it cannot begin again in "
+                "a thread, and all other calls wait for this one",
                 name=call.name,
                 variable=variable,
             )
@@ -133,7 +131,7 @@ class Placement:
 
     def blocked(self, call: Call, seconds: float) -> None:
         """Remember a query that has kept the reactor for `seconds` [RULES A8]."""
-        if seconds > SLOW_SECONDS and (call.pace is not None or call.line):
+        if seconds > SLOW_SECONDS:
             self._blocking[call.name] = int(seconds / QUICK_SECONDS)
 
     def ran_in_thread(self, call: Call, arguments: object) -> None:

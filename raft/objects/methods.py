@@ -25,9 +25,9 @@ class Refusal(Refused):
     """The base of the exceptions with which a method refuses a call, leaving the state unchanged.
 
     Make a subclass an attrs class or a dataclass to give it fields. A proxy raises it with the same
-    class and values. Of any other subclass it keeps the `args` as strings, and the attributes that
-    are plain values or annotated parameters of `__init__`. Define or import it at the top level of
-    the replicated class's module, so that the schema guards it.
+    class and values. Of any other subclass it keeps the `args` as strings, or with `Durable` also
+    as numbers, and the attributes that are plain values or annotated parameters of `__init__`.
+    Define or import it at the top level of the class's module, so that the schema guards it.
     """
 
     # A subclass's `__repr__` may use `str(self)`, and a RecursionError would stop the nodes.

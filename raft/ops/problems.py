@@ -540,8 +540,8 @@ def _migrating(member: Facts) -> Problem:
             "rehearsal",
             id,
             f"The other nodes serve the previous release, and the data is unchanged: {error}.",
-            (f"Restart no other node. The log of {id} names the row, if one is the cause.", ""),
-            (f"Correct that row, and {id} tries again by itself:", "raft data set TABLE KEY VALUE"),
+            (f"Deploy to no other node. If a row is the cause, the log of {id} names it.", ""),
+            (f"Once you correct such a row, {id} tries again:", "raft data set TABLE KEY VALUE"),
             (f"Or restart {id} with a corrected release, or with the previous one.", ""),
         )
     if warning := member["rehearsal_warning"]:

@@ -51,7 +51,7 @@ from attrs import Factory, define
 from raft.errors import CommandError
 from raft.formats.records import Kind, Record, SessionLimits
 from raft.interfaces import Context
-from raft.internal_interfaces import TIMERS, TYPES, IOutcomeMachine, StagedState, Write
+from raft.internal_interfaces import TYPES, IOutcomeMachine, StagedState, Write
 from raft.replica.outcomes import Result
 from raft.replica.sessions import Session
 
@@ -114,12 +114,16 @@ def recorded_types(records: Iterable[Record], found: list[bytes]) -> Iterator[Re
         yield record
 
 
-def written_timers(records: Iterable[Record], found: dict[bytes, bytes | None]) -> Iterator[Record]:
-    """Pass `records` on, and keep in `found` the last row that they write for each timer."""
+def written_rows(
+    records: Iterable[Record], found: dict[str, dict[bytes, bytes | None]]
+) -> Iterator[Record]:
+    """Pass `records` on, and keep the last rows that they write to the tables in `found`."""
+    names = [each.encode() for each in found]
     for record in records:
-        if record.kind == Kind.OUTCOME and TIMERS.encode() in record.payload:
-            writes = decode(record.payload).writes
-            found.update((key, row) for table, key, row in writes if table == TIMERS)
+        if record.kind == Kind.OUTCOME and any(map(record.payload.__contains__, names)):
+            for table, key, row in decode(record.payload).writes:
+                if table in found:
+                    found[table][key] = row
         yield record
 
 

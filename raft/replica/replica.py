@@ -73,9 +73,12 @@ from raft.interfaces import (
 )
 from raft.internal_interfaces import (
     IS_DURABLE,
+    JOB_CLASSES,
+    TIMERS,
     IClassMachine,
     IOutcomeMachine,
     ITimerMachine,
+    LogFacts,
     MigrationFailed,
     NewerState,
 )
@@ -325,7 +328,9 @@ class Replica:
     @property
     def _readable_version(self) -> int:
         """The newest version of a state that the state machine can restore."""
-        return self.versions.newest if self.versions.has_any else max(1, self._machine_version)
+        if self.versions.has_any and self.class_machine is None:
+            return self.versions.newest
+        return max(1, self._machine_version)
 
     @property
     def command_errors(self) -> int:
@@ -610,7 +615,7 @@ class Replica:
                 f"{what} is of the state machine {meta.machine!r}, but this node runs"
                 f" {self._machine_name!r}: check the node's configuration"
             )
-        if self.class_machine is not None and self._readable_version < 3 == meta.machine_version:
+        if self.class_machine is not None and self._readable_version < 3 <= meta.machine_version:
             raise StateMachineFailed(f"{what}: {IS_DURABLE}")
         if meta.machine_version > self._readable_version:
             raise StateMachineFailed(
@@ -737,21 +742,26 @@ class Replica:
         return max(self._context.index, self.last_applied, self._slice_first)
 
     def check_log(
-        self, records: Iterable[Record], skipped: Collection[int], is_joining: bool = False
+        self,
+        records: Iterable[Record],
+        skipped: Collection[int],
+        is_joining: bool = False,
+        preview: Callable[[], object | None] = lambda: None,
+        is_alone: bool = False,
     ) -> None:
         """Raise `BadConfiguration` if the log's schemas show that this code cannot replay it.
 
         `records` are the stored entries after `last_applied`, and `skipped` are the indexes that
         the log skips. The log of a node that `is_joining` may end long before the cluster's, so it
-        does not show from which schema the next switch begins.
+        does not show from which schema the next switch begins. See `LogFacts` for the rest.
         """
         if self.schemas is not None:
             types: list[bytes] = []
-            timers: dict[bytes, bytes | None] = {}
-            records = chain.written_timers(records, timers)
+            log = LogFacts({TIMERS: {}, JOB_CLASSES: {}}, preview, is_alone)
+            records = chain.written_rows(records, log.rows)
             last = schemas.check_log(self.schemas, chain.recorded_types(records, types), skipped)
             if self.chain is not None and last and not is_joining:
-                self.chain.machine.check_types(types[-1] if types else None, last, timers)
+                self.chain.machine.check_types(types[-1] if types else None, last, log)
             if self.class_machine is not None:
                 self.class_machine.check_start(b"" if is_joining else last)
 

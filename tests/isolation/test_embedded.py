@@ -4,7 +4,6 @@ import decimal
 import gc
 import sys
 import threading
-from types import SimpleNamespace
 
 import pytest
 import pytest_twisted
@@ -229,15 +228,42 @@ async def test_threads_can_be_turned_off(app):
     assert app.module.BEGUN == ["MainThread"]
 
 
-@pytest.mark.parametrize("cache", ["self._cache", "CACHE", "HOLDER.rows"])
+CACHING = """
+    def slowly(self):
+        return (sleep(0.001) or key for key in self.cents)
+
+    @query
+    def cached(self) -> int:
+        global STAMP
+        {}
+
+import functools, types
+CACHE, HOLDER, STAMP = {{}}, types.SimpleNamespace(total=0), None
+shared = functools.cache(lambda: [])
+def register(key): CACHE[key] = 1
+def size(): return len(CACHE)
+class Rest(App):
+"""
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "(own := self._cache) or own.update((it, 1) for it in self.slowly()); return len(own)",
+        "if not STAMP: STAMP = 1; [*map(register, [*self.slowly()])]\n        return size()",
+        "for _ in self.slowly(): HOLDER.total += 1\n        return HOLDER.total",
+        "size() or [register(it) for it in self.slowly()]; return size()",
+        "shared() or shared().extend(self.slowly()); return len(shared())",
+    ],
+)
 @pytest_twisted.ensureDeferred
-async def test_a_query_never_leaves_its_cache_half_full(app, cache, logged_texts):
-    app.module.CACHE, app.module.HOLDER = {}, SimpleNamespace(rows={})
+async def test_a_query_never_leaves_its_cache_half_full(app, body, logged_texts):
+    app.module.DATABASE.close()
+    app.module = module_of(SOURCE + CACHING.format(body))
+    app.module.App = app.module.Rest
     await app.start()
-    fill = f"{cache}.update((key, sleep(0.001)) for key in self.cents)"
-    await app.node.read(["see", {"code": f"len({cache} or {fill} or {cache})"}])
-    assert app.module.SEEN == [120]
-    assert any("see() is changing" in each for each in logged_texts)
+    assert await app.node.read(["cached"]) == 120
+    assert any("cached() may have changed" in each for each in logged_texts)
 
 
 @pytest_twisted.ensureDeferred

@@ -169,12 +169,15 @@ def test_a_query_that_catches_its_interrupt_gives_no_answer():
         release.see("partial_answer(self)")
 
 
-def test_many_timers_of_a_bad_command_become_retries_without_running(stopping):
+def test_the_timers_of_a_bad_command_hold_up_no_others(stopping):
     cluster, module = stopping
     code = "for n in range(9): self.start_timer(f'work {n}', 0, self.work)"
-    machine = cluster.nodes["n1"].replica.machine
-    machine.commands.batches._retries_not_before = float("inf")
-    cluster.write(["do", {"code": code}])
+    cluster.write(
+        ["do", {"code": f"{code}\nself.start_timer('last', 1, self.do, 'SEEN.append(0)')"}]
+    )
     cluster.advance(3)
-    errors = [each[4] for each in cluster.run(cluster.client().read(["$timers", True, 9]))]
-    assert (errors, module.SEEN.count("run")) == (["too-long"] * 2 + ["Postponed"] * 7, 2)
+    assert module.SEEN == ["run", 1, 0]
+    module.WORK = id
+    cluster.advance(20)
+    names = [each[0] for each in cluster.run(cluster.client().read(["$timers", False, 20]))]
+    assert names == ["first", "last"]

@@ -10,7 +10,7 @@ from msgspec import Raw
 from msgspec.structs import asdict, replace
 
 from raft.machines.coordination import checks, values
-from raft.machines.coordination.rows import ItemRow, TakerRow
+from raft.machines.coordination.rows import ItemRow, NoteRow, TakerRow
 from raft.machines.coordination.state import Owned, Queued, Tables
 
 ATTEMPTS: Final = 5
@@ -30,7 +30,7 @@ def put(state: Tables, queue: str, value: object, options: object = None) -> int
     The option `delay` is the seconds until it is first offered. `attempts`, 5 by default, is the
     number of deliveries after which it counts as failed.
     """
-    given = checks.options(options, "delay", "attempts")
+    given = checks.options(options, "delay", "attempts", *["marks"] * (state.version > 2))
     attempts = checks.whole("attempts", given.get("attempts", ATTEMPTS), 1)
     row = ItemRow(
         checks.name(queue), checks.value(state, value), attempts, state.timer_date, "ready"
@@ -38,7 +38,16 @@ def put(state: Tables, queue: str, value: object, options: object = None) -> int
     # Revisions never repeat, even after a restored backup; and one entry may put several items.
     id = state.head.last_item = max(state.head.last_item + 1, state.revision)
     _offer(state, id, row, checks.seconds("delay", given.get("delay", 0)))
+    if type(marks := given.get("marks")) is bytes:
+        state.bound("value_bytes", len(marks))
+        state.notes.put(id, NoteRow(marks))
     return id
+
+
+def _remove(state: Tables, item: int) -> None:
+    state.items.put(item, None)
+    if state.notes.get(item) is not None:
+        state.notes.put(item, None)
 
 
 def _offer(state: Tables, id: int, row: ItemRow, delay: float) -> None:
@@ -181,7 +190,7 @@ def done(state: Tables, queue: str, item: int, token: int) -> bool:
     if not is_given(state, queue, item, token):
         return False
     state.takers.put(state.items[item].taker, None)
-    state.items.put(item, None)
+    _remove(state, item)
     return True
 
 
@@ -219,7 +228,7 @@ def drop(state: Tables, queue: str, item: int) -> bool:
     """Remove a failed item; return False if `queue` has no failed item with this id."""
     if not _is_at(state, queue, item, "failed"):
         return False
-    state.items.put(item, None)
+    _remove(state, item)
     return True
 
 

@@ -89,6 +89,12 @@ class ItemRow(TableRow, frozen=True):
     lost: int = 0
 
 
+class NoteRow(TableRow, frozen=True):
+    """What is kept beside an item, under its id: the marks of the models in its value."""
+
+    marks: bytes = b""
+
+
 class TimerRow(TableRow, frozen=True):
     """A timer, under its name.
 

@@ -6,7 +6,7 @@ A snapshot is a sequence of slices. The first is `["coordination 2", head]`, wit
 machine that is in force. Then each table follows: a slice with its number of rows, and slices of
 keys and encoded rows in turn. The tables are keys, leases, places, takers, items, timers, finished
 timers and the history; version 1 has no finished timers. `raft/machines/coordination/rows.py` has
-their fields.
+their fields. Only a `Durable` class has version 3, with the notes of items before the history.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from raft.machines.coordination.state import Tables
 from raft.machines.overlaid import OverlaidView
 from raft.machines.slices import packed, unpacked
 
-FORMATS: Final = {1: "coordination 1", 2: "coordination 2"}
+FORMATS: Final = {1: "coordination 1", 2: "coordination 2", 3: "coordination 3"}
 SLICE_ROWS: Final = 250
 
 
@@ -96,9 +96,9 @@ def filling(state: Tables, chunks: Iterator[bytes]) -> Iterator[None]:
         raise ValueError(f"expected a snapshot of format {readable[-1]!r}, not {origin!r}")
     state.head = msgspec.msgpack.decode(head, type=Head)
     yield
-    for table in state.all:
-        if table is not state.finished or origin != FORMATS[1]:
-            yield from _reading(following, table.kind, table.exchange)
+    # Each version has added one table.
+    for table in state.all[: len(state.all) - state.version + 1 + readable.index(origin)]:
+        yield from _reading(following, table.kind, table.exchange)
     state.history.expect(state.head)
     yield from _reading(following, ChangeRow, state.history.restore)
     if next(slices, None) is not None:

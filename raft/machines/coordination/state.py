@@ -170,6 +170,7 @@ class Tables:
         self.items = RowTable(rows.ItemRow, self._index_item, self.undo)
         self.timers = RowTable(rows.TimerRow, self._index_timer, self.undo)
         self.finished = RowTable(rows.FinishedRow, self._index_finished, self.undo)
+        self.notes = RowTable(rows.NoteRow, self._index_note, self.undo)
         self.history = ChangeLog()
 
         self.used = dict.fromkeys(("keys", "bytes", "leases", "places", "items", "timers"), 0)
@@ -207,8 +208,8 @@ class Tables:
     def all(self) -> list[RowTable[Any, Any]]:
         """The tables, in the order of a snapshot. The history follows them."""
         first: list[RowTable[Any, Any]] = [self.keys, self.leases, self.places, self.takers]
-        added: list[RowTable[Any, Any]] = [self.finished] if self.version > 1 else []
-        return [*first, self.items, self.timers, *added]
+        added: list[RowTable[Any, Any]] = [self.finished, self.notes]
+        return [*first, self.items, self.timers, *added[: self.version - 1]]
 
     @property
     def is_spent(self) -> bool:
@@ -334,6 +335,9 @@ class Tables:
             items = self.ready_items if row.stage == "ready" else self.failed_items
             update_index(items, Queued(row.queue, id), sign)
         self._count(row.queue, row.stage, sign)
+
+    def _index_note(self, _id: int, row: rows.NoteRow, sign: int) -> None:
+        self.used["bytes"] += sign * len(row.marks)
 
     def _count(self, queue: str, what: str, sign: int) -> None:
         shard = self._queues[hash(queue) % QUEUE_SHARDS]

@@ -7,6 +7,7 @@ That node accepts requests, but takes no turn until the replay has ended.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 
 from attrs import define
 
@@ -20,6 +21,7 @@ from raft.node.integrity.checkpoints import (
     replay_to_checkpoint,
     usable_checkpoint,
 )
+from raft.node.integrity.preview import preview
 from raft.node.log.entries import stored_records
 from raft.replica import Replica, schemas
 from raft.storage.directory.data_directory import DataDirectory
@@ -119,7 +121,9 @@ class StartReplay:
 
     def _check_unapplied(self, context: NodeContext) -> None:
         arguments = self._unapplied(context), self.recovered.skips.values()
-        check = context.replica.check_log
+        is_alone = context.server.configuration.ids == {context.id}
+        final = partial(preview, context, self.recovered)
+        check = partial(context.replica.check_log, preview=final, is_alone=is_alone)
         context.calls.run("check_schema", check, *arguments, self._is_joining(context))
 
     def _unapplied(self, context: NodeContext) -> Iterator[Record]:

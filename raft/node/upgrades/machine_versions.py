@@ -157,11 +157,15 @@ class MachineVersions:
         """Raise `BadBackup` if a connected member does not support the version of a backup.
 
         After the restore, every node's state would have that version until the leader switches
-        again. The backup of a replicated class is left to `check_backup_schema`.
+        again. The schema of a replicated class is left to `check_backup_schema`.
         """
-        if self.context.replica.class_machine is not None:
+        replica = self.context.replica
+        if replica.class_machine is not None and replica.chain is None:
             return
-        version, versions = max(1, meta.machine_version), self.context.replica.versions
+        version, versions = max(1, meta.machine_version), replica.versions
+        if replica.chain is not None:
+            # The formats of the two earlier base classes come before the versions of `Durable`.
+            version = max(1, version - 2)
         if versions.has_any and version > versions.active and self.upgrades.is_manual:
             raise BadBackup(f"it is of version {version} of the state machine, {_NOT_FINAL}")
         for member in sorted(self.context.server.configuration.ids):
@@ -278,12 +282,19 @@ class MachineVersions:
         # A switch that has timed out may still be in the log. If it fails, so would a second one.
         if (replica.last_applied_term, replica.last_applied) < self._switch_end:
             return
-        if versions.newest > versions.active:
+        if versions.newest > versions.active and not self._awaits_schema:
             version = self._next()
             if version > versions.active:
                 self._append(version)
         if self.upgrades.has_new_schema and self._knows_members and not self._with_another_schema:
             self._append_schema(due_index or replica.last_applied)
+
+    @property
+    def _awaits_schema(self) -> bool:
+        """Whether a class's switch must come first, since its failure must leave the rollback."""
+        replica = self.context.replica
+        is_current = replica.last_applied_term == self.context.server.current_term
+        return replica.chain is not None and (self.upgrades.has_new_schema or not is_current)
 
     def _confirm_failed_switch(self) -> None:
         """Append a skip for a switch whose migration has failed [RULES U6]."""

@@ -105,7 +105,9 @@ class Rehearsal:
             return
         now = self.context.clock()
         self._task = None
-        if isinstance(task.result, Migrated) and (excess := task.excess_of(task.result)):
+        if isinstance(task.result, Migrated) and (
+            excess := task.excess_of(task.result) or task.lack_of_memory(task.result, True)
+        ):
             task.result = MigrationFailed(excess)
         task.log_result("rehearsal of the migration")
         if isinstance(task.result, MigrationFailed):

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from attrs import define
 from twisted.logger import Logger
 
-from raft.errors import CommandError, CommandFailed
+from raft.errors import BadCommand, CommandError, CommandFailed, cause_of
 from raft.interfaces import Context
 from raft.internal_interfaces import (
     CORRECTION,
@@ -31,6 +31,7 @@ from raft.objects.durable.data import Data, change_in
 from raft.objects.durable.dated_timers import REACH, DatedTimers
 from raft.objects.durable.due_migrations import Holding, held_fields, unfilled_tables
 from raft.objects.durable.fields import bad_value
+from raft.objects.durable.job_classes import JobClasses
 from raft.objects.durable.job_values import plain_job
 from raft.objects.durable.jobs import JOB_BYTES, JOB_OVERHEAD_BYTES, MOST_JOBS, Jobs
 from raft.objects.durable.migrating import Migration
@@ -41,7 +42,7 @@ from raft.objects.durable.store import Store, size_of
 from raft.objects.durable.timer_claims import CLAIM, INTERRUPTED, TimerClaims
 from raft.objects.durable.unit import Changed, Unit
 from raft.objects.durable.values import pack
-from raft.objects.durable.values.nodes import INPUT
+from raft.objects.durable.values.nodes import MACHINE_VERSION
 from raft.objects.methods import Refusal
 from raft.objects.roles import by_request_name
 from raft.objects.timer_batches import TimerBatches
@@ -52,8 +53,8 @@ from raft.runtime.rate_limited_log import RateLimitedLog
 
 _log = Logger()
 
-POSTPONED: Final = "Postponed"
-"""The error of a timer that was not run, because others with its command were interrupted."""
+PAUSE_FACTOR: Final = 2
+"""After an interrupted timer, the others of its command wait for this many times its run."""
 
 T = TypeVar("T")
 Done = tuple[Result, list[Changed]]
@@ -103,13 +104,15 @@ class Commands:
         self.module: str = served.kind.__module__
         self.deadline = UNKNOWN_DEADLINE
         self._quota = quota
+        self._has_noted_release = False
         self._ends_batch = False
-        self._interrupted: dict[str, set[str]] = {}
-        """For each command, the timers that were interrupted since one has completed."""
+        self._paused_until: dict[str, float] = {}
+        self._pause_step = 0.0
         self.needs_migration = False
         self.context: Context | None = None
         self.log_exception: Callable[[BaseException], None] = lambda _: None
         self.timers = DatedTimers(served.hidden)
+        self.job_classes = JobClasses(served.hidden._raft_job_classes, served.kind)
         self.claims = TimerClaims(self.timers, served.hidden)
         self.batches = TimerBatches(self.timers)
         self.clock: Callable[[], float] = float
@@ -143,6 +146,11 @@ class Commands:
         fork = self._unit.store
         writes = self.served.evolution.record(fork) + self._quota.record_inherited(fork)
         fork.size_bytes += self._applied.growth_by(writes)
+        if not self._has_noted_release:
+            self._conditions, self._operations = None, []
+            noted = self._own(self.job_classes.note_release)[1]
+            self._has_noted_release = not noted
+            writes += noted
         return writes
 
     def is_for_all(self, words: Any) -> bool:
@@ -198,10 +206,11 @@ class Commands:
         match words:
             case [name]:
                 return self._command(name, {})
-            case [name, dict(given), {"if": list(conditions), "then": list(operations)}]:
-                self._coordination.check(conditions)
-                self._conditions, self._operations = conditions, list(operations)
-                return self._command(name, given)
+            case [name, dict(given), {"if": list(conditions), "then": list(operations)} as terms]:
+                if conditions or operations:
+                    self._coordination.check(conditions)
+                    self._conditions, self._operations = conditions, list(operations)
+                return self._command(name, given, has_marks="marks" in terms)
             case [verb, str(name)] if verb == TIMER:
                 return self._fire(name)
             case [verb, str(name)] if verb == CANCEL:
@@ -287,20 +296,22 @@ class Commands:
 
     # Units of work.
 
-    def operation(self, name: Any, is_command: bool) -> Operation:
+    def operation(self, name: Any, is_command: bool, has_marks: bool = False) -> Operation:
         """Return the command or query that a request names, or raise `CommandError`."""
         found = self._calls.get(name) if type(name) is str else None
         if found is None or found.is_command != is_command:
             what = "command" if is_command else "query"
             raise CommandError(f"unknown-{what}", f"this release has no {what} {str(name)[:100]}")
-        return found
+        return found.marked if has_marks else found
 
     def _own(self, function: Callable[..., object], *arguments: object) -> Ran:
         """Run a function that is no command of the class in a unit of work."""
         return self._atomically(self._run_function, partial(function, *arguments))
 
-    def _command(self, name: object, given: object, timer: str = "") -> Ran:
-        method = self.operation(name, True)
+    def _command(
+        self, name: object, given: object, timer: str = "", has_marks: bool = False
+    ) -> Ran:
+        method = self.operation(name, True, has_marks)
         if timer:
             patience = patience_after(self._interrupts_of(timer))
             call = Call(method.name, "timer", self.module, patience=patience)
@@ -340,7 +351,7 @@ class Commands:
         if timer:
             # This comes first, so that the command may start its own timer again.
             self.timers.cancel(timer)
-        how = self.served.timer_input if timer else INPUT
+        how = self.served.timer_input if timer else self.served.call_input
         result = method.invoke(self.served.instance, given, how)
         self._unit.call.has_returned = True
         changed = self._unit.changes()
@@ -420,19 +431,19 @@ class Commands:
         if command is None or not self._coordination.is_ready or self._ends_batch:
             return NOTHING, [], b""
         is_retry = timers.is_failing(name)
+        if not is_retry and now < (due := self._paused_until.get(command[0], now)):
+            # The timers of other commands go first. The step keeps these in their order.
+            self._pause_step += 1e-5
+            return self._own(timers.start, name, due + self._pause_step, command)
         try:
-            if not is_retry and len(self._interrupted.get(command[0], ())) > 1:
-                # As a retry, it gets a limited share of the time, and holds up no other timer.
-                return self._own(timers.failed, name, POSTPONED, now, 0.0)
             _, writes, guard = self._command(command[0], command[1], name)
-            self._interrupted.pop(command[0], None)
         except CallAborted:
-            self._interrupted.setdefault(command[0], set()).add(name)
+            if is_retry:
+                self.batches.record(command[0], is_retry, began, self.clock())
             raise
         except BaseException as error:
             writes, guard = self._fail_timer(name, error), b""
-        finally:
-            self.batches.record(command[0], is_retry, began, self.clock())
+        self.batches.record(command[0], is_retry, began, self.clock())
         return NOTHING, writes, guard
 
     def _interrupts_of(self, timer: str) -> int:
@@ -444,10 +455,14 @@ class Commands:
         self._conditions, self._operations = None, []
         if isinstance(error, Refusal):
             return self._own(self.timers.cancel, name)[1]
+        command = self.timers.command_name(name)
         delay, retry = RETRY_SECONDS, "each minute"
         if isinstance(error, CallAborted):
             # The other timers of this batch may have the same fault, and callers have waited.
             self._ends_batch = True
+            if not self.timers.is_failing(name):
+                self._paused_until[command] = self._run.time + PAUSE_FACTOR * error.call.seconds
+                self._pause_step = 0.0
             least = RETRY_SECONDS if error.call.lacks_memory else 0
             delay = pause_after(self._interrupts_of(name), max(error.call.seconds, least))
             retry = f"again in {delay:.0f} s"
@@ -456,7 +471,6 @@ class Commands:
         reason = reason_of(found) if isinstance(found, CommandError) else class_name(cause)
         text = "The timer {name!r} has failed with {problem}; it is tried {retry}"
         problem = f"{reason} ({found.detail})" if isinstance(found, CommandError) else reason
-        command = self.timers.command_name(name)
         self._lines.warn(text, command, name=name, problem=problem, retry=retry)
         return self._own(self.timers.failed, name, reason, self._run.time, delay)[1]
 
@@ -484,7 +498,15 @@ class Commands:
                 "start_timer() needs a command, such as self.expire, followed by its arguments; a "
                 "partial, a lambda or a method without @command cannot be stored"
             )
-        command = [operation.stored_name, operation.plain(args, named)]
+        try:
+            command = [
+                operation.stored_name,
+                operation.plain(args, named, self._unit.machine_version),
+            ]
+        except BadCommand as error:
+            # It raises again unless only the version in force was the obstacle.
+            operation.plain(args, named, MACHINE_VERSION)
+            raise CommandError("bad-value", cause_of(error)) from None
         if isinstance(when, datetime):
             if when.utcoffset() is None:
                 raise ValueError("start_timer() needs a datetime with a time zone, such as UTC")
@@ -499,13 +521,16 @@ class Commands:
     def enqueue(self, queue: str, value: object, delay: Any, attempts: int) -> None:
         """See `Durable.enqueue`."""
         try:
-            job = plain_job(value)
+            job, marks = plain_job(value, machine_version=self._unit.machine_version)
         except Exception as error:
             raise bad_value("the job", error) from None
-        options = {"delay": _seconds("delay", delay), "attempts": attempts}
+        options: dict[str, object] = {"delay": _seconds("delay", delay), "attempts": attempts}
+        if marks and self._unit.machine_version > 1:
+            options["marks"] = marks
         self._operations.append(["put", queue := checked_name(queue), job, options])
         if queue not in (names := self.served.hidden._raft_queues):
             names[queue] = None
+        self.job_classes.note(queue, type(value))
 
     def former(self, name: str) -> Iterator[tuple[Any, Any]]:
         """See `Durable.former`."""

@@ -7,7 +7,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from raft.objects.durable.shapes import Part, Release, Shape
+from raft.objects.durable.shapes import Part, Release, Shape, fingerprint
+from raft.objects.durable.values import unpack
+from raft.objects.durable.values.marks import without_marks
 
 _PLAIN_KINDS: Final = frozenset("None bool int float str bytes list dict any union".split())
 """The kinds that are read as they were written if their type becomes `Any`."""
@@ -243,7 +245,13 @@ def _merged_member(old: Shape, new: Shape, number: int) -> Shape:
             default=first.default or part.default,
         )
     items = tuple(merged(*pair, number) for pair in zip(old.items, new.items, strict=True))
-    return replace(new, items=items, fields=fields, members=old.members | new.members)
+    return replace(
+        new,
+        items=items,
+        fields=fields,
+        members=old.members | new.members,
+        extras=old.extras or new.extras,
+    )
 
 
 def as_led_by(recorded: Shape, own: Shape, release: Release) -> Shape:
@@ -263,6 +271,7 @@ def as_led_by(recorded: Shape, own: Shape, release: Release) -> Shape:
             fields=fields,
             name=found.name if found.tagged else each.name,
             classes=each.classes,
+            extras=found.extras or each.extras,
         )
     is_union = recorded.alternatives[0] is not recorded
     return replace(recorded, items=tuple(members)) if is_union else members[0]
@@ -280,7 +289,20 @@ def parts_as_led_by(
         if name in own:
             latest = own[name].names
             names = (*(each for each in part.names if each not in latest), *latest)
-            found[name] = replace(part, names=names, gone=False)
+            default = own[name].default
+            added = {fingerprint(without_marks(unpack(default))[0])} if default else set()
+            if part.absent and part.defaults and not added <= {*part.defaults}:
+                release.problems.append(_other_default(f"{next(iter(classes))}.{latest[-1]}", name))
+            defaults = (*part.defaults, *added.difference(part.defaults))
+            found[name] = replace(part, names=names, gone=False, absent=False, defaults=defaults)
         else:
-            found[name] = replace(part, gone=release.has_deleted(part, name, classes))
+            found[name] = replace(part, gone=release.has_deleted(part, name, classes), absent=True)
     return found
+
+
+def _other_default(path: str, stored_name: str) -> str:
+    return (
+        f"{path} is back with another default, but the rows that lack it have its first one. To "
+        f"begin afresh, write renamed={{'{path}': '{stored_name}_2'}} and retired=['{path}'] in "
+        "the class statement. To keep its values, deploy it with its former default first"
+    )

@@ -30,6 +30,8 @@ class Evolution:
 
     Attributes:
         renamings: the problems of fields that may have been renamed, which no migration solves.
+        deleted: the fields of records that this code has deleted or retired, as "Class.field".
+        unused: for one content of the recorded types, the empty tables that begin anew.
     """
 
     def __init__(self, fields: list[Field], retired: Collection[str], signatures: str) -> None:
@@ -38,6 +40,8 @@ class Evolution:
         self._content: object = None
         self._wanted = b""
         self.renamings: list[str] = []
+        self.deleted: set[str] = set()
+        self.unused: dict[bytes, list[str]] = {}
 
     def follow(self, store: Store) -> None:
         """Compare again if the recorded types have changed."""
@@ -47,6 +51,11 @@ class Evolution:
     def compare(self, content: bytes) -> list[str]:
         """Compare with the recorded types in `content`, and return the problems."""
         recorded = recorded_in(content)
+        for name in self.unused.get(content, ()):
+            del recorded.fields[name]
+            recorded.accepted.pop(name, None)
+        self.deleted.clear()
+        self.deleted.update(self._retired)
         renamed = compatibility.renamed_fields(recorded.fields, self._own, (), self._retired)
         number = _position(recorded, _ALL_NAMES, fingerprint(sorted(self._own)))
         _position(recorded, SIGNATURES, self._signatures)
@@ -79,9 +88,23 @@ class Evolution:
         if not is_known:
             shape = compatibility.merged(shape, field.shape, release.number)
         shape = compatibility.as_led_by(shape, field.shape, release)
+        if release.problems:
+            if not is_known:
+                recorded.accepted[name].remove(mark)
+            return ". ".join(release.problems)
         recorded.fields[name] = replace(part, shape=shape)
         field.learn(shape, release)
+        self.deleted |= release.deleted
         return ""
+
+    def forget_empty(self, content: bytes, store: Store) -> None:
+        """Let the empty tables begin anew that this code lacks or cannot read, after `compare`.
+
+        No other node may be able to add rows to them.
+        """
+        fitting = {each.stored_name for each in self._fields if not each.problem}
+        tables = (at for at, it in recorded_in(content).fields.items() if it.shape.kind == "table")
+        self.unused = {content: [at for at in tables if at not in fitting and not store[at].count]}
 
     def record(self, store: Store) -> list[Write]:
         """Store this code's types, and the initial rows of new fields, unless that is done."""

@@ -13,6 +13,7 @@ from raft.objects.durable.shapes import Misfit, Release, Shape
 from raft.objects.durable.store import FIELDS, Write
 from raft.objects.durable.values import check, unpack
 from raft.objects.durable.values.annotations import node_of
+from raft.objects.durable.values.models import models_in
 from raft.objects.durable.values.nodes import READING, Dumping, Loading, Node
 from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.scalars import Choice
@@ -67,6 +68,8 @@ class Field:
         self.last: tuple[bytes | None, Any] = None, None
         self._decode_flat: Callable[[bytes], Any] | None = None
         self._is_reported = False
+        self.has_models = bool(models := models_in(self.node))
+        self.has_private = any(each.model.private_names for each in models)
         self.is_new = False
         self.refusal_count = 0
 

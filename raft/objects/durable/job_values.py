@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import lru_cache
-from typing import Any, get_args
+from typing import Any, NamedTuple, get_args
 
 from raft.codec import DEPTH_LIMIT, nests_deeper
 from raft.errors import BadCommand, BadConfiguration
@@ -13,14 +14,16 @@ from raft.objects.base import ClusterObject
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.values import check, unpack
 from raft.objects.durable.values.annotations import node_of
-from raft.objects.durable.values.nodes import TAG, Anything, Loading, Node
+from raft.objects.durable.values.marks import with_marks, without_marks
+from raft.objects.durable.values.models import models_in
+from raft.objects.durable.values.nodes import MACHINE_VERSION, TAG, Anything, Loading, Node
 from raft.objects.durable.values.record_classes import record_class
-from raft.objects.durable.values.records import Record
+from raft.objects.durable.values.records import Record, name_of
 
 _ANY = Anything()
 
 
-def _subclasses(cls: type[ClusterObject]) -> Iterator[type[ClusterObject]]:
+def _subclasses(cls: Any) -> Iterator[Any]:
     for each in cls.__subclasses__():
         yield each
         yield from _subclasses(each)
@@ -42,28 +45,58 @@ def _renamed_for(hint: Any) -> dict[str, str]:
 
 
 @lru_cache(maxsize=256)
-def _node_of_class(cls: Any) -> Node:
+def node_of_class(cls: Any) -> Node:
+    """Return the converter for the jobs of a class."""
     return _ANY if record_class(cls) is None else node_of(cls, _renamed_for(cls))
 
 
-def plain_job(value: object, node: Node | None = None) -> Any:
-    """Return the plain form of a job that comes back equal, or raise `Misfit`.
+def plain_job(
+    value: object, node: Node | None = None, machine_version: int = MACHINE_VERSION
+) -> tuple[Any, bytes]:
+    """Return the plain form of a job that comes back equal, and its marks; or raise `Misfit`.
 
     A record names its class, so that a worker can expect a union of them.
     """
     cls: Any = type(value)
-    node = node or _node_of_class(cls)
+    node = node or node_of_class(cls)
     try:
-        content = check.encoded(node, value)
+        content = check.encoded(node, value, machine_version)
     except Misfit as error:
         if node is _ANY:
             error.remedy = "make the job a record, such as a dataclass, whose fields have types"
         raise
     if nests_deeper(content, DEPTH_LIMIT - 1):
         raise Misfit("it is nested too deeply")
-    plain = unpack(content)
+    plain, marks = without_marks(unpack(content)) if _has_models(node) else (unpack(content), b"")
     is_record = isinstance(node, Record) and node.described.style != "dict"
-    return {**plain, TAG: node.head().tag} if is_record else plain
+    return {**plain, TAG: node.head().tag} if is_record else plain, marks
+
+
+@lru_cache(maxsize=256)
+def _has_models(node: Node) -> bool:
+    return bool(models_in(node))
+
+
+class JobFacts(NamedTuple):
+    """What the cluster knows of a job besides its value. The query `[JOB, queue, id]` gives it.
+
+    Attributes:
+        marks: its marks, or None if the cluster keeps none.
+        distinct: the pairs of tags in its queue that are no two names of one class.
+        renamed: that of the `Durable` class.
+    """
+
+    marks: bytes | None = None
+    distinct: Sequence[Sequence[str]] = ()
+    renamed: Mapping[str, str] = {}
+
+
+class PlainJob(NamedTuple):
+    """A job that a client puts. `refusal` says why it cannot do without its marks, or is empty."""
+
+    value: Any
+    marks: bytes
+    refusal: str
 
 
 class JobType:
@@ -75,22 +108,62 @@ class JobType:
             self._node = node_of(hint, _renamed_for(hint))
         except Misfit as error:
             raise BadConfiguration(error.at("item_type")) from error
+        self._hint = hint
+        self.has_models = _has_models(self._node)
 
-    def plain(self, value: object) -> Any:
+    def plain(self, value: object) -> PlainJob:
         """Return what the queue stores for `value`; raise `BadCommand` if it has another type."""
         try:
-            return plain_job(value, self._node)
+            return PlainJob(*plain_job(value, self._node, machine_version=1), "")
+        except Misfit as error:
+            refusal = f"{error.at('the item')}. Only the queues of a Durable class can store it"
+        try:
+            return PlainJob(*plain_job(value, self._node), refusal)
         except Misfit as error:
             raise BadCommand(error.at("the item")) from error
 
-    def typed(self, plain: Any) -> Any:
+    def _is_foreign(self, plain: object) -> bool:
+        """Return whether a job names another class than the worker's only one."""
+        node = self._node
+        return (
+            isinstance(node, Record)
+            and type(plain) is dict
+            and plain.get(TAG, node.tag) != node.tag
+        )
+
+    def needs_facts(self, plain: object) -> bool:
+        """Return whether the value of a stored item may depend on its `JobFacts`."""
+        return self.has_models or self._is_foreign(plain)
+
+    def typed(self, plain: Any, facts: Sequence[Any] = ()) -> Any:
         """Return the value of a stored item; raise ValueError if it has another type."""
-        # Without an entry in `renamed`, a renamed field would get its default.
-        (how := Loading()).refuses_renaming = True
-        if isinstance(self._node, Record) and type(plain) is dict and TAG in plain:
+        known = JobFacts(*facts[: len(JobFacts._fields)])
+        node, hint = self._node, self._hint
+        if isinstance(node, Record) and self._is_foreign(plain):
+            hint = _class_for(node, plain[TAG], known) or hint
+            node = node if hint is self._hint else node_of_class(hint)
+        plain = with_marks(plain, known.marks or b"")
+        if isinstance(node, Record) and type(plain) is dict:
             # The class may have another name by now, or in the worker's own code.
             plain = {name: each for name, each in plain.items() if name != TAG}
+        how = Loading()
+        # Without an entry in `renamed`, a renamed field would get its default.
+        how.refuses_renaming = how.carries = True
         try:
-            return self._node.load(plain, how)
+            return node.load(plain, how)
         except Misfit as error:
+            with suppress(Misfit):
+                if known.renamed:
+                    return node_of(hint, known.renamed).load(plain, how)
             raise ValueError(error.at("value")) from None
+
+
+def _class_for(expected: Record, tag: object, facts: JobFacts) -> type | None:
+    """Return the subclass that a job names, or None; raise ValueError for a distinct class."""
+    found: list[type] = [each for each in _subclasses(expected.cls) if name_of(each) == tag]
+    if found:
+        # A decorator that adds slots makes a class a second time.
+        return found[-1]
+    if any(list(each) in ([tag, expected.tag], [expected.tag, tag]) for each in facts.distinct):
+        raise ValueError(f"it is a {tag}, and this worker expects a {expected.tag}")
+    return None

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Iterator
 from contextlib import suppress
+from itertools import islice, takewhile
 from typing import Any, Final
 
 from raft.errors import CommandError
 from raft.interfaces import Context, Value
-from raft.machines.coordination import queues, transactions
+from raft.machines.coordination import checks, queues, transactions
 from raft.machines.coordination.machine import _not_ready
-from raft.machines.coordination.state import Tables
+from raft.machines.coordination.state import Queued, Tables
 from raft.objects.coordination import ClassCoordination
 
 JOB_OVERHEAD_BYTES: Final = 400
+CHECKED_JOBS: Final = 20_000
 MOST_JOBS: Final = 50_000
 JOB_BYTES: Final = 16 << 20
 """The limits for the jobs of one command. Each node applies them at once."""
@@ -43,6 +45,20 @@ class Jobs(ClassCoordination):
         """The size of the jobs and keys, as the quota counts it."""
         used = self._state.used
         return used["bytes"] + JOB_OVERHEAD_BYTES * (used["items"] + used["keys"])
+
+    def marks_of(self, item: int) -> bytes | None:
+        """Return the marks of a job, or None while this version keeps none."""
+        note = self._state.notes.get(item)
+        return None if self.active_version < 3 else b"" if note is None else note.marks
+
+    def pending_values(self, queue: str) -> Iterator[object]:
+        """Yield the values of the first jobs of a queue that are delayed, given or ready."""
+        state = self._state
+        later = (each.key for each in state.agenda if each.kind == "item")
+        ready = takewhile(lambda it: it.queue == queue, state.ready_items.since(Queued(queue, 0)))
+        for ids in later, (each.id for each in ready):
+            rows = (row for row in map(state.items.get, ids) if row and row.queue == queue)
+            yield from (checks.decode(each.value) for each in islice(rows, CHECKED_JOBS))
 
     def try_out(self, operations: list[Any], index: int, time: float) -> None:
         """Raise `CommandError` if `operations` would be refused now; change nothing."""

@@ -6,18 +6,22 @@ that the members must agree on is nothing but the class's version.
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from itertools import chain
 from typing import Any, Final
 
 import msgspec
 
-from raft.errors import CommandError
+from raft.errors import BadConfiguration, CommandError
 from raft.interfaces import Context, IReadView, Value
 from raft.internal_interfaces import (
     DATA,
+    JOB,
+    JOB_CLASSES,
     NO_CALL,
     TIMERS,
+    LogFacts,
     NewerState,
     RunContext,
     StagedState,
@@ -42,7 +46,7 @@ from raft.objects.durable.quota import Quota
 from raft.objects.durable.served import Served
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.staging import AGENDA, Staging, is_own
-from raft.objects.durable.store import FIELDS, TYPES, Head, Opened, Store
+from raft.objects.durable.store import END, FIELDS, TYPES, Head, Opened, Store
 from raft.objects.durable.timer_claims import CLAIM, HiddenFields
 from raft.objects.durable.values import pack, unpack
 from raft.objects.roles import role_hook
@@ -102,6 +106,8 @@ class DurableMachine:
         self._role_of_call = role_hook(instance, served.operations) or (lambda _: "writer")
         self._applied_time: Callable[[], float] = float
         self._last_time, self.plain_entries = 0.0, 0
+        self.known_rows: Store | None = None
+        """The rows of the next snapshot, if another machine has loaded them already."""
         served.serve(self.commands)
 
     @property
@@ -253,13 +259,34 @@ class DurableMachine:
                 "and restore a backup from before the migration"
             )
 
-    def check_types(
-        self, recorded: bytes | None, schema: bytes, timers: dict[bytes, bytes | None] | None = None
-    ) -> None:
+    def check_types(self, recorded: bytes | None, schema: bytes, log: LogFacts | None) -> None:
         """See `IOutcomeMachine`."""
-        if (recorded := recorded or self.store[TYPES].get(b"")) is not MISSING:
-            waiting = () if timers is None else pending(self.store[TIMERS], timers)
-            self.served.check_types(recorded, version_in(schema or self.schema).version, waiting)
+        if (recorded := recorded or self.store[TYPES].get(b"")) is MISSING:
+            return
+        version = version_in(schema or self.schema).version
+        if log is None:
+            self.served.check_types(recorded, version, (), lambda: None)
+            return
+        previews: list[Any] = []
+
+        def final() -> Any:
+            previews[:] = previews or [log.preview()]
+            return previews[0] and previews[0].new
+
+        def final_rows() -> Store | None:
+            return final().store if log.is_alone and final() else None
+
+        timers = pending(self.store[TIMERS], log.rows[TIMERS])
+        self.served.check_types(recorded, version, timers, final_rows)
+        classes = self.commands.job_classes
+        edited = classes.edited(pending(self.store[JOB_CLASSES], log.rows[JOB_CLASSES]))
+        for (queue, tag), cls in edited.items():
+            jobs = final().coordination.pending_values(queue) if final() else ()
+            if problem := classes.problem(queue, tag, cls, jobs):
+                raise BadConfiguration(f"{self.served.plan.name} does not fit: {problem}")
+        if previews:
+            previews.clear()
+            gc.collect()
 
     def switch_to(self, schema: bytes, context: Context | None) -> None:
         """See `IClassMachine`. The writes of a migration come with `put`."""
@@ -290,6 +317,10 @@ class DurableMachine:
         match words:
             case [name]:
                 return self.queries.answer(name, {}, may_move)
+            case [name, dict(given), {"marks": True}]:
+                return self.queries.answer(name, given, may_move, has_marks=True)
+            case [verb, str(queue), int(item)] if verb == JOB:
+                return [*self.commands.job_classes.facts(queue, self.coordination.marks_of(item))]
             case [changes.QUERY, int(revision), int(history)]:
                 found = self.changes.since(revision, history).keys
                 listed = found and self.served.plan.plain_keys(found)
@@ -334,6 +365,10 @@ class DurableMachine:
     def loading(self, opened: Opened) -> Generator[None, None, tuple[Head, Store]]:
         """Read the rows of a snapshot in steps, and change nothing."""
         self.check_schema(opened.head.schema or self.schema)
+        if (known := self.known_rows) is not None:
+            self.known_rows = None
+            next(each for each in opened.slices if each[0] == END)
+            return opened.head, known
         yield from (store := Store()).loading(opened.slices)
         return opened.head, store
 

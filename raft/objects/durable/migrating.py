@@ -150,13 +150,13 @@ class Migration:
             unit.last_row = None if table == FIELDS else (given_name, key)
             if count == rows.count and version is self._first:
                 self._read.add(name)
-            found = plain_rows.as_last_read(shape, unpack(row))
+            found = unit.former_row = plain_rows.as_last_read(shape, unpack(row))
             is_watched = is_emptied and not (unit.write_count or self._edited)
             before = repr(found) if is_watched else ""
             yield b"" if table == FIELDS else key, found
             if is_watched and repr(found) != before:
                 self._edited = given_name
-        unit.last_row = None
+        unit.last_row = unit.former_row = None
 
     def row_counts(self) -> list[RowCount]:
         """Return the tables whose number of rows the migrations have changed."""

@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import Final
 
 from raft.objects.durable.fields import Field
+from raft.objects.durable.plain_rows import keep_unset
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.store import Store, Write
 from raft.objects.durable.unit import KEPT_ROWS, Changed, Place, Row, Unit
@@ -27,6 +28,7 @@ class MigrationUnit(Unit):
 
     Attributes:
         last_row: the name of the table and the key of the row that was last read or encoded.
+        former_row: the row that `former` has last yielded, during a loop over it.
         write_count: how many rows the migrations have assigned or deleted.
         on_scan: called before each loop over a table.
     """
@@ -35,6 +37,7 @@ class MigrationUnit(Unit):
         super().__init__(store)
         self.last_row: tuple[str, bytes] | None = None
         self.write_count = 0
+        self.former_row: object = None
         self.on_scan: Callable[[Field], None] = lambda _: None
         self._stored: defaultdict[Field, dict[bytes, bytes]] = defaultdict(dict)
         self._repeats: Counter[Place] = Counter()
@@ -53,6 +56,8 @@ class MigrationUnit(Unit):
         if self.rows and len(self.rows) >= self._most_rows:
             self._forget_rows(self.rows)
         self.write_count += 1
+        if field.has_models:
+            keep_unset(value, self.former_row)
         super().write(field, key, value)
 
     def scan(

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import copy
 import inspect
-from collections.abc import Iterable, Mapping
+import math
+import time
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
+from functools import cached_property
 from inspect import Parameter
 from typing import Any, Final
 
@@ -12,6 +16,7 @@ import msgspec
 from attrs import define
 
 from raft.errors import BadCommand, CommandError
+from raft.internal_interfaces import NO_CALL
 from raft.objects.base import BAD_ARGUMENT
 from raft.objects.durable.fields import bad_value
 from raft.objects.durable.shapes import Misfit
@@ -19,12 +24,24 @@ from raft.objects.durable.unit import Changed
 from raft.objects.durable.values import check, json_forms, unpack
 from raft.objects.durable.values.annotations import first_name, node_of
 from raft.objects.durable.values.hints import hints_of_method
-from raft.objects.durable.values.nodes import INPUT, READING, Dumping, Loading, Node
-from raft.objects.durable.values.records import DEFAULTS
+from raft.objects.durable.values.marks import CARRIED, DEFAULTS
+from raft.objects.durable.values.models import models_in
+from raft.objects.durable.values.nodes import (
+    INPUT,
+    RECEIVING,
+    TIMER_INPUT,
+    UNMARKED,
+    Dumping,
+    Loading,
+    Node,
+    pack,
+)
 from raft.objects.methods import Method
 
 _FORMER_REFUSAL: Final = "does not fit the schema"
 """What `Replicated` and `Coordinated` say of an argument with `DEFAULTS`."""
+UNMARKED_SECONDS: Final = 1.0
+"""How long a proxy does not ask for marks after a node of txraft 0.3.0 has refused that."""
 _BY_NAME: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 _LAZY_TESTS: Final = (
     inspect.iscoroutinefunction,
@@ -39,9 +56,16 @@ class Call:
 
     request: list[Any]
     _may_repeat: bool
+    asking: Operation | None = None
+    """Its method, if it asks for a result with marks."""
 
     def try_another_form(self, error: CommandError) -> bool:
         """See `PlannedCall`. Until the switch to `Durable`, the former engine gets the calls."""
+        if self.asking is not None and self._may_repeat and error.detail == NO_CALL:
+            # txraft 0.3.0 takes no terms with a query.
+            self.asking.asks_from = time.monotonic() + UNMARKED_SECONDS
+            self.asking = None
+            return True
         is_former = error.reason == BAD_ARGUMENT and _FORMER_REFUSAL in error.detail
         return is_former and self._may_repeat and self.suit_former_engine()
 
@@ -53,7 +77,7 @@ class Call:
 
 def _unmarked(plain: Any) -> Any:
     if type(plain) is dict:
-        return {at: _unmarked(each) for at, each in plain.items() if at != DEFAULTS}
+        return {at: _unmarked(each) for at, each in plain.items() if at not in (DEFAULTS, CARRIED)}
     return type(plain)(map(_unmarked, plain)) if type(plain) in (list, tuple) else plain
 
 
@@ -69,6 +93,8 @@ class Operation:
     Attributes:
         hints: the annotation of each argument. `*args` is a list, and `**kwargs` a dict.
         arguments: their converters.
+        gives_marks: whether its results have their marks.
+        asks_from: the time from which a proxy asks for those again, after a refusal.
     """
 
     def __init__(
@@ -85,23 +111,40 @@ class Operation:
             raise Misfit("its first parameter must be self", "a decorator needs functools.wraps")
         self.signature = inspect.Signature(parameters := parameters[1:])
         self.hints = {it.name: _hint_for(it, written.get(it.name, Any)) for it in parameters}
-        self.arguments = {at: _node(at, it, kind._renamed) for at, it in self.hints.items()}
+        self.arguments = {at: _node(at, it, kind._renamed, True) for at, it in self.hints.items()}
         self.result_type = written.get("return", Any)
         self.result = _node("its result", self.result_type, kind._renamed)
+        self.has_models = bool(models_in(self.result))
+        self.gives_marks = False
+        self.asks_from = -math.inf
         variadic = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
         fixed = [each for each in parameters if each.kind not in variadic]
         self.required = {each.name for each in fixed if each.default is each.empty}
         self._is_by_name = all(each.kind in _BY_NAME for each in parameters)
         self._is_positional = all(each.kind is each.POSITIONAL_OR_KEYWORD for each in parameters)
 
+    @cached_property
+    def marked(self) -> Operation:
+        """The same method, for a caller that asks for marks."""
+        other = copy.copy(self)
+        other.gives_marks = True
+        return other
+
     # What a proxy does.
 
     def call(self, args: tuple[object, ...], named: Mapping[str, object], may_repeat: bool) -> Call:
         """See `PlannedMethod`."""
-        return Call([self.stored_name, self.plain(args, named)], may_repeat or not self.is_command)
+        asking = self if self.has_models and time.monotonic() >= self.asks_from else None
+        request = [self.stored_name, self.plain(args, named)]
+        return Call(request, may_repeat or not self.is_command, asking)
 
-    def plain(self, args: tuple[object, ...], named: Mapping[str, object]) -> dict[str, Any]:
-        """Return the given arguments as plain values; raise `BadCommand` for a bad one."""
+    def plain(
+        self, args: tuple[object, ...], named: Mapping[str, object], timer_version: int = 0
+    ) -> dict[str, Any]:
+        """Return the given arguments as plain values; raise `BadCommand` for a bad one.
+
+        For those of a timer, `timer_version` is the version of the state machine.
+        """
         if self._is_positional and not named and len(args) == len(self.arguments):
             given = dict(zip(self.arguments, args, strict=True))
         else:
@@ -111,15 +154,15 @@ class Operation:
                 raise BadCommand(f"{self.name}(): {error}") from None
         for name, value in given.items():
             try:
-                given[name] = _plain_argument(self.arguments[name], value)
+                given[name] = _plain_argument(self.arguments[name], value, timer_version)
             except Misfit as error:
                 raise BadCommand(error.at(f"{self.name}(): {name}")) from error
         return given
 
-    def decode_result(self, plain: object) -> Any:
+    def decode_result(self, plain: object, how: Loading = RECEIVING) -> Any:
         """See `PlannedMethod`."""
         try:
-            return plain if type(plain) is self.result.exact else self.result.load(plain, READING)
+            return plain if type(plain) is self.result.exact else self.result.load(plain, how)
         except Misfit as error:
             raise ValueError(error.at("result")) from None
 
@@ -160,6 +203,8 @@ class Operation:
 
     def encoded_result(self, result: Any, changed: list[Changed]) -> bytes:
         """Return the bytes of a command's result. One that is a changed row shares that row's."""
+        if self.has_models and not self.gives_marks:
+            return pack(self._plain_result(result))
         if not (is_plain := type(result) is self.result.exact):
             for field, _, value, content in changed:
                 if value is result and content and field.types[-1] == self.result_type:
@@ -169,19 +214,25 @@ class Operation:
         except Exception as error:
             raise bad_value(f"the result of {self.name}()", error) from error
 
-    def answer(self, instance: Any, given: Any) -> Any:
+    def answer(self, instance: Any, given: Any, how: Loading) -> Any:
         """Run a query, and return the plain form of its result, which must come back equal too."""
-        result = self.invoke(instance, given)
+        return self._plain_result(self.invoke(instance, given, how))
+
+    def _plain_result(self, result: object) -> Any:
+        how = Dumping()
+        if self.has_models:
+            how.has_marks = self.gives_marks
         try:
-            return check.plain_of(self.result, result, Dumping())
+            return check.plain_of(self.result, result, how)
         except Exception as error:
             raise bad_value(f"the result of {self.name}()", error) from error
 
     # What the HTTP server does.
 
-    def request_from_json(self, body: bytes) -> list[Any]:
+    def request_from_json(self, body: bytes, deleted: Collection[str] = ()) -> list[Any]:
         """Return the request for arguments in JSON; raise `BadCommand` for a bad one."""
         found, name, reader = {}, "", json_forms.JsonInput()
+        reader.deleted = deleted
         try:
             self._check_names(given := reader.decode_json(body))
             for name, each in given.items():
@@ -195,7 +246,7 @@ class Operation:
 
     def json_of_result(self, content: bytes) -> bytes:
         """Return the JSON of an encoded result; raise ValueError if it is unreadable."""
-        value = self.decode_result(unpack(content))
+        value = self.decode_result(unpack(content), UNMARKED)
         return msgspec.json.encode(json_forms.to_json(self.result, value))
 
 
@@ -205,21 +256,35 @@ def _hint_for(parameter: Parameter, hint: Any) -> Any:
     return dict[str, hint] if parameter.kind is parameter.VAR_KEYWORD else hint
 
 
-def _node(name: str, hint: Any, renamed: Mapping[str, str]) -> Node:
+def _node(name: str, hint: Any, renamed: Mapping[str, str], is_argument: bool = False) -> Node:
     try:
-        return node_of(hint, renamed)
+        return node_of(hint, renamed, is_argument)
     except Misfit as error:
         raise error.within(name) from None
 
 
-def _plain_argument(node: Node, value: Any) -> Any:
+def _plain_argument(node: Node, value: Any, timer_version: int = 0) -> Any:
     """Return the plain form of an argument. The caller may also give that form itself."""
     if type(value) is node.exact and (type(value) is not int or -(1 << 63) <= value < 1 << 63):
         return value
-    (how := Dumping()).is_argument = True
     try:
-        return check.plain_of(node, value, how)
+        return _plain_object(node, value, timer_version)
     except Misfit:
         with suppress(Misfit):
-            return check.plain_of(node, node.load(value, INPUT), how)
+            return _plain_object(node, node.load(value, INPUT), timer_version)
         raise
+
+
+def _plain_object(node: Node, value: object, timer_version: int) -> Any:
+    """Return the plain form of an object, which is marked if its converters would change it."""
+    how = Dumping()
+    how.is_argument = True
+    if timer_version:
+        how.machine_version = timer_version
+        how.input = TIMER_INPUT
+    with suppress(Misfit):
+        return check.plain_of(node, value, how)
+    how.is_converted = True
+    plain = check.plain_of(node, value, how)
+    how.require_version_2(f"a {type(value).__name__} that its validators would change again")
+    return plain

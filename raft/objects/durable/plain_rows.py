@@ -5,9 +5,21 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
+
 from raft.objects.durable.shapes import Shape
 from raft.objects.durable.values import unpack
+from raft.objects.durable.values.marks import (
+    EXTRAS,
+    RESERVED_KEYS,
+    UNSET_FIELDS,
+    extras_in,
+    move_masks,
+    names_in,
+)
 from raft.objects.durable.values.nodes import TAG, VALUE, is_wrapper
+from raft.objects.durable.values.pydantic_support import set_fields
+from raft.objects.durable.values.record_classes import record_class
 
 Around = tuple[Shape, ...]
 """The records and recursive unions that contain a place, the outermost first."""
@@ -18,11 +30,13 @@ class _FormerRecord(dict[str, Any]):
 
     Attributes:
         defaults: the values of the deleted fields that the row lacks.
+        unset: the values of the fields that a model has not set.
     """
 
-    __slots__ = ("defaults", "latest")
+    __slots__ = ("defaults", "latest", "unset")
     defaults: dict[str, Any]
     latest: dict[str, str]
+    unset: dict[str, Any]
 
     def __missing__(self, name: str) -> Any:
         latest = self.latest.get(name, name)
@@ -56,6 +70,8 @@ Inner = Callable[[Shape, Any], Any]
 def _with_defaults(shape: Shape, plain: dict[str, Any], inner: Inner) -> dict[str, Any]:
     found = _FormerRecord({TAG: plain[TAG]} if TAG in plain else {})
     found.latest, found.defaults = {}, {}
+    found.unset = {}
+    unset = names_in(plain, UNSET_FIELDS) if UNSET_FIELDS in plain else ()
     for name, part in sorted(shape.fields.items(), key=lambda pair: not pair[1].gone):
         latest = (name, *part.names)[-1]
         found.latest |= dict.fromkeys((name, *part.names), latest)
@@ -64,15 +80,41 @@ def _with_defaults(shape: Shape, plain: dict[str, Any], inner: Inner) -> dict[st
         elif part.default:
             values = found.defaults if part.gone else found
             values[latest] = inner(part.shape, unpack(part.default))
+        if (name in unset or name not in plain) and dict.__contains__(found, latest):
+            found.unset[latest] = found[latest]
+    if EXTRAS in plain:
+        found.update(extras_in(plain))
     return found
 
 
+def keep_unset(value: object, former: object) -> None:
+    """Let the fields stay unset that a migration has only copied from `former` into a new model."""
+    if isinstance(former, _FormerRecord) and (described := record_class(type(value))) is not None:
+        for name, each in former.items():
+            if name in described.attributes and isinstance(each, dict | list):
+                keep_unset(getattr(value, name, None), each)
+        for name in former.unset.keys() & described.attributes.keys() if described.model else ():
+            new, default = getattr(value, name, None), described.attributes[name].default
+            is_default = default is not None and new == default()
+            if is_default or msgspec.to_builtins(new, enc_hook=str) == former.unset[name]:
+                set_fields(value).discard(name)
+    elif isinstance(value, list | tuple) and type(former) is list and len(value) == len(former):
+        for pair in zip(value, former, strict=True):
+            keep_unset(*pair)
+    elif isinstance(value, dict) and isinstance(former, dict):
+        for key in value.keys() & former.keys():
+            keep_unset(value[key], former[key])
+
+
 def _recorded_only(shape: Shape, plain: dict[str, Any], inner: Inner) -> dict[str, Any]:
-    return {
-        name: each if name == TAG else inner(shape.fields[name].shape, each)
+    found = {
+        name: inner(shape.fields[name].shape, each) if name in shape.fields else each
         for name, each in plain.items()
-        if name in shape.fields or name == TAG
+        if name in shape.fields or name in RESERVED_KEYS
     }
+    if len(found) < len(plain):
+        move_masks(plain, found, {})
+    return found
 
 
 class _Rewriting:

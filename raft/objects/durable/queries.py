@@ -28,10 +28,10 @@ class Queries:
         self._commands = commands
         self._spare: list[Commands] = []
 
-    def answer(self, name: object, given: object, may_move: bool) -> Value:
+    def answer(self, name: object, given: object, may_move: bool, has_marks: bool = False) -> Value:
         """Answer from the live state. If it `may_move`, a long query raises `LongQuery`."""
         commands, placement = self._commands, self.placement
-        query = commands.operation(name, False)
+        query = commands.operation(name, False, has_marks)
         call = Call(query.name, "query", commands.module, commands.deadline)
         if may_move and placement is not None and placement.needs_thread(call, given):
             raise LongQuery
@@ -80,7 +80,7 @@ class View:
     def query(self, query: Any, timeout_seconds: float) -> Value:
         """See `IReadView`. It raises `NeedsReactor` if the query must run again there."""
         copy = self._copy
-        operation = copy.operation(query[0], False)
+        operation = copy.operation(query[0], False, has_marks=len(query) > 2)
         given = query[1] if query[1:] else {}
         call = Call(operation.name, "query", copy.module, time.monotonic() + timeout_seconds)
         if timeout_seconds <= 0 or not self._is_reusable:

@@ -61,6 +61,8 @@ class RefusalType:
                 raise error.within(f".{name}") from None
         if not self._has_fields:
             found |= {"args": [*map(_text, refusal.args)]} if refusal.args else {}
+            numbers = {at: each for at, each in enumerate(refusal.args) if _is_number(each)}
+            found |= {"numbers": numbers} if numbers else {}
             for part, name, each in self._attributes(refusal):
                 found.setdefault(part, {})[name] = each
         return msgspec.json.encode(found).decode()
@@ -95,7 +97,8 @@ class RefusalType:
         plain = msgspec.json.decode(detail)
         refusal: Refusal
         if not self._has_fields:
-            refusal = self._with_args(tuple(plain.get("args", ())))
+            texts, numbers = enumerate(plain.get("args", ())), plain.get("numbers", {})
+            refusal = self._with_args(tuple(numbers.get(str(at), each) for at, each in texts))
             vars(refusal).update(plain.get("scalars", {}))
             for name, each in plain.get("attributes", {}).items():
                 with suppress(Misfit):
@@ -113,7 +116,7 @@ class RefusalType:
             object.__setattr__(refusal, name, each)
         return refusal
 
-    def _with_args(self, args: tuple[str, ...]) -> Refusal:
+    def _with_args(self, args: tuple[object, ...]) -> Refusal:
         """Return an instance with these `args`, from `__init__` if they are its parameters."""
         refusal: Refusal
         with suppress(Exception):
@@ -122,6 +125,10 @@ class RefusalType:
         refusal = Exception.__new__(self.kind)
         refusal.args = args
         return refusal
+
+
+def _is_number(value: Any) -> bool:
+    return value is None or (type(value) in (bool, int, float) and abs(value) < 1 << 63)
 
 
 def _text(value: object) -> str:

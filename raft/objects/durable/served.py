@@ -75,6 +75,8 @@ class Served:
         self.fields = self.plan.new_fields()
         self.binding = Binding(unit, self.fields)
         self.evolution = Evolution(self.fields, self.kind._retired, self._signatures)
+        self.call_input = Loading(checks_limits=True, is_input=True)
+        self.call_input.deleted = self.evolution.deleted
         hidden = self._hidden_class
         own = self._members(Bindings(Binding(unit, self.plan.new_fields(hidden))), hidden())
         self.hidden: Any = type(hidden.__name__, (), own)()
@@ -84,6 +86,7 @@ class Served:
         self.bindings.reactor_thread = threading.get_ident()
         other = copy.copy(self)
         other._use(unit)
+        unit.machine_version = self.unit.machine_version
         for field, own in zip(other.fields, self.fields, strict=True):
             field.initial = own.initial
         unit.guard = copy.copy(self.unit.guard)
@@ -190,17 +193,27 @@ class Served:
             )
 
     def check_types(
-        self, recorded: bytes, version: int, timers: Iterable[pending_timers.Timer]
+        self,
+        recorded: bytes,
+        version: int,
+        timers: Iterable[pending_timers.Timer],
+        final_rows: Callable[[], Store | None],
     ) -> None:
         """Raise `BadConfiguration` if this code cannot read the data of that `version`.
 
         A migration that is still to run may convert what does not fit, or else it fails.
         Commands that have led before need not fit the `timers`, so that a rollback starts.
+        `final_rows` returns the rows if no other node can change them; an empty table then fits.
         """
         if self.plan.migrations:
             self.check_migrations(version)
+        self.evolution.unused = {}
         problems = self.evolution.compare(recorded)
-        if any(each > version for each in self.plan.migrations):
+        migrates = any(each > version for each in self.plan.migrations)
+        if problems and not migrates and (store := final_rows()) is not None:
+            self.evolution.forget_empty(recorded, store)
+            problems = self.evolution.compare(recorded)
+        if migrates:
             problems = self.evolution.renamings
         elif self._signatures not in recorded_in(recorded).accepted.get(SIGNATURES, ()):
             problems += self.problems_of(timers)
@@ -220,7 +233,7 @@ class Served:
         unit = self.unit
         unit.copies = {}
         try:
-            return unit.run(call, query.answer, self.instance, given)
+            return unit.run(call, query.answer, self.instance, given, self.call_input)
         finally:
             unit.copies = None
             unit.cached.clear()

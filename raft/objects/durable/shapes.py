@@ -21,6 +21,8 @@ A *part* describes a field of the class or of a record:
     names      the names that it has had in the code, the latest last
     since      the position, in `accepted`, of the first release that had it
     gone       whether the release that led last has deleted it
+    absent     whether that release lacks it, as after a rollback too
+    defaults   the fingerprints of its defaults in the releases that have led
 
 A *shape* describes a type:
 
@@ -34,6 +36,7 @@ A *shape* describes a type:
     classes    the names of that class and of its bases in the code
     tagged     whether this member of a union is stored with a tag
     bare       whether an earlier release has stored it without that tag
+    extras     whether a release has allowed extra fields in this record
     recursive  whether this union contains itself
     back       where a record or union occurs within itself, 1 + the number of records around its
                definition; such a shape has no items or fields
@@ -96,6 +99,7 @@ class Shape(Struct, frozen=True, omit_defaults=True):
     bare: bool = False
     recursive: bool = False
     back: int = 0
+    extras: bool = False
 
     def __str__(self) -> str:
         if self.classes:
@@ -160,6 +164,8 @@ class Part(Struct, frozen=True, omit_defaults=True):
     names: tuple[str, ...] = ()
     since: int = 0
     gone: bool = False
+    absent: bool = False
+    defaults: tuple[str, ...] = ()
 
     def is_among(self, listed: Collection[str], name: str, classes: Iterable[str] = ()) -> bool:
         """Return whether `listed` has this field, which is stored as `name` in those `classes`."""
@@ -181,10 +187,14 @@ class Release:
         number: the position of its own shape among those that the cluster has accepted.
         retired: the names in the class statement.
         lacks_fields: becomes true when a converter learns of stored fields that its class lacks.
+        deleted: those among them, as "Class.field", that are not of a later release.
+        problems: why it must not start, although it can read the rows.
     """
 
     def __init__(self, number: int, retired: Collection[str]) -> None:
         self.number, self.retired, self.lacks_fields = number, retired, False
+        self.deleted: set[str] = set()
+        self.problems: list[str] = []
 
     def has_deleted(self, part: Part, name: str, classes: Iterable[str]) -> bool:
         """Return whether a field that this code lacks is deleted, and not a later release's."""

@@ -7,10 +7,12 @@ The state is a set of tables, each of which maps encoded keys to encoded rows:
     a table field   under its first name
     $fields         one row for each field that is no table, under its first name
     $types          one row, with an empty key: the types that the cluster has recorded
-    _raft_...       the timers as in a `Coordinated` class, and four more fields:
+    _raft_...       the timers as in a `Coordinated` class, and five more fields:
                     _raft_calendar  (date, name) -> None, for each timer that waits for a date
                     _raft_claim     the timers that the leader is running
                     _raft_date      the latest date that a leader has trusted, if there is one
+                    _raft_job_classes  (queue, tag) -> its module and path, the tags of distinct
+                                    classes, and the fingerprints of its accepted shapes
                     _raft_queues    name -> None, for each queue into which the class has put a job
                     and two rows of $fields, which may be absent:
                     _raft_attempts  how many leaders have begun a migration and not seen its end

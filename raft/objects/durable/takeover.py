@@ -16,13 +16,15 @@ from zope.interface import implementer
 from raft import interfaces
 from raft.errors import BadConfiguration
 from raft.interfaces import Context
-from raft.internal_interfaces import IOutcomeMachine, NewerState
+from raft.internal_interfaces import IOutcomeMachine, LogFacts, NewerState
 from raft.isolation.placement import Placement
 from raft.machines.coordination import checks
 from raft.machines.slices import packed
+from raft.objects.base import ClusterObject
 from raft.objects.durable.conversion import converting
 from raft.objects.durable.machine import FORMAT, DurableMachine, schema_of, version_in
 from raft.objects.durable.store import END, TYPES, Head, Opened, Store
+from raft.objects.durable.values.nodes import MACHINE_VERSION
 from raft.objects.frozen.coordinated_machine import CoordinatedMachine
 from raft.objects.frozen.machine import ObjectMachine
 from raft.objects.table import MISSING
@@ -42,12 +44,16 @@ def _is_old(schema: bytes) -> bool:
     interfaces.IQueueingStateMachine,
     interfaces.IRevivedStateMachine,
     interfaces.ITimedStateMachine,
+    interfaces.IVersionedStateMachine,
     interfaces.IWaitingStateMachine,
 )
 class Takeover:
     """Passes each call on to the engine in force, which is `new` unless there is an `old` one."""
 
-    machine_name, machine_version = DurableMachine.machine_name, FORMAT
+    machine_name = DurableMachine.machine_name
+    version = MACHINE_VERSION
+    machine_version = FORMAT + MACHINE_VERSION - 1
+    """The newest `active_format`."""
     compatible_schema = abilities = validators = b""
 
     def __init__(self, instance: Any) -> None:
@@ -69,6 +75,7 @@ class Takeover:
         self.record_effects: Callable[[int, bytes, bool], None] = lambda *_: None
         self.record_exception: Callable[[int, BaseException], None] = lambda *_: None
         self._has_old_log = False
+        self.active_version = 1
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.engine, name)
@@ -82,6 +89,19 @@ class Takeover:
     def quick_query(self, words: object) -> Any:
         """See `ILongQueryStateMachine`."""
         return self.new.query(words, True) if self.old is None else self.old.query(words)
+
+    @property
+    def active_version(self) -> int:
+        """See `IVersionedStateMachine`."""
+        return self.new.served.unit.machine_version
+
+    @active_version.setter
+    def active_version(self, version: int) -> None:
+        self.new.served.unit.machine_version = version
+        self.new.coordination.active_version = version + 1
+
+    def switch(self, version: int) -> None:
+        """Do nothing, because every state of version 1 is also valid in version 2."""
 
     def use_placement(self, placement: Placement) -> None:
         """See `IOutcomeMachine`."""
@@ -110,7 +130,7 @@ class Takeover:
     @property
     def active_format(self) -> int:
         """See `IClassMachine`."""
-        return FORMAT if self.old is None else int(self.old.active_format)
+        return FORMAT + self.active_version - 1 if self.old is None else int(self.old.active_format)
 
     def use_clock(
         self, clock: Callable[[], float], date: Callable[[], float], applied: Callable[[], float]
@@ -195,6 +215,7 @@ class Takeover:
     def restoring_backup(self, chunks: Iterator[bytes]) -> Iterator[None]:
         """See `IOutcomeMachine`."""
         head, store = yield from self._loading(opened := Opened.of(chunks))
+        self.new.served.evolution.unused = {}
         head = head._replace(schema=head.schema or self.new.active_schema)
         yield from self._installing(head, store, opened.rest)
 
@@ -206,7 +227,7 @@ class Takeover:
         if opened.is_durable and head.schema:
             self.new.served.check_migrations(version_in(head.schema).version)
         if (recorded := store[TYPES].get(b"")) is not MISSING:
-            self.new.check_types(recorded, head.schema)
+            self.new.check_types(recorded, head.schema, None)
 
     def schema_in(self, chunks: Iterator[bytes]) -> bytes:
         """See `IClassMachine`."""
@@ -238,10 +259,18 @@ class Takeover:
                 )
 
     def check_types(
-        self, recorded: bytes | None, schema: bytes, timers: dict[bytes, bytes | None] | None = None
+        self, recorded: bytes | None, schema: bytes, log: LogFacts | None = None
     ) -> None:
         """See `IOutcomeMachine`."""
-        self.new.check_types(recorded, schema, timers)
+        self.new.check_types(recorded, schema, log)
+
+    def stand_in(self, has_snapshot: bool) -> Takeover:
+        """See `IOutcomeMachine`."""
+        kind = self.new.served.kind
+        (base,) = (each for each in kind.__mro__ if ClusterObject in each.__bases__)
+        other = Takeover(type("StandIn", (base,), {}, version=kind._version)())
+        other.new.known_rows = self.new.store.fork() if has_snapshot and self.old is None else None
+        return other
 
     def switch_schema(self, schema: bytes) -> None:
         """See `ISchemaStateMachine`."""

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from attrs import Factory, define
 
 from raft.interfaces import Context, Value
+from raft.objects.durable.job_classes import JobClass
 from raft.objects.table import Table
 from raft.objects.timers import TIMER, TimerFields, Timers
 
@@ -43,6 +44,7 @@ class HiddenFields(TimerFields):
     _raft_claim: Claim = Claim()
     _raft_calendar: Table[tuple[float, str], None] = Factory(Table)
     _raft_date: float | None = None
+    _raft_job_classes: Table[tuple[str, str], JobClass] = Factory(Table)
     _raft_queues: Table[str, None] = Factory(Table)
     """The queues into which the class has put a job. Their retries have a growing delay."""
 

@@ -23,7 +23,8 @@ from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.store import FIELDS, ROW_OVERHEAD_BYTES, Store, Write
 from raft.objects.durable.values import check, pack, unpack
 from raft.objects.durable.values.in_place import Images, is_shared
-from raft.objects.durable.values.nodes import Dumping, Loading
+from raft.objects.durable.values.marks import MARKS
+from raft.objects.durable.values.nodes import Dumping, Loading, report_once, storing
 from raft.objects.durable.values.unknown_fields import Origin, UnknownFields
 from raft.objects.table import MISSING
 
@@ -50,6 +51,7 @@ class Row(msgspec.Struct, eq=False):
         assigned_at: the unit's `progress` when the command first assigned it, unless it was read.
         origins: its records whose classes lack stored fields.
         plain: the plain form from which they were read, if one has a newer release's field.
+        is_new: whether the command has deleted it unread, so that it inherits no unknown fields.
     """
 
     value: Any
@@ -59,6 +61,7 @@ class Row(msgspec.Struct, eq=False):
     assigned_at: int = 0
     plain: Any = None
     origins: list[Origin] | None = None
+    is_new: bool = False
 
 
 class Savepoint:
@@ -97,6 +100,15 @@ class Unit(CallSite):
         self._journal: list[tuple[Place, Row | None]] = []
         """The rows that writes have replaced within inner commands."""
         self._scope, self._most_rows = 0, KEPT_ROWS
+
+    @property
+    def machine_version(self) -> int:
+        """The version in force, which limits what can be stored."""
+        return self._dumping.machine_version
+
+    @machine_version.setter
+    def machine_version(self, version: int) -> None:
+        self._dumping.machine_version = version
 
     @property
     def is_in_call(self) -> bool:
@@ -206,8 +218,10 @@ class Unit(CallSite):
         before, present = rows.get(place), table.get(key)
         if before is None:
             row = Row(value, present, True, self._scope, self.progress)
+            row.is_new = value is MISSING
         else:
             row = Row(value, before.stored, True, self._scope, before.assigned_at, before.plain)
+            row.is_new = before.is_new
         if self._savepoints and self._live_savepoints():
             self._journal.append((place, before))
         # The row comes first, so that `roll_back` knows the key whatever is raised below.
@@ -264,8 +278,10 @@ class Unit(CallSite):
             (how := self._dumping).is_doubtful = False
             content = check.content_of(field.node, value, how)
         else:
-            content = self._content(field, row, how := Dumping())
+            content = self._content(field, row, how := storing(self.machine_version))
         if not row.is_assigned and _is_unchanged(field, row, content):
+            if field.has_private:
+                _report_private(field, row)
             return row.stored  # type: ignore[no-any-return]
         if how.is_doubtful:
             check.verify(field.node, value, content, how)
@@ -280,7 +296,8 @@ class Unit(CallSite):
         if field.lacks_fields:
             how.unknown = self._unknown = self._unknown or UnknownFields()
             self._unknown.place = field.place
-            old = row.plain or (None if row.stored is MISSING else unpack(row.stored))
+            if not row.is_new and row.stored is not MISSING:
+                old = row.plain or unpack(row.stored)
         elif self._unknown is not None:
             # A record that was moved here has left its unknown fields on purpose.
             how.unknown = self._unknown
@@ -365,6 +382,16 @@ class Unit(CallSite):
         self._savepoints = [ref(it) for it in self._live_savepoints() if it.scope < savepoint.scope]
 
 
+def _report_private(field: Field, row: Row) -> None:
+    """Report a changed private attribute. It may be a cache, so the command does not fail."""
+    try:
+        check.compare(row.value, field.decode(row.stored))
+    except Exception:
+        report_once(
+            f"A command has changed a private attribute in {field.place}, which is not stored"
+        )
+
+
 def _is_unchanged(field: Field, row: Row, content: bytes) -> bool:
     """Return whether a row differs from its bytes at most because another release wrote them."""
     if content == row.stored:
@@ -373,7 +400,12 @@ def _is_unchanged(field: Field, row: Row, content: bytes) -> bool:
     if type(before) is type(after) is dict and not field.lacks_fields:
         # This decides for most changed rows, without decoding them again.
         for name, each in before.items():
-            if type(each) is type(other := after.get(name)) in _SIMPLE and each != other:
+            # A mask depends on the fields that a row has.
+            if (
+                name not in MARKS
+                and type(each) is type(other := after.get(name)) in _SIMPLE
+                and each != other
+            ):
                 return False
     values = field.decode(row.stored), row.value
     first, second = (pack(field.node.dump(each, Dumping(), None)) for each in values)

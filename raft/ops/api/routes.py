@@ -170,7 +170,7 @@ def _summary(operation: Operation | DurableOperation) -> str:
 
 def _durable_method(operation: DurableOperation, machine: Takeover) -> Route:
     def request(body: bytes) -> bytes:
-        call = Call(operation.request_from_json(body), False)
+        call = Call(operation.request_from_json(body, machine.new.served.evolution.deleted), False)
         if machine.old is not None:
             call.suit_former_engine()
         return PLAIN.encode_result(call.request)

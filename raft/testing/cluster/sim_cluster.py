@@ -108,9 +108,11 @@ class SimCluster(Generic[M]):
         for id in self.ids:
             self._start(id, MemoryStorage(), self.ids)
         self._run_until(lambda: self.leader, ELECTED_SECONDS)
-        oldest, _ = self.versions
-        if oldest > 1:
-            self.switch(oldest)
+        oldest, newest = self.versions
+        # The versions of a `Durable` class are those of txraft, and not of the application.
+        first = oldest if self._auditor.replica.chain is None else newest
+        if first > 1:
+            self.switch(first)
 
     # Inspection.
 

@@ -23,6 +23,7 @@ class Bench:
         self.machine = machine = adapted(self.instance)
         self.context = CommandContext(b"", index=earlier.context.index if earlier else 1)
         self.exceptions = []
+        machine.active_version = machine.version
         machine.commands.log_exception = self.exceptions.append
         if earlier is None:
             machine.switch_to(machine.schema, self.context)

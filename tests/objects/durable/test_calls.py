@@ -50,7 +50,7 @@ def test_a_command_sees_which_fields_of_a_model_its_caller_has_set():
         f"    id: UUID = pydantic.Field(default_factory=uuid4){APP}"
     )
     assert release.proxy.echo(given := release.module.Order(days=30)) == given
-    assert release.module.SEEN[-1].model_fields_set == {"days", "id"}
+    assert release.module.SEEN[-1].model_fields_set == {"days"}
 
 
 def test_the_arguments_of_a_timer_keep_the_order_of_a_dict():
@@ -184,3 +184,10 @@ def test_a_client_without_the_class_may_give_keys_as_strings_but_not_bytes():
     assert release.write(["echo", {"order": plain}])["by_number"] == {7: True}
     with pytest.raises(CommandError, match=r"order\.blob: expected bytes, got str"):
         release.write(["echo", {"order": plain | {"blob": "text"}}])
+
+
+def test_the_numbers_of_a_plain_refusal_stay_numbers():
+    release = Release("class Short(Refusal): ...\nclass App(Durable):\n    count: int = 0")
+    with pytest.raises(release.module.Short) as caught:
+        release.do("raise Short(0, '1', None, 0.5, inf)")
+    assert caught.value.args == (0, "1", None, 0.5, "inf")

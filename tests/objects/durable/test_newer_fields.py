@@ -100,3 +100,12 @@ def test_a_long_scan_remembers_the_rows_with_newer_fields(old, monkeypatch):
     monkeypatch.setattr("raft.objects.durable.unit.KEPT_ROWS", 1)
     code = "copies = [Item('x') for each in self.items.values()]; self.items.clear()"
     assert old.failure(f"{code}; self.archive.update(enumerate(copies))").startswith("newer-field")
+
+
+def test_a_row_that_was_deleted_unread_leaves_nothing_to_its_successor(old):
+    assert old.do("del self.items[1]; self.items[1] = Item('new')").then(NEW).see(NOTES)[1] == ""
+
+
+def test_a_list_can_drop_its_oldest_item_and_gain_a_new_one(old):
+    old.do("items = self.orders[1].items; items.append(Item('new', 7)); del items[0]")
+    assert old.then(NEW).see(NOTES)["order"] == ["E", "", "", "D"]

@@ -48,7 +48,7 @@ def test_a_timer_drops_a_field_of_its_argument_only_if_that_is_retired():
 
 
 def test_a_renamed_field_of_a_job_does_not_get_its_default():
-    job = plain_job(module_of(SOURCE).Reminder(5, "call"))
+    job = plain_job(module_of(SOURCE).Reminder(5, "call"))[0]
     for source in WITHOUT_NOTE, WITH_COUNT:
         assert JobType(module_of(source).Reminder).typed(job).due == 5
     with pytest.raises(ValueError, match="it has note and lacks text"):
@@ -58,8 +58,8 @@ def test_a_renamed_field_of_a_job_does_not_get_its_default():
 def test_renamed_applies_to_waiting_jobs_in_a_deploy_and_in_a_rollback():
     source = with_keywords(SOURCE.replace("note:", "text:"), renamed={"Reminder.text": "note"})
     old, new = module_of(SOURCE).Reminder, module_of(source).Reminder
-    assert JobType(new | None).typed(plain_job(old(5, "call"))) == new(5, "call")
-    assert JobType(old).typed(plain_job(new(5, "call"))) == old(5, "call")
+    assert JobType(new | None).typed(plain_job(old(5, "call"))[0]) == new(5, "call")
+    assert JobType(old).typed(plain_job(new(5, "call"))[0]) == old(5, "call")
 
 
 TIMED = """

@@ -216,3 +216,10 @@ for name, day in itertools.islice({keys}, 50):
     self.days[name, day + {step}] = self.days.pop((name, day))
 """)
     assert release.see("dict(self.days)") == {("a", 1 + step): 1, ("a", 2 + step): 2}
+
+
+def test_a_scan_keeps_a_row_whose_attributes_the_command_holds(monkeypatch):
+    monkeypatch.setattr(unit, "KEPT_ROWS", 2)
+    release = Release(SOURCE).do("self.rows.update((n, Row([])) for n in range(9))")
+    release.do("vars(self.rows[0]).update(count=sum(1 for _ in self.rows.values()))")
+    assert release.see("self.rows[0].count") == 9

@@ -228,7 +228,7 @@ def test_an_equal_value_of_another_class_comes_back_as_annotated(hint, given, fo
         ("Tree", "(t := Tree([]), t.children.append(t))[0]", "]: it contains itself"),
         ("Any", "eval('[' * 150 + ']' * 150)", "nests deeper than 128 levels"),
         ("Annotated[int, Meta(ge=0)]", "-1", "]: Expected `int` >= 0"),
-        ("Open", "Open(more=1)", "]: more is no field of Open"),
+        ("Open", "Open(more=uuid4())", "]: the extra field more would not come back"),
         ("Open", "(o := Open(), setattr(o, '_secret', 1))[0]", "]: _secret is no field of Open"),
     ],
 )

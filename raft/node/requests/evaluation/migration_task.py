@@ -61,6 +61,7 @@ class MigrationTask:
     time: float
     result: Migrated | MigrationFailed | None = None
     _is_cancelled: bool = False
+    _spare_bytes: int = 0
     _progress: int = 0
     _progress_at: float = 0.0
 
@@ -69,6 +70,10 @@ class MigrationTask:
         if (threads := self.limits.threads) is None:
             self._run_in_reactor()
             return
+        gauge = threads.gauge
+        self._spare_bytes = int(
+            min(gauge.limit_bytes - gauge.resident_bytes(), gauge.available_bytes())
+        )
         # A thread of the reactor's pool would keep the process from exiting.
         arguments = threads, self._new_work()
         threading.Thread(target=self._supervise, args=arguments, daemon=True).start()
@@ -103,17 +108,27 @@ class MigrationTask:
             "limits.quota_bytes"
         )
 
-    def _checked(self, migrated: Migrated) -> Migrated | MigrationFailed:
-        """Refuse writes whose way through the log would kill the nodes, unless an operator asks."""
+    def lack_of_memory(self, migrated: Migrated, is_rehearsal: bool) -> str:
+        """Return a text if the way of the writes through the log would kill the nodes, or else "".
+
+        A rehearsal is stricter, because its refusal costs no service.
+        """
         if (threads := self.limits.threads) is None or self.limits.is_awaited():
-            return migrated
-        present = min(threads.gauge.resident_bytes(), self.machine.quota.used_bytes + NODE_BYTES)
-        needed = present + COPIES * migrated.written_bytes
-        if needed <= threads.gauge.limit_bytes:
-            return migrated
-        return MigrationFailed(
+            return ""
+        needed, spare = COPIES * migrated.written_bytes, self._spare_bytes
+        if is_rehearsal:
+            needed += migrated.written_bytes
+        else:
+            # The memory that a rehearsal has freed may still count as used.
+            spare = max(
+                spare, threads.gauge.limit_bytes - self.machine.quota.used_bytes - NODE_BYTES
+            )
+        if needed <= spare:
+            return ""
+        return (
             f"storing its rows needs about {needed >> 20:,} MiB on each node, and this one has "
-            f"{threads.gauge.limit_bytes >> 20:,}; give every node more memory"
+            f"{spare >> 20:,} to spare. Give every node more memory; `raft upgrade finalize` "
+            "would run it without this check"
         )
 
     def _new_work(self) -> MigrationWork:
@@ -180,5 +195,7 @@ class MigrationTask:
             self._finish(result)
 
     def _finish(self, result: Migrated | MigrationFailed) -> None:
-        self.result = self._checked(result) if isinstance(result, Migrated) else result
+        if isinstance(result, Migrated) and (lack := self.lack_of_memory(result, False)):
+            result = MigrationFailed(lack)
+        self.result = result
         self.context.turns.review()

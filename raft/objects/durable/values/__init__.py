@@ -8,7 +8,7 @@ Format, as the manual shows it:
 A row is one MessagePack value. Arguments and results have the same form.
 
     None, bool, int, float, str, bytes   as they are
-    Decimal, UUID, ZoneInfo              a string
+    Decimal, UUID, ZoneInfo, Path, an IP a string
     date, time, datetime, timedelta      a string in ISO 8601, with the offset but no zone's name
     an enum, a flag, a Literal           its value; its name if the values are not plain
     a list, a tuple, a set               an array; that of a set is sorted by its items' bytes
@@ -25,8 +25,18 @@ Members of a union that would be stored as the same MessagePack type are *tagged
 A record in a union with a dict takes the second form. A value without a tag belongs to the member
 that the recorded types call `bare`. A field that a row lacks has its recorded first default.
 
-In an argument, a record's map may have the key "$defaults". It lists the fields that have their
-defaults, which a release that lacks them ignores.
+A record's map may have *marks*, whose values are bytes. A *mask* has a bit for each field in that
+map, in the order of the sorted names, the lowest first.
+
+    $u           a mask of the fields of a model that are unset, as are those that the map lacks
+    $v           a mask of those that hold the values of enums in place of their members
+    $x           the extra fields of a model, as an encoded map
+    $converted   in an argument: its values have passed their converters, and stay as they are
+    $carried     in an argument: a mask of the fields that the caller has only sent back
+
+Results have marks only if the call has a third element with the key "marks". Otherwise, extra
+fields look like the others. In an argument, the key "$defaults" lists the keys that a release
+ignores if it does not know them, such as the fields that have their defaults.
 """
 
 from raft.objects.durable.values.nodes import pack, unpack

@@ -4,24 +4,29 @@ from __future__ import annotations
 
 import collections
 import enum
-import sys
 import typing
 from collections import abc
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
-from datetime import date, datetime
 from functools import reduce
 from operator import or_
 from types import NoneType
 from typing import Any, Final, Literal, get_args, get_origin
 from zoneinfo import ZoneInfo
 
-from msgspec import UnsetType
+from msgspec import Meta, UnsetType
 
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.values.containers import Deque, Dict, Fixed, Items, Set
 from raft.objects.durable.values.hints import Member, hint_of, members_of, qualifiers_of
+from raft.objects.durable.values.models import ModelRecord
 from raft.objects.durable.values.nodes import Anything, Node
+from raft.objects.durable.values.pydantic_support import (
+    Adapter,
+    is_own_type,
+    stored_class,
+    validates_fields,
+)
 from raft.objects.durable.values.record_classes import RecordClass, record_class
 from raft.objects.durable.values.records import Record, Slot, name_of
 from raft.objects.durable.values.scalars import (
@@ -30,13 +35,17 @@ from raft.objects.durable.values.scalars import (
     Adapted,
     Choice,
     Native,
+    Spelled,
     Text,
     Zone,
+    constrain,
     restrict,
 )
 from raft.objects.durable.values.unions import Union
 from raft.objects.table import Table
 
+MOST_RECORDS: Final = 20_000
+"""The most places with records in one annotation. Their number can grow exponentially."""
 _COLLECTIONS: Final[dict[Any, tuple[type[Items], type]]] = {
     list: (Items, list),
     tuple: (Items, tuple),
@@ -58,18 +67,12 @@ _MAPPINGS: Final[dict[Any, type]] = {
     collections.OrderedDict: collections.OrderedDict,
     collections.Counter: collections.Counter,
 }
-_PYDANTIC_SCALARS: Final[dict[str, type]] = {
-    "EmailStr": str,
-    **dict.fromkeys(("PastDate", "FutureDate"), date),
-    **{f"{each}Datetime": datetime for each in ("Aware", "Naive", "Past", "Future")},
-}
-"""Classes that only stand for validators, which must not run when a row is read."""
 
 
-def node_of(hint: Any, renamed: Mapping[str, str]) -> Node:
+def node_of(hint: Any, renamed: Mapping[str, str], is_argument: bool = False) -> Node:
     """Return the converter for an annotation; raise `Misfit` if its values cannot be stored."""
     try:
-        return _Compiler(renamed).node(hint)
+        return _Compiler(renamed, is_argument).node(hint)
     except RecursionError:
         raise Misfit("its type expands without end", "give it a simpler annotation") from None
 
@@ -94,8 +97,10 @@ def first_name(name: str, renamed: Mapping[str, str], present: Collection[str] =
 class _Compiler:
     """Makes new converters for each place, because each has its own history in the cluster."""
 
-    def __init__(self, renamed: Mapping[str, str]) -> None:
+    def __init__(self, renamed: Mapping[str, str], is_argument: bool) -> None:
+        self._is_argument = is_argument
         self._renamed = renamed
+        self._record_count = 0
         self._records: list[tuple[Any, Record]] = []
         self._unions: list[tuple[list[Any], Union]] = []
 
@@ -120,8 +125,17 @@ class _Compiler:
 
     def _member(self, member: Member) -> Node:
         node = self._single(member.hint)
-        if member.limits and member.hint is not NoneType:
-            restrict(node, member.limits)
+        if member.hint is NoneType:
+            return node
+        if limits := [each for each in member.limits if isinstance(each, Meta)]:
+            restrict(node, limits)
+        constraints = [each for each in member.limits if not isinstance(each, Meta)]
+        is_scalar = isinstance(node, Native | Text)
+        is_constrained = constraints or (is_scalar and is_own_type(member.hint))
+        if is_constrained and self._is_argument and not self._is_within_pydantic():
+            # Without pydantic, or for a constraint that does not suit the type, it is only a note.
+            with suppress(Exception):
+                constrain(node, Adapter(member.hint if is_scalar else Any, *constraints))
         return node
 
     def _single(self, hint: Any) -> Node:
@@ -137,8 +151,8 @@ class _Compiler:
         raise _unsupported(hint)
 
     def _of_class(self, hint: Any, cls: type, given: tuple[Any, ...]) -> Node:
-        is_pydantic = cls.__module__.startswith("pydantic")
-        cls = _PYDANTIC_SCALARS.get(cls.__name__, cls) if is_pydantic else cls
+        is_pydantic = is_own_type(cls)
+        cls = stored_class(cls)
         if cls in NATIVE or cls in TEXTS:
             return Native(cls) if cls in NATIVE else Text(cls)
         if cls is ZoneInfo:
@@ -153,27 +167,35 @@ class _Compiler:
             return Choice([*cls.__members__.values()], cls, first_name(cls.__name__, self._renamed))
         if (described := record_class(cls)) is not None:
             return self._record(hint, cls, described)
-        if "pydantic" in sys.modules and (is_pydantic or self._is_within_pydantic()):
+        if is_pydantic or self._is_within_pydantic():
             with suppress(Exception):
                 return Adapted(cls)
+        if cls.__module__.partition(".")[0] in ("pathlib", "ipaddress"):
+            return Spelled(cls)
         raise _unsupported(hint)
 
     def _is_within_pydantic(self) -> bool:
-        return any(hasattr(each.cls, "__pydantic_fields__") for _, each in self._records)
+        return any(validates_fields(each.cls) for _, each in self._records)
 
     def _record(self, hint: Any, cls: Any, described: RecordClass) -> Record:
         for enclosing, found in self._records:
             if enclosing == hint:
                 found.is_recursive = True
                 return found
+        self._record_count += 1
+        if self._record_count > MOST_RECORDS:
+            remedy = "annotate the largest part as a dict or a str, and convert it yourself"
+            raise Misfit(f"its classes contain each other in over {MOST_RECORDS:,} ways", remedy)
         tag = first_name(name_of(cls), self._renamed)
-        self._records.append((hint, record := Record(cls, described, tag, len(self._records))))
+        model = described.model
+        parts = cls, described, tag, len(self._records)
+        record = Record(*parts) if model is None else ModelRecord(*parts, model)
+        self._records.append((hint, record))
         renamed, slots = self._renamed_fields(cls), []
         names = cls.__annotations__ if described.style == "dict" else described.attributes
         for name in names:
             try:
-                is_model = described.style == "model"
-                inner = cls.model_fields[name].annotation if is_model else hint_of(hint, name)
+                inner = hint_of(hint, name) if model is None else model.annotation_of(name)
                 node = self.node(inner)
             except Misfit as error:
                 raise error.within(f".{name}") from None

@@ -15,13 +15,15 @@ from typing import Any, Final
 from raft.codec import ENCODE_ERRORS, nests_deeper
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.values.nodes import (
-    INPUT,
+    MACHINE_VERSION,
     VERIFYING,
     Dumping,
     Node,
     pack,
+    storing,
     unpack,
 )
+from raft.objects.durable.values.pydantic_support import extras_of, private_values
 from raft.objects.durable.values.record_classes import record_class
 
 DEPTH_LIMIT: Final = 128
@@ -66,12 +68,12 @@ def verify(node: Node, value: Any, content: bytes, how: Dumping) -> None:
         plain = unpack(content)
     except (TypeError, ValueError):
         raise Misfit("a key of a dict in it is no plain value", "annotate its type") from None
-    compare(value, node.load(plain, INPUT if how.is_argument else VERIFYING))
+    compare(value, node.load(plain, how.input if how.is_argument else VERIFYING))
 
 
-def encoded(node: Node, value: Any) -> bytes:
+def encoded(node: Node, value: Any, machine_version: int = MACHINE_VERSION) -> bytes:
     """Return the bytes of a value that comes back equal, or raise `Misfit`."""
-    content = content_of(node, value, how := Dumping())
+    content = content_of(node, value, how := storing(machine_version))
     if how.is_doubtful:
         verify(node, value, content, how)
     return content
@@ -81,7 +83,9 @@ def plain_of(node: Node, value: Any, how: Dumping) -> Any:
     """Return the plain form of a value that comes back equal, or raise `Misfit`."""
     plain = dumped(node, value, how)
     content = packed(plain)
-    if how.is_doubtful:
+    if how.is_doubtful and not how.has_marks:
+        encoded(node, value)
+    elif how.is_doubtful:
         verify(node, value, content, how)
     return plain
 
@@ -161,12 +165,16 @@ def _compare_mappings(given: Mapping[Any, Any], found: dict[Any, Any]) -> None:
 
 def _compare_hidden(given: Any, found: Any) -> None:
     """Compare what a pydantic model has besides its fields."""
-    for part in "__pydantic_extra__", "__pydantic_private__":
-        own, other = getattr(given, part) or {}, getattr(found, part) or {}
-        for name in own:
-            if name not in other or not _is_same(own[name], other[name]):
-                remedy = "declare it, or keep such values in a dict field"
-                raise Misfit(f"{name[:100]} is no field of {type(given).__name__}", remedy)
+    extras = extras_of(found)
+    for name, each in extras_of(given).items():
+        if name not in extras or not _is_same(each, extras[name]):
+            remedy = "declare it, or give it a plain value"
+            raise Misfit(f"the extra field {name[:100]} would not come back", remedy)
+    private = private_values(found)
+    for name, each in private_values(given).items():
+        if name not in private or not _is_same(each, private[name]):
+            remedy = "declare it, or keep such values in a dict field"
+            raise Misfit(f"{name[:100]} is no field of {type(given).__name__}", remedy)
 
 
 def _is_same(given: Any, found: Any) -> bool:

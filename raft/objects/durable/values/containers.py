@@ -35,6 +35,12 @@ class Items(Node):
             how.is_doubtful = True
         (item,), found = self.items, list[Any]()
         try:
+            if old and type(old) is list and how.unknown is not None:
+                for each in value:
+                    found.append(
+                        how.unknown.item(item, each, how, old[min(len(found), len(old) - 1)])
+                    )
+                return tuple(found)
             for each in value:
                 found.append(each if type(each) is item.exact else item.dump(each, how, None))
         except Misfit as error:
@@ -68,7 +74,7 @@ class Set(Items):
 
     def dump(self, value: Any, how: Dumping, old: Any) -> Any:
         """See `Node`."""
-        found = super().dump(value, how, old)
+        found = super().dump(value, how, None)
         # Items that differ, such as two datetimes in one zone, may come back as equal ones.
         how.is_doubtful |= self.items[0].exact is None
         with suppress(OverflowError, TypeError, ValueError):
@@ -88,7 +94,7 @@ class Deque(Items):
 
     def dump(self, value: Any, how: Dumping, old: Any) -> Any:
         """See `Node`."""
-        items = super().dump(value, how, old)
+        items = super().dump(value, how, old[-1] if old and type(old) is list else None)
         return value.maxlen, items
 
     def load(self, plain: Any, how: Loading) -> Any:

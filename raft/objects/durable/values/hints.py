@@ -11,6 +11,7 @@ from typing import Annotated, Any, Final, NamedTuple, TypeVar, get_args, get_ori
 
 import msgspec
 
+from raft.objects.durable.values.pydantic_support import constraints_among
 from raft.objects.durable.values.record_classes import unresolved
 
 _QUALIFIERS: Final = ("Final", "NotRequired", "ReadOnly", "Required")
@@ -21,7 +22,7 @@ class Member(NamedTuple):
     """A type that is no union and no other name for a type, with its constraints."""
 
     hint: Any
-    limits: tuple[msgspec.Meta, ...] = ()
+    limits: tuple[object, ...] = ()
     is_from_alias: bool = False
 
 
@@ -98,14 +99,15 @@ def qualifiers_of(hint: Any) -> set[str]:
 
 
 def members_of(
-    hint: Any, limits: tuple[msgspec.Meta, ...] = (), is_from_alias: bool = False
+    hint: Any, limits: tuple[object, ...] = (), is_from_alias: bool = False
 ) -> Iterator[Member]:
     """Yield the members of a union, or the one type that any other annotation stands for."""
     origin, given = get_origin(hint), get_args(hint)
     named, inner = origin or hint, None
     if origin is Annotated:
         found = (each for each in given[1:] if isinstance(each, msgspec.Meta))
-        inner, limits = given[:1], (*limits, *filter(_has_constraints, found))
+        inner = given[:1]
+        limits = (*limits, *filter(_has_constraints, found), *constraints_among(given[1:]))
     elif origin in (typing.Union, types.UnionType):
         inner = given
     elif type(named).__name__ == "_SpecialForm" or getattr(named, "_name", "") in _QUALIFIERS:

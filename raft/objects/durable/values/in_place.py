@@ -22,7 +22,7 @@ def _content(value: Any) -> list[Any]:
     if isinstance(value, _CONTAINERS):
         return [*value, *value.values()] if isinstance(value, dict) else [*value]
     described = record_class(type(value))
-    return [getattr(value, name, UNSET) for name in described.attributes] if described else []
+    return [getattr(value, name, UNSET) for name in described.parts] if described else []
 
 
 def _with_parts(values: Iterable[Any]) -> list[Any]:
@@ -87,7 +87,7 @@ class Images:
                 value.clear()
                 (value.update if isinstance(value, set) else value.extend)(content)
             elif (described := record_class(type(value))) is not None:
-                for name, each in zip(described.attributes, content, strict=True):
+                for name, each in zip(described.parts, content, strict=True):
                     described.assign(value, name, each)
 
 
@@ -114,5 +114,11 @@ def is_shared(holder: Any, noted: Container[int]) -> bool:
         for count, each in zip(_counts(level), level, strict=True):
             if count > _UNSHARED + (id(each) in noted) and (type(each) is not tuple or each):
                 return True
+        # A record can also be changed through `vars()`.
+        if (
+            max(_counts([vars(it) for it in level if type(it).__dictoffset__]), default=0)
+            > _UNSHARED
+        ):
+            return True
         level = _with_parts([part for value in level for part in _content(value)])
     return False

@@ -54,6 +54,7 @@ def to_json(node: Node, value: Any, is_exact: bool = False) -> Any:
     With `is_exact` it must come back equal, which bytes without an annotation would not.
     """
     (how := Dumping()).is_json = True
+    how.has_marks = False
     found = _spelled_out(dumped(node, value, how))
     if is_exact and how.has_any:
         compare(value, node.load(found, Loading(is_json=True)))

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Collection
+from functools import lru_cache
 from typing import Any, Final, Protocol
 
 import msgspec
 
 from raft.objects.durable.shapes import Misfit, Release, Shape
 
+MACHINE_VERSION: Final = 2
+"""The newest version of the state machine. txraft 0.3.0 has version 1."""
 TAG: Final = "$type"
 VALUE: Final = "$value"
 
@@ -25,6 +29,12 @@ class FieldKeeper(Protocol):
     def complete(self, node: Any, record: Any, plain: dict[str, Any], old: Any) -> None:
         """Add unknown fields to the `plain` form of `record`, which replaces the map `old`."""
 
+    def source_of(self, record: object) -> dict[str, Any] | None:
+        """Return the map from which a record with unknown fields was read, or None."""
+
+    def item(self, node: Node, value: object, how: Dumping, displaced: object) -> Any:
+        """Return the plain form of a list's item, whose position `displaced` had."""
+
 
 class Loading:
     """The options and findings of a conversion from plain values.
@@ -39,10 +49,18 @@ class Loading:
             are left out, and no validator refuses what it accepted when the timer was started.
         refuses_renaming: whether a record must not both lack a field and have an unknown one.
         keeps_given: whether validators only check, because the value may have passed them before.
+        checks_constraints: whether pydantic's constraints outside of models apply.
+        carries: whether records remember their unknown fields, to send them back as arguments.
+        has_inline_extras: whether the unknown keys of a model are its extra fields.
+        deleted: the fields, as "Class.field", that an older caller may still give.
     """
 
     __slots__ = (
+        "carries",
+        "checks_constraints",
         "checks_limits",
+        "deleted",
+        "has_inline_extras",
         "is_input",
         "is_json",
         "keeps_given",
@@ -57,7 +75,10 @@ class Loading:
         self.checks_limits, self.is_input, self.is_json = checks_limits, is_input, is_json
         self.unknown: FieldKeeper | None = None
         self.retired: Collection[str] | None = None
-        self.refuses_renaming = self.keeps_given = False
+        self.refuses_renaming = self.keeps_given = self.carries = False
+        self.checks_constraints = checks_limits and is_input
+        self.has_inline_extras = is_json
+        self.deleted: Collection[str] = ()
 
     def decode_json(self, text: str | bytes) -> Any:
         """Return the plain value of JSON, or raise `msgspec.DecodeError`."""
@@ -69,8 +90,14 @@ class Loading:
 
 
 READING: Final = Loading()
+RECEIVING: Final = Loading()
+RECEIVING.carries = True
+UNMARKED: Final = Loading()
+UNMARKED.has_inline_extras = True
 VERIFYING: Final = Loading(checks_limits=True)
 INPUT: Final = Loading(checks_limits=True, is_input=True)
+TIMER_INPUT: Final = Loading(checks_limits=True, is_input=True)
+TIMER_INPUT.checks_constraints = False
 
 
 class Dumping:
@@ -84,10 +111,38 @@ class Dumping:
             records list the fields that have their defaults.
         is_json: whether the value is for people, who know fields by their present names.
         has_any: becomes true if a part has no annotated type.
+        has_marks: whether records get their marks.
+        is_converted: whether an argument's converters must not change it again.
+        input: how a node would read an argument.
+        machine_version: that of the cluster in which the value is to be stored.
     """
 
-    is_doubtful = is_argument = is_json = has_any = False
+    is_doubtful = is_argument = is_json = has_any = is_converted = False
     unknown: FieldKeeper | None = None
+    has_marks = True
+    input = INPUT
+    machine_version = MACHINE_VERSION
+
+    def require_version_2(self, subject: str) -> None:
+        """Raise `Misfit` while the cluster may go back to txraft 0.3.0, which would lose this."""
+        if self.machine_version < 2:
+            raise Misfit(
+                f"{subject} cannot be stored until the upgrade of txraft is complete",
+                "upgrade every node, and with manual upgrades run `raft upgrade finalize`",
+            )
+
+
+def storing(machine_version: int) -> Dumping:
+    """Return the options for a value that a cluster of that version stores."""
+    how = Dumping()
+    how.machine_version = machine_version
+    return how
+
+
+@lru_cache(1024)
+def report_once(text: str) -> None:
+    """Log that something is not kept. Only the application knows whether that matters."""
+    logging.getLogger("raft.objects").warning(text)
 
 
 class Node:

@@ -6,9 +6,8 @@ Those are attrs classes, dataclasses, msgspec Structs, NamedTuples, TypedDicts a
 from __future__ import annotations
 
 import dataclasses
-import sys
 from collections.abc import Callable, Mapping
-from functools import cached_property, lru_cache, partial
+from functools import cached_property, lru_cache
 from typing import Any, Final
 
 import attrs
@@ -16,6 +15,7 @@ import msgspec
 from attrs import Factory, define
 
 from raft.objects.durable.shapes import Misfit
+from raft.objects.durable.values.pydantic_support import Model, facts_of, is_model
 
 Make = Callable[[dict[str, Any]], Any]
 """Returns a record with the given fields."""
@@ -69,12 +69,12 @@ class RecordClass:
     is_frozen: bool = False
     assign: Callable[[Any, str, Any], None] = _set
     discriminator: Mapping[str, Any] = Factory(dict)
+    model: Model | None = None
 
-
-def is_model(cls: type) -> bool:
-    """Return whether `cls` is a pydantic model, without importing pydantic."""
-    pydantic = sys.modules.get("pydantic")
-    return pydantic is not None and issubclass(cls, pydantic.BaseModel)
+    @cached_property
+    def parts(self) -> tuple[str, ...]:
+        """The names of all attributes that make up a record's value."""
+        return (*self.attributes, *(self.model.hidden if self.model else ()))
 
 
 def _record_class(cls: Any) -> RecordClass | None:
@@ -131,34 +131,17 @@ def _of_struct(cls: Any) -> RecordClass:
 
 
 def _of_model(cls: Any) -> RecordClass:
-    if not cls.__pydantic_complete__:
-        try:
-            cls.model_rebuild()
-        except NameError as error:
-            raise unresolved(error) from error
-
-    def construct(values: dict[str, Any]) -> Any:
-        if cls.__pydantic_root_model__:
-            return cls(**values)
-        return cls.model_validate(values, by_alias=False, by_name=True)
-
-    found = {name: _of_pydantic_field(each) for name, each in cls.model_fields.items()}
-    is_frozen = bool(cls.model_config.get("frozen"))
-    return RecordClass("model", found, lambda it: cls.model_construct(**it), construct, is_frozen)
-
-
-def _of_pydantic_field(info: Any) -> Attribute:
-    aliases = tuple(each for each in (info.alias, info.validation_alias) if type(each) is str)
-    if info.is_required():
-        return Attribute(aliases=aliases)
-    default = partial(info.get_default, call_default_factory=True)
-    needs_others = info.default_factory_takes_validated_data
-    return Attribute(None if needs_others else default, info.default_factory, False, "", aliases)
+    try:
+        model = Model(cls)
+    except NameError as error:
+        raise unresolved(error) from error
+    found = {name: Attribute(**each._asdict()) for name, each in model.fields.items()}
+    return RecordClass("model", found, model.restore, model.construct, model.is_frozen, model=model)
 
 
 def _attribute(default: Any, factory: Any) -> Attribute:
-    if hasattr(default, "default_factory_takes_validated_data"):
-        return _of_pydantic_field(default)
+    if (facts := facts_of(default)) is not None:
+        return Attribute(**facts._asdict())
     if getattr(default, "takes_self", False):
         return Attribute(is_required=False)
     if factory is not None and not any(factory is each for each in _ABSENT):

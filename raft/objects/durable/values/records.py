@@ -10,9 +10,20 @@ import msgspec
 from msgspec import UNSET
 
 from raft.objects.durable.shapes import Misfit, Part, Release, Shape
+from raft.objects.durable.values import marks
+from raft.objects.durable.values.carried_fields import CARRIED_FIELDS, Carried
+from raft.objects.durable.values.marks import (
+    CARRIED,
+    CONVERTED,
+    DEFAULTS,
+    EXTRAS,
+    RESERVED_KEYS,
+    UNSET_FIELDS,
+)
 from raft.objects.durable.values.nodes import (
     READING,
     TAG,
+    UNMARKED,
     Dumping,
     Loading,
     Node,
@@ -20,11 +31,11 @@ from raft.objects.durable.values.nodes import (
     pack,
     unpack,
 )
+from raft.objects.durable.values.pydantic_support import BOOKKEEPING
 from raft.objects.durable.values.record_classes import Attribute, RecordClass, cached_names
 from raft.objects.durable.values.scalars import NATIVE, TEXTS, Native, Text
 
-DEFAULTS: Final = "$defaults"
-_BOOKKEEPING: Final = ("__orig_class__", "__pydantic_initialised__", "_attrs_cached_hash")
+_BOOKKEEPING: Final = ("__orig_class__", "_attrs_cached_hash", *BOOKKEEPING)
 """Attributes that libraries put into a record."""
 _CONSTANT_MAKERS: Final = frozenset({"Decimal", "decimal", "timedelta", "frozenset"})
 
@@ -48,13 +59,13 @@ class Record(Node):
     """
 
     kind, is_hashable = "record", False
+    allows_extras = False
 
     def __init__(self, cls: Any, described: RecordClass, tag: str, level: int) -> None:
         """Begin a record within `level` others."""
         self.cls, self.described, self.tag, self._level = cls, described, tag, level
         self._is_dict = described.style == "dict"
-        origin = getattr(cls, "__pydantic_generic_metadata__", {}).get("origin")
-        self.classes = (dict,) if self._is_dict else (cls, origin or cls)
+        self.classes = (dict,) if self._is_dict else (cls,)
         self.is_mutable, self.is_recursive = not described.is_frozen, False
         self.slots: list[Slot] = []
         self._slot_tuples: list[tuple[str, str, Node, bool]] = []
@@ -69,16 +80,13 @@ class Record(Node):
         self._attributes: set[str] | None = None
         if cls.__dictoffset__ and not self._is_dict:
             self._attributes = {*described.attributes, *cached_names(cls), *_BOOKKEEPING}
-        self._has_hidden_state = described.style == "model" and bool(
-            cls.__pydantic_post_init__ or cls.model_config.get("extra") == "allow"
-        )
 
     def fill(self, slots: list[Slot]) -> None:
         """Take the fields; raise `Misfit` if two are stored under one name."""
         self.slots, self._stored_names = slots, {each.stored_name for each in slots}
         self._slot_tuples = [each[:] for each in slots]
         self.is_mutable |= any(each.node.is_mutable for each in slots)
-        self._is_doubtful = self.is_recursive or self._has_hidden_state
+        self._is_doubtful = self.is_recursive
         self._other_names = {
             alias: each.stored_name
             for each in slots
@@ -121,7 +129,7 @@ class Record(Node):
         if how.unknown is not None:
             how.unknown.complete(self, value, plain, old)
         elif how.is_argument:
-            self._mark_defaults(value, plain)
+            self._mark_argument(value, plain, how)
         elif how.is_json:
             return {name: plain[at] for name, at in self._present_names.items() if at in plain}
         return plain
@@ -145,28 +153,50 @@ class Record(Node):
         name = min(map(str, names), default="UNSET")[:100]
         return Misfit(f"{name} is no field of {self.cls.__name__}", "declare it, or use a property")
 
-    def _mark_defaults(self, value: Any, plain: dict[str, Any]) -> None:
+    def _mark_argument(self, value: Any, plain: dict[str, Any], how: Dumping) -> None:
+        """Add the marks of an argument, and list the keys that another release may ignore."""
+        listed = []
         for name, stored_name, _, _ in self.slots:
             default = self.described.attributes[name].default
             if default is None or stored_name not in plain or getattr(value, name) != default():
                 continue
-            is_unset = self.described.style == "model" and name not in value.model_fields_set
-            if is_unset and _is_constant(self.described.attributes[name]):
+            if self._is_unset(value, name) and _is_constant(self.described.attributes[name]):
                 # A command may ask which fields the caller has set.
                 del plain[stored_name]
             else:
-                plain.setdefault(DEFAULTS, []).append(stored_name)
+                listed.append(stored_name)
+        if (carried := self._carried_by(value)) is not None:
+            names = [each for each in carried.fields if each not in self._stored_names]
+            plain |= {each: marks.with_ignorable_marks(carried.fields[each]) for each in names}
+            marks.put_names(plain, CARRIED, names)
+            listed += [*names, CARRIED]
+        if how.is_converted and not self._is_dict:
+            plain[CONVERTED] = marks.mask_of(1)
+        if listed:
+            plain[DEFAULTS] = listed
+
+    def _is_unset(self, value: object, name: str) -> bool:
+        return False
+
+    def _carried_by(self, value: object) -> Carried | None:
+        return CARRIED_FIELDS.of(value)
+
+    def _carry(self, value: object, carried: Carried) -> None:
+        CARRIED_FIELDS.keep(value, carried)
 
     # From plain values.
 
     def load(self, plain: Any, how: Loading) -> Any:
         """See `Node`."""
+        stored = plain
         if how.is_input or how.is_json:
             plain = self._with_stored_names(plain, how)
         if type(plain) is not dict or (TAG in plain and is_wrapper(plain)):
             return self.load_other(plain, how)
         if TAG in plain and not self._is_own(plain):
             raise Misfit(f"expected {self.tag}, got another record")
+        if EXTRAS in plain:
+            plain = self._with_declared_extras(plain)
         values, count = {}, len(plain)
         try:
             for name, stored_name, node, may_be_absent in self._slot_tuples:
@@ -181,13 +211,54 @@ class Record(Node):
             return self._constructed(values, plain, how)
         if count and how.refuses_renaming:
             self._check_not_renamed(plain)
-        made = self.described.restore(values)
+        made = self._rebuilt(values, plain, how)
+        if count and how.carries:
+            self._carry_unknown(made, plain)
         if self.foreign and how.unknown is not None:
-            how.unknown.note(self, made, plain)
+            how.unknown.note(self, made, stored)
         return made
 
+    def _rebuilt(self, values: dict[str, Any], plain: dict[str, Any], how: Loading) -> Any:
+        """Make a stored record, of whose `values` `plain` is the source."""
+        return self.described.restore(values)
+
+    def _with_declared_extras(self, plain: dict[str, Any]) -> dict[str, Any]:
+        """Return `plain` with those of its extra fields as fields that this class has declared."""
+        extras = marks.extras_in(plain)
+        declared = {
+            self._other_names.get(at, at): extras.pop(at) for at in self._declared_in(extras)
+        }
+        if not declared:
+            return plain
+        found = plain | declared | {EXTRAS: pack(extras)}
+        marks.move_masks(plain, found, dict.fromkeys(declared, ""))
+        return found
+
+    def _declared_in(self, extras: dict[str, Any]) -> list[str]:
+        return [at for at in extras if at in self._stored_names or at in self._other_names]
+
+    def undeclared_extras(self, plain: dict[str, Any]) -> bytes:
+        """Return the extras of `plain` that this class does not read as its fields, encoded."""
+        return marks.content_of(self._with_declared_extras(plain), EXTRAS)
+
+    def _unknown_in(self, plain: dict[str, Any], is_listed: bool = True) -> list[str]:
+        """Return the keys that this class lacks. `is_listed` includes the ignorable ones."""
+        listed = plain.get(DEFAULTS)
+        ignored = listed if isinstance(listed, list | tuple) and not is_listed else ()
+        unknown = plain.keys() - self._stored_names - RESERVED_KEYS
+        return [at for at in plain if at in unknown and at not in ignored] if unknown else []
+
+    def _carry_unknown(self, made: object, plain: dict[str, Any]) -> None:
+        names = [at for at in self._unknown_in(plain) if at not in self.described.discriminator]
+        fields = {at: plain[at] for at in names}
+        if EXTRAS in plain and not self.allows_extras:
+            fields[EXTRAS] = plain[EXTRAS]
+        if fields:
+            unset = [at for at in marks.names_in(plain, UNSET_FIELDS) if at in fields]
+            self._carry(made, Carried(fields, unset))
+
     def _check_not_renamed(self, plain: dict[str, Any]) -> None:
-        unknown = plain.keys() - self._stored_names - {TAG, *self.described.discriminator}
+        unknown = {*self._unknown_in(plain)} - {*self.described.discriminator}
         missing = [
             it.name for it in self.slots if not (it.stored_name in plain or it.may_be_absent)
         ]
@@ -205,8 +276,11 @@ class Record(Node):
                 return dict(zip((each.stored_name for each in self.slots), plain, strict=False))
         elif type(plain) is dict and (how.is_json or not plain.keys() <= self._stored_names):
             names = self._other_names | self._present_names if how.is_json else self._other_names
-            if len(found := {names.get(at, at): each for at, each in plain.items()}) < len(plain):
+            found: dict[Any, Any] = {names.get(at, at): each for at, each in plain.items()}
+            if len(found) < len(plain):
                 raise Misfit("a field is given under two names")
+            if found.keys() != plain.keys():
+                marks.move_masks(plain, found, names)
             return found
         return plain
 
@@ -224,25 +298,71 @@ class Record(Node):
         else:
             raise Misfit("it is missing")
 
+    # From a caller's input.
+
     def _constructed(self, values: dict[str, Any], plain: dict[str, Any], how: Loading) -> Any:
-        listed, own_tag = plain.get(DEFAULTS), self.described.discriminator
-        for name in plain.keys() - self._stored_names - {TAG, DEFAULTS}:
-            is_default = isinstance(listed, list | tuple) and name in listed
-            if not is_default and own_tag.get(name, UNSET) != plain[name]:
-                self._check_retired(str(name)[:100], how.retired)
+        """Make an argument with its validators, which change no value that has passed them."""
+        values |= self._extras_given(plain, how)
+        is_converted = bool(marks.content_of(plain, CONVERTED))
+        carried = [at for at in marks.names_in(plain, CARRIED) if at in self._stored_names]
         try:
-            made = self.described.construct(values)
+            made = self._checked(values, plain, is_converted or bool(carried) or how.keeps_given)
         except Exception as error:
-            if how.retired is not None:
-                return self._restored(values)
-            # The text may quote values, but only those that its reader has given.
-            text = " ".join(str(error.args[0] if error.args else error).split())[:500]
-            raise Misfit(f"{type(error).__name__}: {text}") from error
-        if how.keeps_given and not self._is_dict:
-            found = {each.name: getattr(made, each.name, UNSET) for each in self.slots}
-            if (kept := found | values) != found:
-                return self.described.restore(kept)
-        return made
+            if how.retired is None:
+                # The text may quote values, but only those that its reader has given.
+                text = " ".join(str(error.args[0] if error.args else error).split())[:500]
+                raise Misfit(f"{type(error).__name__}: {text}") from error
+            made = self._unvalidated(values, plain)
+        if is_converted:
+            # A validator may have changed a part of `values` in place.
+            return self.load(plain, UNMARKED)
+        if self._is_dict or not (carried or how.keeps_given):
+            return made
+        found = {each.name: getattr(made, each.name, UNSET) for each in self.slots}
+        kept = found | {at: values[at] for at in found if at in values and how.keeps_given}
+        for each in self.slots:
+            if each.stored_name in carried:
+                kept[each.name] = each.node.load(plain[each.stored_name], READING)
+        return made if kept == found else self._with_values(made, kept)
+
+    def _extras_given(self, plain: dict[str, Any], how: Loading) -> dict[str, Any]:
+        """Return the extra fields of an argument; raise `Misfit` for any other unknown key."""
+        given = {at: plain[at] for at in self._unknown_in(plain, is_listed=False)}
+        if EXTRAS in plain and (self.allows_extras or EXTRAS not in plain.get(DEFAULTS, ())):
+            given |= marks.extras_in(plain)
+        extras = {}
+        for name, each in given.items():
+            if self.described.discriminator.get(name, UNSET) == each:
+                continue
+            if self._is_extra(name):
+                extras[name] = each
+            elif not any(f"{it}.{name}" in how.deleted for it in self.head().classes):
+                self._check_retired(str(name)[:100], how.retired)
+        return extras
+
+    def _is_extra(self, name: object) -> bool:
+        return False
+
+    def _checked(self, values: dict[str, Any], plain: dict[str, Any], is_parsed: bool) -> Any:
+        try:
+            return self._validated(values, plain)
+        except Exception as error:
+            if not is_parsed:
+                raise
+            self._check_converted(values, plain, error)
+        return self._unvalidated(values, plain)
+
+    def _validated(self, values: dict[str, Any], plain: dict[str, Any]) -> Any:
+        return self.described.construct(values)
+
+    def _check_converted(
+        self, values: dict[str, Any], plain: dict[str, Any], error: Exception
+    ) -> None:
+        """Raise, unless `error` came only from a parser that was given its own result."""
+        raise error
+
+    def _with_values(self, made: Any, values: dict[str, Any]) -> Any:
+        return self.described.restore(values)
 
     def _check_retired(self, name: str, retired: Collection[str] | None) -> None:
         """Raise `Misfit` for an unknown field, unless it is among the `retired` ones."""
@@ -255,12 +375,17 @@ class Record(Node):
                 problem, f"if it is not needed again, write {keyword} in the class statement"
             )
 
-    def _restored(self, values: dict[str, Any]) -> Any:
-        """Make a record without validators. A model adds its own defaults, which count as unset."""
-        for slot in () if self.described.style == "model" else self.slots:
+    def _unvalidated(self, values: dict[str, Any], plain: dict[str, Any]) -> Any:
+        """Make an argument without its validators."""
+        for slot in self.slots:
             if slot.name not in values:
                 self._fill_in(values, slot, READING)
         return self.described.restore(values)
+
+    def _flat_maker(self) -> tuple[list[str], Callable[[tuple[Any, ...]], Any]]:
+        """Return the usual marks, and what makes a record from its fields followed by those."""
+        names, restore = [each.name for each in self.slots], self.described.restore
+        return [], lambda values: restore(dict(zip(names, values, strict=True)))
 
     def flat_decoder(self) -> Callable[[bytes], Any] | None:
         """Return a faster way to read a row whose fields are all scalars, or None.
@@ -274,9 +399,12 @@ class Record(Node):
             (f"f{at}", hint, msgspec.field(name=each.stored_name))
             for at, (each, hint) in enumerate(zip(self.slots, hints, strict=True))
         ]
+        usual, make = self._flat_maker()
+        fields += [
+            (f"m{at}", bytes, msgspec.field(name=it, default=b"")) for at, it in enumerate(usual)
+        ]
         row_class = msgspec.defstruct("Row", fields, gc=False, forbid_unknown_fields=True)
         decode = msgspec.msgpack.Decoder(row_class).decode
-        names, restore = [each.name for each in self.slots], self.described.restore
         has_floats = any("float" in each.node.head().plain_types for each in self.slots)
         astuple = msgspec.structs.astuple
 
@@ -288,7 +416,7 @@ class Record(Node):
             if has_floats and any(type(it) is float and abs(it) >= 2**53 for it in values):
                 # This may have been an int with more digits.
                 return None
-            return restore(dict(zip(names, values, strict=True)))
+            return make(values)
 
         return decoded
 
@@ -323,6 +451,10 @@ class Record(Node):
         self.newer = {
             at for at, it in self.foreign.items() if not release.has_deleted(it, at, classes)
         }
+        deleted = (it for at in self.foreign.keys() - self.newer for it in (at, *fields[at].names))
+        release.deleted |= {f"{classes[0]}.{each}" for each in deleted}
+        if recorded.extras and not self.allows_extras:
+            self.foreign[EXTRAS] = Part(Shape("bytes"), optional=True)
         release.lacks_fields |= bool(self.foreign)
         for each in self.slots:
             if each.stored_name in fields:

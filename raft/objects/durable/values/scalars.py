@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import enum
-import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta, timezone
@@ -17,7 +16,8 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from raft.objects.durable.shapes import Misfit, Shape
-from raft.objects.durable.values.nodes import Dumping, Loading, Node
+from raft.objects.durable.values.nodes import INPUT, Dumping, Loading, Node, report_once
+from raft.objects.durable.values.pydantic_support import Adapter
 
 NATIVE: Final = (NoneType, bool, int, float, str, bytes)
 """The scalars that MessagePack has."""
@@ -111,6 +111,11 @@ class Text(Node):
             value, how.is_doubtful = _AS_BASE[cls](value), True
         if self._has_zone and (zone := value.tzinfo) is not UTC and zone is not None:
             how.is_doubtful = True
+            if zone.utcoffset(None) is None:
+                report_once(
+                    f"A {self.kind} is stored or sent with its offset, and without its time zone. "
+                    "Call astimezone() before you add days to it; a field can hold the ZoneInfo"
+                )
             if cls is datetime and (offset := value.utcoffset()) and offset % _MINUTE:
                 value = _with_whole_minutes(value, offset)
         return str(value) if cls is Decimal else _to_builtins(value)
@@ -230,37 +235,98 @@ class Adapted(Node):
     """A type that pydantic converts to a string, such as a URL or a path."""
 
     def __init__(self, cls: type) -> None:
-        self._adapter = sys.modules["pydantic"].TypeAdapter(cls)
+        self._adapter = Adapter(cls)
         self.kind, self.classes = cls.__name__, (cls,)
 
     def dump(self, value: Any, how: Dumping, old: Any) -> Any:
         """See `Node`."""
         how.is_doubtful = True
+        plain = self._adapter.as_json(value)
         if hasattr(value, "get_secret_value"):
-            return value.get_secret_value()
-        if type(plain := self._adapter.dump_python(value, mode="json", warnings=False)) is not str:
+            return plain
+        if type(plain) not in (str, int, float):
             raise self.misfit(value)
-        return plain
+        if not isinstance(value, self.classes):
+            # Only a stored value is exempt from the validator.
+            self.load(str(plain), INPUT)
+        return str(plain)
 
     def load(self, plain: Any, how: Loading) -> Any:
         """See `Node`."""
         if type(plain) not in NATIVE or plain is None:
             return self.load_other(plain, how)
+        cls: Any = self.classes[0]
+        is_stored = not how.is_input or how.retired is not None
+        is_text = is_stored and type(plain) is str and issubclass(cls, str)
+        with suppress(ValueError):
+            if (found := self._adapter.validated(plain)) == plain or not is_text:
+                return found
+        if is_text:
+            return str.__new__(cls, plain)
+        raise Misfit(f"it is no valid {self.kind}")
+
+
+class Spelled(Node):
+    """A path or an IP address outside of a pydantic model. It has the same form inside one."""
+
+    def __init__(self, cls: type) -> None:
+        self.kind, self.classes = cls.__name__, (cls,)
+
+    def dump(self, value: Any, how: Dumping, old: Any) -> Any:
+        """See `Node`."""
+        if not isinstance(value, self.classes):
+            raise self.misfit(value)
+        how.is_doubtful = True
+        return str(value)
+
+    def load(self, plain: Any, how: Loading) -> Any:
+        """See `Node`."""
+        if type(plain) is not str:
+            return self.load_other(plain, how)
         try:
-            return self._adapter.validate_python(plain)
+            return self.classes[0](plain)
         except ValueError:
             raise Misfit(f"it is no valid {self.kind}") from None
+
+
+def constrain(node: Node, adapter: Adapter) -> None:
+    """Let pydantic check what a caller gives for `node`. It does not change the value."""
+
+    def check(value: object, how: Loading) -> None:
+        try:
+            if how.checks_constraints:
+                adapter.validated(value)
+        except TypeError:
+            # The constraint is meant for another member of a union.
+            return
+        except ValueError as error:
+            raise Misfit(str(error)) from None
+
+    _add_check(node, check)
 
 
 def restrict(node: Node, limits: Sequence[msgspec.Meta]) -> None:
     """Make `node` check constraints when a value is given or written, but not when it is read."""
     is_scalar = isinstance(node, Native | Text)
     base = node.classes[0] if is_scalar else dict if node.kind in ("dict", "pairs") else list
-    hint, dump, load = Annotated[(base, *limits)], node.dump, node.load
+    hint: Any = Annotated[(base, *limits)]
     try:
         msgspec.msgpack.Decoder(hint)
     except TypeError as error:
         raise Misfit(f"its msgspec.Meta does not suit {node.head()}", "remove it") from error
+
+    def check(value: Any, how: Loading) -> None:
+        try:
+            if how.checks_limits:
+                _convert(value if is_scalar else base(value), hint)
+        except msgspec.ValidationError as error:
+            raise Misfit(str(error)) from None
+
+    _add_check(node, check)
+
+
+def _add_check(node: Node, check: Callable[[Any, Loading], None]) -> None:
+    dump, load = node.dump, node.load
 
     def doubtful_dump(value: Any, how: Dumping, old: Any) -> Any:
         how.is_doubtful = True
@@ -268,11 +334,7 @@ def restrict(node: Node, limits: Sequence[msgspec.Meta]) -> None:
 
     def checked_load(plain: Any, how: Loading) -> Any:
         value = load(plain, how)
-        try:
-            if how.checks_limits:
-                _convert(value if is_scalar else base(value), hint)
-        except msgspec.ValidationError as error:
-            raise Misfit(str(error)) from None
+        check(value, how)
         return value
 
     vars(node).update(exact=None, dump=doubtful_dump, load=checked_load)

@@ -4,7 +4,8 @@ A record that was read gets its own back, wherever it is stored. A new record ge
 that it replaces under the same key, field or dict key. Elsewhere, as inside a list, a copy cannot
 be told from a new record for certain. So a command fails if it stores a new record, and
 
-- drops a record of that class that has a value in a newer release's field, or
+- drops a record of that class that has a value in a newer release's field, unless the new one is a
+  list's item and the item that had its position is still stored, or
 - took at least half of the new record's values from such a record.
 
 A field that has its first default needs no protection, because a row without it reads the same.
@@ -19,7 +20,8 @@ from sys import getrefcount
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from raft.objects.durable.shapes import Misfit
-from raft.objects.durable.values.nodes import pack
+from raft.objects.durable.values.marks import EXTRAS, without_marks
+from raft.objects.durable.values.nodes import Dumping, Node, pack, unpack
 
 if TYPE_CHECKING:
     from raft.objects.durable.values.records import Record
@@ -30,7 +32,7 @@ class Origin(NamedTuple):
 
     Attributes:
         newer: the name of a field that must not be dropped, or an empty string.
-        plain: the map from which it was read, if there is such a field.
+        plain: the map from which it was read.
     """
 
     node: Record
@@ -48,6 +50,8 @@ class New(NamedTuple):
     old: Any
     kept: int
     place: str
+    displaced: object
+    """The plain item that had its position in a list, or None."""
 
 
 class UnknownFields:
@@ -66,13 +70,16 @@ class UnknownFields:
         self._stored: set[int] = set()
         """The `id` of each map whose unknown fields are in an encoded row."""
         self._new: list[New] = []
+        self._displaced: object = None
 
     def note(self, node: Record, record: Any, plain: dict[str, Any]) -> None:
         """Remember a record that was read from `plain`."""
-        fields = {name: plain[name] for name in node.foreign if name in plain}
+        fields = _foreign_in(node, plain)
         newer = (it for it in node.newer if it in fields)
-        name = next((it for it in newer if pack(fields[it]) != node.foreign[it].default), "")
-        origin = self.origins[id(record)] = Origin(node, record, fields, name, name and plain)
+        name = next(
+            (it for it in newer if not _is_default(fields[it], node.foreign[it].default)), ""
+        )
+        origin = self.origins[id(record)] = Origin(node, record, fields, name, plain)
         self.recent.append(origin)
 
     def forget(self, origins: list[Origin]) -> None:
@@ -109,10 +116,24 @@ class UnknownFields:
             self._stored.add(id(origin.plain))
         elif node.foreign:
             kept = sum(old.get(name) == each for name, each in plain.items()) if old else 0
-            self._new.append(New(node, record, old, kept, self.place))
+            self._new.append(New(node, record, old, kept, self.place, self._displaced))
             if old:
-                plain |= {name: old[name] for name in node.foreign if name in old}
+                plain |= _foreign_in(node, old)
                 self._stored.add(id(old))
+
+    def source_of(self, record: object) -> dict[str, Any] | None:
+        """See `FieldKeeper`."""
+        origin = self.origins.get(id(record))
+        return None if origin is None else origin.plain
+
+    def item(self, node: Node, value: object, how: Dumping, displaced: object) -> Any:
+        """See `FieldKeeper`."""
+        before = self._displaced
+        self._displaced = None if id(value) in self.origins else displaced
+        try:
+            return node.dump(value, how, None)
+        finally:
+            self._displaced = before
 
     def check(self) -> None:
         """Raise `Misfit`, with the field's name as its path, if a newer field would be dropped."""
@@ -121,9 +142,8 @@ class UnknownFields:
         sources = {id(it): each for each in precious for it in _values(each) if _is_unique(it)}
         for new in self._new if precious else ():
             found = (sources[id(each)] for each in _values(new) if id(each) in sources)
-            lost = dropped.get(new.node.cls) or next(
-                (it for it in found if _is_copy(new, it)), None
-            )
+            replaced = None if id(new.displaced) in self._stored else dropped.get(new.node.cls)
+            lost = replaced or next((it for it in found if _is_copy(new, it)), None)
             if lost is not None:
                 name = f"{lost.node.cls.__name__}.{lost.node.foreign[lost.newer].names[-1]}"
                 raise Misfit(
@@ -131,6 +151,18 @@ class UnknownFields:
                     "run that release, or change the record in place instead of copying it. If the "
                     f"field is not needed again, write retired=['{name}'] in the class statement",
                 ).within(new.place)
+
+
+def _foreign_in(node: Record, plain: dict[str, Any]) -> dict[str, Any]:
+    found = {name: plain[name] for name in node.foreign if name in plain}
+    return found | {EXTRAS: node.undeclared_extras(plain)} if EXTRAS in found else found
+
+
+def _is_default(plain: object, default: bytes) -> bool:
+    """Return whether a field has its encoded default, whatever is set in that."""
+    return bool(default) and pack(without_marks(plain)[0]) == pack(
+        without_marks(unpack(default))[0]
+    )
 
 
 def _has_field(node: Record, source: Record, name: str) -> bool:

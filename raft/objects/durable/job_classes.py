@@ -1,0 +1,152 @@
+"""The classes of the jobs in each queue, which tell a renamed class from a second one.
+
+Two classes are *distinct* if one release has had both for a queue. A worker that expects one of
+them then does not take the other. The record also lets a node refuse a release whose class could
+not read the pending jobs.
+"""
+
+from __future__ import annotations
+
+import dis
+import inspect
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import lru_cache
+from types import CodeType, FunctionType
+from typing import Any, NamedTuple
+
+from raft.objects.durable import keys
+from raft.objects.durable.job_values import JobFacts, JobType, node_of_class
+from raft.objects.durable.shapes import Misfit, fingerprint
+from raft.objects.durable.values import unpack
+from raft.objects.durable.values.nodes import TAG
+from raft.objects.durable.values.records import Record
+from raft.objects.table import Table
+
+
+class JobClass(NamedTuple):
+    """Where a class is, the tags of distinct ones, and the fingerprints of its accepted shapes."""
+
+    module: str
+    path: str
+    distinct: tuple[str, ...] = ()
+    accepted: tuple[str, ...] = ()
+
+
+class JobClasses:
+    """Keeps the `table` of the job classes of the `Durable` class `kind`, by queue and tag."""
+
+    def __init__(self, table: Table[tuple[str, str], JobClass], kind: Any) -> None:
+        self._table = table
+        self._kind = kind
+        self._seen: dict[tuple[str, str], type] = {}
+        """The classes that this process has put, by their modules and paths."""
+
+    def note(self, queue: str, cls: type) -> None:
+        """In a command, record that this release has jobs of the class `cls` in `queue`."""
+        if (described := _described(cls)) is None:
+            return
+        tag, mark = described
+        place = cls.__module__, cls.__qualname__
+        row = self._table.get((queue, tag))
+        if row is not None and mark in row.accepted and self._seen.get(place) is cls:
+            return
+        self._seen[place] = cls
+        row = row or JobClass(*place)
+        rows = self._table.starting_with((queue,))
+        others = [at for (_, at), it in rows if at != tag and self._class_of(it) not in (None, cls)]
+        distinct = tuple(dict.fromkeys((*row.distinct, *others)))
+        accepted = tuple(dict.fromkeys((*row.accepted, mark)))
+        self._table[queue, tag] = JobClass(*place, distinct, accepted)
+
+    def note_release(self) -> None:
+        """In a command, record the classes that this release has, before it puts their jobs."""
+        for queue, cls in _enqueued_by(self._kind):
+            self.note(queue, cls)
+        for (queue, tag), row in self._table.items():
+            described = _described(self._class_of(row))
+            if described is not None and described[1] not in row.accepted:
+                self._table[queue, tag] = row._replace(accepted=(*row.accepted, described[1]))
+
+    def _class_of(self, row: JobClass) -> type | None:
+        """Return the class that this release has in a recorded place, or None."""
+        if (row.module, row.path) in self._seen:
+            return self._seen[row.module, row.path]
+        # A test may have imported another release too.
+        modules = {each.__module__ for each in self._kind.__mro__}
+        variables = [it for at in modules for it in list(vars(sys.modules.get(at, sys)).values())]
+        found: object = sys.modules.get(row.module)
+        is_used = any(each is found for each in variables)
+        for name in row.path.split("."):
+            found = getattr(found, name, None)
+        packages = {each.partition(".")[0] for each in modules}
+        is_own = row.module.partition(".")[0] in packages or any(it is found for it in variables)
+        return found if isinstance(found, type) and (is_own or is_used) else None
+
+    def facts(self, queue: str, marks: bytes | None) -> JobFacts:
+        """Return what a worker needs to know of a job with these `marks` in `queue`."""
+        rows = self._table.starting_with((queue,))
+        pairs = [[tag, other] for (_, tag), row in rows for other in row.distinct]
+        return JobFacts(marks, pairs, dict(self._kind._renamed))
+
+    def edited(self, rows: Iterable[tuple[bytes, bytes]]) -> dict[tuple[str, str], type]:
+        """Return this release's classes with shapes that the stored `rows` have not accepted."""
+        found = {}
+        for key, content in rows:
+            row = JobClass(**unpack(content))
+            cls = self._class_of(row)
+            if cls and (described := _described(cls)) and described[1] not in row.accepted:
+                found[keys.decode(key)] = cls
+        return found
+
+    def problem(self, queue: str, tag: str, cls: type, jobs: Iterable[Any]) -> str:
+        """Return why a worker with the class `cls` could not read one of the `jobs`, or ""."""
+        reader = JobType(cls)
+        facts = JobFacts(renamed=dict(self._kind._renamed))
+        for each in jobs:
+            try:
+                if type(each) is dict and each.get(TAG) == tag:
+                    reader.typed(each, facts)
+            except ValueError as error:
+                return (
+                    f"a pending job of the queue {queue!r} is no valid {cls.__name__}: {error}. "
+                    "Until such jobs are done, keep the former fields, and give each new one a "
+                    "default"
+                )
+        return ""
+
+
+@lru_cache(256)
+def _described(cls: type | None) -> tuple[str, str] | None:
+    """Return the tag and the fingerprint of a class of records, or None."""
+    with suppress(Misfit):
+        node = cls and node_of_class(cls)
+        if isinstance(node, Record) and node.described.style != "dict":
+            return node.tag, fingerprint(node.shape().outline())
+    return None
+
+
+@lru_cache(16)
+def _enqueued_by(kind: type) -> list[tuple[str, type]]:
+    """Return the queue and the class of each call like `self.enqueue("mail", Mail(...))`."""
+    found: list[tuple[str, type]] = []
+    for _, member in inspect.getmembers_static(kind):
+        if type(member).__module__ in ("builtins", "raft.objects.methods"):
+            function = inspect.unwrap(member)
+            if isinstance(function, FunctionType):
+                found += _enqueued_in(function.__code__, function.__globals__)
+    return found
+
+
+def _enqueued_in(code: CodeType, variables: dict[str, Any]) -> Iterator[tuple[str, type]]:
+    if "enqueue" not in code.co_names:
+        return
+    steps = [it for it in dis.get_instructions(code) if it.opname != "EXTENDED_ARG"]
+    for call, first, second in zip(steps, steps[1:], steps[2:], strict=False):
+        # The lowest bit of the argument says that the global variable is called.
+        is_made = second.opname == "LOAD_GLOBAL" and (second.arg or 0) & 1
+        if call.argval == "enqueue" and is_made and first.opname in ("LOAD_CONST", "LOAD_GLOBAL"):
+            queue = first.argval if first.opname == "LOAD_CONST" else variables.get(first.argval)
+            if type(queue) is str and isinstance(cls := variables.get(second.argval), type):
+                yield queue, cls
