@@ -1156,7 +1156,7 @@ SENTINELS = (
         "a command with stale entries is never refused",
         "C9",
         "raft.node.requests.evaluation.fork",
-        "request.conflicts[position] >= MOST_CONFLICTS",
+        "request.conflicts.get(position, 0) >= MOST_CONFLICTS",
         "False",
         "tests/objects/durable/test_limits.py::test_a_timer_whose_entries_stay_stale_counts_as_failed",
     ),
