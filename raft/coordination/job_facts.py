@@ -43,6 +43,10 @@ class JobInquiries:
             self.facts("", 0).addBoth(self._answered)
         return answer
 
+    def forget(self) -> None:
+        """Let `keeps_marks` ask the cluster again."""
+        self._keeps_marks = False
+
     def _answered(self, result: Sequence[Any] | Failure) -> None:
         waiting, self._waiting = self._waiting, []
         for each in waiting:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self
 
 from attrs import define, field
 from twisted.internet.defer import Deferred, fail
+from twisted.python.failure import Failure
 
 from raft.coordination.access import Access
 from raft.coordination.blocks import ErrorType
@@ -174,8 +175,18 @@ class WorkQueue(Generic[V]):
         def write(keeps_marks: bool) -> Deferred[int]:
             if plain.refusal and not keeps_marks:
                 return fail(BadCommand(plain.refusal))
-            marks = {"marks": plain.marks} if plain.marks and keeps_marks else {}
-            return access.write("put", self.name, plain.value, options | marks)
+            if not (plain.marks and keeps_marks):
+                return access.write("put", self.name, plain.value, options)
+            marked = options | {"marks": plain.marks}
+            return access.write("put", self.name, plain.value, marked).addErrback(refused)
+
+        def refused(failure: Failure) -> Deferred[int]:
+            # The restore of a backup can take the cluster back to a version without marks.
+            if getattr(failure.value, "reason", "") != "bad-command":
+                return fail(failure)
+            access.jobs.forget()
+            asked = access.jobs.keeps_marks()
+            return asked.addCallback(lambda keeps: fail(failure) if keeps else write(False))
 
         return (
             access.jobs.keeps_marks().addCallback(write) if self._type.has_models else write(False)

@@ -490,6 +490,7 @@ class Commands:
         self, name: str, when: Any, call: Any, args: Any, named: Mapping[str, Any]
     ) -> None:
         """See `Durable.start_timer`."""
+        self._unit.carry_newer_fields()
         method = getattr(getattr(call, "func", None), "__self__", None)
         operation = self._methods.get(getattr(method, "name", ""))
         is_plain = getattr(call, "args", ()) == (self.served.instance,) and not call.keywords
@@ -520,6 +521,7 @@ class Commands:
 
     def enqueue(self, queue: str, value: object, delay: Any, attempts: int) -> None:
         """See `Durable.enqueue`."""
+        self._unit.carry_newer_fields()
         try:
             job, marks = plain_job(value, machine_version=self._unit.machine_version)
         except Exception as error:

@@ -13,6 +13,7 @@ from raft.objects.durable.shapes import Misfit, Release, Shape
 from raft.objects.durable.store import FIELDS, Write
 from raft.objects.durable.values import check, unpack
 from raft.objects.durable.values.annotations import node_of
+from raft.objects.durable.values.marks import EXTRAS
 from raft.objects.durable.values.models import models_in
 from raft.objects.durable.values.nodes import READING, Dumping, Loading, Node
 from raft.objects.durable.values.records import Record
@@ -140,6 +141,8 @@ class Field:
     def unreadable(self, error: Misfit) -> CommandError:
         """Return the error for a stored key or row that this code does not know."""
         text = f"{error.at(self.place)}. A newer release has stored this row; run that release"
+        if any(each.allows_extras or EXTRAS in each.foreign for each in models_in(self.node)):
+            text += ". Or it was stored as an extra field; then widen the type of the new field"
         return CommandError("unreadable-row", text)
 
     def check_size(self, size_bytes: int) -> None:

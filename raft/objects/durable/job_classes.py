@@ -13,11 +13,12 @@ import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import lru_cache
-from types import CodeType, FunctionType
+from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from raft.objects.durable import keys
 from raft.objects.durable.job_values import JobFacts, JobType, node_of_class
+from raft.objects.durable.jobs import Jobs
 from raft.objects.durable.shapes import Misfit, fingerprint
 from raft.objects.durable.values import unpack
 from raft.objects.durable.values.nodes import TAG
@@ -65,7 +66,7 @@ class JobClasses:
         for queue, cls in _enqueued_by(self._kind):
             self.note(queue, cls)
         for (queue, tag), row in self._table.items():
-            described = _described(self._class_of(row))
+            described = _described(self._class_of(row) or self._named(tag))
             if described is not None and described[1] not in row.accepted:
                 self._table[queue, tag] = row._replace(accepted=(*row.accepted, described[1]))
 
@@ -84,37 +85,57 @@ class JobClasses:
         is_own = row.module.partition(".")[0] in packages or any(it is found for it in variables)
         return found if isinstance(found, type) and (is_own or is_used) else None
 
-    def facts(self, queue: str, marks: bytes | None) -> JobFacts:
-        """Return what a worker needs to know of a job with these `marks` in `queue`."""
-        rows = self._table.starting_with((queue,))
-        pairs = [[tag, other] for (_, tag), row in rows for other in row.distinct]
-        return JobFacts(marks, pairs, dict(self._kind._renamed))
+    def _named(self, tag: str) -> type | None:
+        """Return the class with this tag that the module of the `Durable` class uses, or None."""
+        home = sys.modules.get(self._kind.__module__, sys)
+        package = home.__name__.partition(".")[0]
+        used = [it for it in list(vars(home).values()) if type(it) is ModuleType]
+        for module in home, *(it for it in used if it.__name__.partition(".")[0] == package):
+            for each in map(vars(module).get, (tag, *self._kind._renamed)):
+                if isinstance(each, type) and (_described(each) or [""])[0] == tag:
+                    return each
+        return None
+
+    def facts(self, queue: str, item: int, jobs: Jobs) -> JobFacts:
+        """Return what a worker needs to know of a job."""
+        rows = {at: row for (_, at), row in self._table.starting_with((queue,))}
+        pairs = [[at, other] for at, row in rows.items() for other in row.distinct]
+        # A client or txraft 0.3.0 may have put it, and neither records its class.
+        if (tag := _tag_of(jobs.value_of(item))) and tag not in rows and (cls := self._named(tag)):
+            pairs += [[at, tag] for at, it in rows.items() if self._class_of(it) not in (None, cls)]
+        return JobFacts(jobs.marks_of(item), pairs, dict(self._kind._renamed))
 
     def edited(self, rows: Iterable[tuple[bytes, bytes]]) -> dict[tuple[str, str], type]:
         """Return this release's classes with shapes that the stored `rows` have not accepted."""
         found = {}
         for key, content in rows:
-            row = JobClass(**unpack(content))
-            cls = self._class_of(row)
+            row, (queue, tag) = JobClass(**unpack(content)), keys.decode(key)
+            cls = self._class_of(row) or self._named(tag)
             if cls and (described := _described(cls)) and described[1] not in row.accepted:
-                found[keys.decode(key)] = cls
+                found[queue, tag] = cls
         return found
 
-    def problem(self, queue: str, tag: str, cls: type, jobs: Iterable[Any]) -> str:
-        """Return why a worker with the class `cls` could not read one of the `jobs`, or ""."""
-        reader = JobType(cls)
+    def problem(self, edited: dict[tuple[str, str], type], jobs: Jobs) -> str:
+        """Return why a worker with an `edited` class could not read a pending job, or ""."""
+        readers = {cls: JobType(cls) for cls in set(edited.values())}
         facts = JobFacts(renamed=dict(self._kind._renamed))
-        for each in jobs:
-            try:
-                if type(each) is dict and each.get(TAG) == tag:
-                    reader.typed(each, facts)
-            except ValueError as error:
-                return (
-                    f"a pending job of the queue {queue!r} is no valid {cls.__name__}: {error}. "
-                    "Until such jobs are done, keep the former fields, and give each new one a "
-                    "default"
-                )
+        for queue, ids in jobs.pending_items(queue for queue, _ in edited).items():
+            for each in map(jobs.value_of, ids):
+                if (cls := edited.get((queue, _tag_of(each)))) is None:
+                    continue
+                try:
+                    readers[cls].typed(each, facts)
+                except ValueError as error:
+                    return (
+                        f"a pending job of the queue {queue!r} is no valid {cls.__name__}: "
+                        f"{error}. Until such jobs are done, keep the former fields, and give "
+                        "each new one a default"
+                    )
         return ""
+
+
+def _tag_of(job: object) -> str:
+    return tag if type(job) is dict and type(tag := job.get(TAG)) is str else ""
 
 
 @lru_cache(256)
@@ -135,18 +156,25 @@ def _enqueued_by(kind: type) -> list[tuple[str, type]]:
         if type(member).__module__ in ("builtins", "raft.objects.methods"):
             function = inspect.unwrap(member)
             if isinstance(function, FunctionType):
-                found += _enqueued_in(function.__code__, function.__globals__)
+                found += _enqueued_in(function)
     return found
 
 
-def _enqueued_in(code: CodeType, variables: dict[str, Any]) -> Iterator[tuple[str, type]]:
+def _enqueued_in(function: FunctionType) -> Iterator[tuple[str, type]]:
+    code, variables = function.__code__, function.__globals__
     if "enqueue" not in code.co_names:
         return
     steps = [it for it in dis.get_instructions(code) if it.opname != "EXTENDED_ARG"]
     for call, first, second in zip(steps, steps[1:], steps[2:], strict=False):
-        # The lowest bit of the argument says that the global variable is called.
-        is_made = second.opname == "LOAD_GLOBAL" and (second.arg or 0) & 1
-        if call.argval == "enqueue" and is_made and first.opname in ("LOAD_CONST", "LOAD_GLOBAL"):
-            queue = first.argval if first.opname == "LOAD_CONST" else variables.get(first.argval)
-            if type(queue) is str and isinstance(cls := variables.get(second.argval), type):
+        if call.argval != "enqueue" or first.opname not in ("LOAD_CONST", "LOAD_GLOBAL"):
+            continue
+        queue = first.argval if first.opname == "LOAD_CONST" else variables.get(first.argval)
+        # A job that is not made in place may have any class that the method makes.
+        for each in filter(_calls_global, [second] if _calls_global(second) else steps):
+            if type(queue) is str and isinstance(cls := variables.get(each.argval), type):
                 yield queue, cls
+
+
+def _calls_global(step: dis.Instruction) -> bool:
+    # The lowest bit of the argument says that the variable is called.
+    return step.opname == "LOAD_GLOBAL" and bool((step.arg or 0) & 1)

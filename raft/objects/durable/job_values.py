@@ -16,7 +16,7 @@ from raft.objects.durable.values import check, unpack
 from raft.objects.durable.values.annotations import node_of
 from raft.objects.durable.values.marks import with_marks, without_marks
 from raft.objects.durable.values.models import models_in
-from raft.objects.durable.values.nodes import MACHINE_VERSION, TAG, Anything, Loading, Node
+from raft.objects.durable.values.nodes import MACHINE_VERSION, TAG, Anything, Loading, Node, storing
 from raft.objects.durable.values.record_classes import record_class
 from raft.objects.durable.values.records import Record, name_of
 
@@ -59,15 +59,20 @@ def plain_job(
     """
     cls: Any = type(value)
     node = node or node_of_class(cls)
+    how = storing(machine_version)
+    how.is_job = True
     try:
-        content = check.encoded(node, value, machine_version)
+        content = check.content_of(node, value, how)
+        if how.is_doubtful:
+            check.verify(node, value, content, how)
     except Misfit as error:
         if node is _ANY:
             error.remedy = "make the job a record, such as a dataclass, whose fields have types"
         raise
     if nests_deeper(content, DEPTH_LIMIT - 1):
         raise Misfit("it is nested too deeply")
-    plain, marks = without_marks(unpack(content)) if _has_models(node) else (unpack(content), b"")
+    has_marks = _has_models(node) or (how.is_doubtful and not how.has_any)
+    plain, marks = without_marks(unpack(content)) if has_marks else (unpack(content), b"")
     is_record = isinstance(node, Record) and node.described.style != "dict"
     return {**plain, TAG: node.head().tag} if is_record else plain, marks
 
@@ -139,16 +144,18 @@ class JobType:
         """Return the value of a stored item; raise ValueError if it has another type."""
         known = JobFacts(*facts[: len(JobFacts._fields)])
         node, hint = self._node, self._hint
+        how = Loading()
+        # Without an entry in `renamed`, a renamed field would get its default.
+        how.refuses_renaming = how.carries = True
         if isinstance(node, Record) and self._is_foreign(plain):
             hint = _class_for(node, plain[TAG], known) or hint
+            # A view may leave fields out on purpose.
+            how.carries = hint is not self._hint
             node = node if hint is self._hint else node_of_class(hint)
         plain = with_marks(plain, known.marks or b"")
         if isinstance(node, Record) and type(plain) is dict:
             # The class may have another name by now, or in the worker's own code.
             plain = {name: each for name, each in plain.items() if name != TAG}
-        how = Loading()
-        # Without an entry in `renamed`, a renamed field would get its default.
-        how.refuses_renaming = how.carries = True
         try:
             return node.load(plain, how)
         except Misfit as error:
@@ -165,5 +172,8 @@ def _class_for(expected: Record, tag: object, facts: JobFacts) -> type | None:
         # A decorator that adds slots makes a class a second time.
         return found[-1]
     if any(list(each) in ([tag, expected.tag], [expected.tag, tag]) for each in facts.distinct):
-        raise ValueError(f"it is a {tag}, and this worker expects a {expected.tag}")
+        raise ValueError(
+            f"it is a {tag}, and this worker expects a {expected.tag}. "
+            f"To take both, give the worker the type {expected.tag} | {tag}"
+        )
     return None

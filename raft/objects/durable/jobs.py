@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterable
 from contextlib import suppress
-from itertools import islice, takewhile
+from itertools import islice
 from typing import Any, Final
 
 from raft.errors import CommandError
@@ -51,14 +51,24 @@ class Jobs(ClassCoordination):
         note = self._state.notes.get(item)
         return None if self.active_version < 3 else b"" if note is None else note.marks
 
-    def pending_values(self, queue: str) -> Iterator[object]:
-        """Yield the values of the first jobs of a queue that are delayed, given or ready."""
-        state = self._state
-        later = (each.key for each in state.agenda if each.kind == "item")
-        ready = takewhile(lambda it: it.queue == queue, state.ready_items.since(Queued(queue, 0)))
-        for ids in later, (each.id for each in ready):
-            rows = (row for row in map(state.items.get, ids) if row and row.queue == queue)
-            yield from (checks.decode(each.value) for each in islice(rows, CHECKED_JOBS))
+    def value_of(self, item: int) -> object:
+        """Return the value of a job, or None."""
+        row = self._state.items.get(item)
+        return row and checks.decode(row.value)
+
+    def pending_items(self, queues: Iterable[str]) -> dict[str, list[int]]:
+        """Return the ids of the first jobs of each queue that are delayed, given or ready."""
+        state, found = self._state, {each: list[int]() for each in queues}
+        for each in state.agenda:
+            row = state.items.get(each.key) if each.kind == "item" else None
+            if row and row.queue in found and len(found[row.queue]) < CHECKED_JOBS:
+                found[row.queue].append(each.key)
+        for queue, ids in found.items():
+            for ready in islice(state.ready_items.since(Queued(queue, 0)), CHECKED_JOBS):
+                if ready.queue != queue:
+                    break
+                ids.append(ready.id)
+        return found
 
     def try_out(self, operations: list[Any], index: int, time: float) -> None:
         """Raise `CommandError` if `operations` would be refused now; change nothing."""

@@ -280,10 +280,8 @@ class DurableMachine:
         self.served.check_types(recorded, version, timers, final_rows)
         classes = self.commands.job_classes
         edited = classes.edited(pending(self.store[JOB_CLASSES], log.rows[JOB_CLASSES]))
-        for (queue, tag), cls in edited.items():
-            jobs = final().coordination.pending_values(queue) if final() else ()
-            if problem := classes.problem(queue, tag, cls, jobs):
-                raise BadConfiguration(f"{self.served.plan.name} does not fit: {problem}")
+        if edited and final() and (problem := classes.problem(edited, final().coordination)):
+            raise BadConfiguration(f"{self.served.plan.name} does not fit: {problem}")
         if previews:
             previews.clear()
             gc.collect()
@@ -320,7 +318,7 @@ class DurableMachine:
             case [name, dict(given), {"marks": True}]:
                 return self.queries.answer(name, given, may_move, has_marks=True)
             case [verb, str(queue), int(item)] if verb == JOB:
-                return [*self.commands.job_classes.facts(queue, self.coordination.marks_of(item))]
+                return [*self.commands.job_classes.facts(queue, item, self.coordination)]
             case [changes.QUERY, int(revision), int(history)]:
                 found = self.changes.since(revision, history).keys
                 listed = found and self.served.plan.plain_keys(found)

@@ -157,6 +157,11 @@ class Unit(CallSite):
             if row is None or row.stored is not MISSING or row.assigned_at <= began:
                 yield pair
 
+    def carry_newer_fields(self) -> None:
+        """See `UnknownFields.carry`."""
+        if self._unknown is not None:
+            self._unknown.carry()
+
     def _read_with_origins(self, field: Field, content: bytes) -> Row:
         how, plain = Loading(), unpack(content)
         how.unknown = unknown = self._unknown = self._unknown or UnknownFields()

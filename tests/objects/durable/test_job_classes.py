@@ -10,7 +10,7 @@ from raft.objects.durable.jobs import Jobs
 from raft.objects.durable.values import unpack
 from raft.testing import InProcessCluster
 from tests.node.deployment import Deployment
-from tests.objects.durable.releases import Release, module_of
+from tests.objects.durable.releases import METHODS, Release, module_of
 
 SOURCE = """
 @dataclass
@@ -49,7 +49,7 @@ class Shop(Deployment):
     def edit(self, old, new):
         """Deploy an edit, in a module of the same name."""
         before = dict(vars(self.module))
-        exec(SOURCE.replace(old, new), vars(self.module))
+        exec(SOURCE.replace(old, new) + METHODS, vars(self.module))
         try:
             self.deploy(self.module.App)
         except BadConfiguration:
@@ -71,6 +71,43 @@ def test_a_worker_puts_a_distinct_class_back_even_if_its_own_was_never_put(shop)
         shop.taken(shop.module.Charge)
     shop.advance(10)
     assert shop.taken(make_dataclass("View", [("cents", int)])).cents == 9
+
+
+def test_a_job_from_a_client_is_distinct_from_a_class_that_is_put_through_a_variable(shop):
+    shop.edit('self.enqueue("jobs", Charge(1))', 'job = Patch(); self.enqueue("jobs", job)')
+    shop.do("self.rows[1] = Refund(1)")
+    shop.blocking_coordination().queue("jobs", shop.module.Refund).put(shop.module.Refund(9))
+    view = make_dataclass("Patch", [("cents", int)])
+    with pytest.raises(Timeout):
+        shop.taken(view)
+
+
+def test_newer_fields_stay_in_a_job_that_an_older_node_and_worker_put(shop):
+    edit = "    cents: int\nclass Patch", "    cents: int\n    why: str = ''\nclass Patch"
+    shop.do("self.rows[1] = Refund(1)")
+    shop.edit(*edit)
+    shop.do("self.rows[1].why = 'late'")
+    shop.edit("", "")
+    shop.do("self.enqueue('jobs', self.rows[1])")
+    kind = shop.module.Refund
+    shop.blocking_coordination().queue("jobs", kind).put(shop.taken(kind))
+    assert shop.taken(None) == {"$type": "Refund", "cents": 1, "why": "late"}
+
+
+def test_a_timer_gets_the_value_of_an_enum_that_it_was_given():
+    module = module_of("""
+        import enum
+        Tier = enum.Enum("Tier", {"paid": "p"})
+        class User(pydantic.BaseModel, use_enum_values=True):
+            tier: Tier
+        class App(Durable):
+            @command
+            def show(self, user: User) -> None:
+                self.enqueue("seen", repr(user.tier))
+    """)
+    with Deployment(module.App, nodes=1) as cluster:
+        cluster.write(["do", {"code": "self.start_timer('a', 1, self.show, User(tier='p'))"}])
+        assert cluster.blocking_coordination().queue("seen").get(timeout=9).value == "'p'"
 
 
 def test_a_subclass_arrives_as_itself(shop):

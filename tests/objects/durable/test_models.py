@@ -60,7 +60,10 @@ PARSED = "tags: Annotated[list[str], BeforeValidator(lambda it: it.split())]", "
         (source(ESCAPED), "Row(text='Q&A')"),
         (source(*PARSED, base="(BaseModel, frozen=True)"), "Row(tags='a b')"),
         (source("a: Json[list[int]]", "b: Base64Bytes"), "Row(a='[1]', b=b'/w==')"),
-        (source("size: ByteSize"), "Row(size='1KB')"),
+        (
+            source("size: ByteSize", "a: Json", "b: BaseModel | None = None"),
+            "Row(size='1KB', a='[1]')",
+        ),
         (source("root: list[int]", base="(RootModel)"), "Row([1])"),
         (
             source(

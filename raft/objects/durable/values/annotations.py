@@ -153,6 +153,8 @@ class _Compiler:
     def _of_class(self, hint: Any, cls: type, given: tuple[Any, ...]) -> Node:
         is_pydantic = is_own_type(cls)
         cls = stored_class(cls)
+        if is_pydantic and cls is object:
+            return self.node(Any)
         if cls in NATIVE or cls in TEXTS:
             return Native(cls) if cls in NATIVE else Text(cls)
         if cls is ZoneInfo:

@@ -66,7 +66,7 @@ class ModelRecord(Record):
         if not how.has_marks:
             return plain
         unset = self._bits.keys() - set_fields(value)
-        if how.unknown is not None or how.is_argument:
+        if how.unknown is not None or how.is_argument or how.is_job:
             names = [self._present_names[each] for each in unset]
             marks.put_names(plain, UNSET_FIELDS, names + self._unknown_unset(value, how, old))
         elif unset:
@@ -134,9 +134,7 @@ class ModelRecord(Record):
         if UNSET_FIELDS in plain:
             unset = marks.names_in(plain, UNSET_FIELDS)
             given = {name for name in stored if names[name] not in unset}
-        if ENUM_VALUES in plain:
-            listed = marks.names_in(plain, ENUM_VALUES)
-            values |= {name: _as_values(values[name]) for name in stored if names[name] in listed}
+        self._restore_enum_values(values, plain)
         extras = None
         if self.allows_extras:
             extras = marks.extras_in(plain)
@@ -144,6 +142,11 @@ class ModelRecord(Record):
                 extras |= {at: plain[at] for at in self._unknown_in(plain, is_listed=False)}
             given.update(extras)
         return self._hooked(self.model.restore(values, given, extras), stored)
+
+    def _restore_enum_values(self, values: dict[str, Any], plain: dict[str, Any]) -> None:
+        if ENUM_VALUES in plain:
+            listed, names = marks.names_in(plain, ENUM_VALUES), self._present_names
+            values |= {it: _as_values(values[it]) for it, at in names.items() if at in listed}
 
     def _hooked(self, made: Any, stored: Collection[str]) -> Any:
         """Run the hook of a model, and undo its changes of the `stored` fields."""
@@ -176,6 +179,11 @@ class ModelRecord(Record):
         return [UNSET_FIELDS], make
 
     # From a caller's input.
+
+    def _constructed(self, values: dict[str, Any], plain: dict[str, Any], how: Loading) -> Any:
+        if how.keeps_given:
+            self._restore_enum_values(values, plain)
+        return super()._constructed(values, plain, how)
 
     def _is_extra(self, name: object) -> bool:
         return self.allows_extras and type(name) is str and name not in self.model.private_names

@@ -109,6 +109,7 @@ class Dumping:
         unknown: the stored fields that this code lacks, which records get back.
         is_argument: whether the value is an argument. The node will run its validators, and its
             records list the fields that have their defaults.
+        is_job: whether the value is a job, whose records include the fields that they carry.
         is_json: whether the value is for people, who know fields by their present names.
         has_any: becomes true if a part has no annotated type.
         has_marks: whether records get their marks.
@@ -117,7 +118,7 @@ class Dumping:
         machine_version: that of the cluster in which the value is to be stored.
     """
 
-    is_doubtful = is_argument = is_json = has_any = is_converted = False
+    is_doubtful = is_argument = is_job = is_json = has_any = is_converted = False
     unknown: FieldKeeper | None = None
     has_marks = True
     input = INPUT

@@ -18,6 +18,7 @@ _EXTRAS: Final = "__pydantic_extra__"
 _PRIVATE: Final = "__pydantic_private__"
 _SCALARS: Final[dict[str, type]] = {
     "EmailStr": str,
+    "Json": object,
     **dict.fromkeys(("PastDate", "FutureDate"), date),
     **{f"{each}Datetime": datetime for each in ("Aware", "Naive", "Past", "Future")},
 }
@@ -117,6 +118,9 @@ class Model:
     """
 
     def __init__(self, cls: Any) -> None:
+        if cls is sys.modules["pydantic"].BaseModel:
+            # It lacks the attributes of its subclasses, and has no instances of its own.
+            cls = sys.modules["pydantic"].create_model("BaseModel")
         if not cls.__pydantic_complete__:
             cls.model_rebuild()
         self._class = cls

@@ -39,6 +39,8 @@ _BOOKKEEPING: Final = ("__orig_class__", "_attrs_cached_hash", *BOOKKEEPING)
 """Attributes that libraries put into a record."""
 _CONSTANT_MAKERS: Final = frozenset({"Decimal", "decimal", "timedelta", "frozenset"})
 
+_CONVERT_LATER = "if a validator refuses its own result, convert that value in the command instead"
+
 
 class Slot(NamedTuple):
     """A field of a record. If it `may_be_absent`, it is left out of a TypedDict, or is `UNSET`."""
@@ -132,6 +134,9 @@ class Record(Node):
             self._mark_argument(value, plain, how)
         elif how.is_json:
             return {name: plain[at] for name, at in self._present_names.items() if at in plain}
+        elif how.is_job and (carried := self._carried_by(value)) is not None:
+            how.is_doubtful = True
+            return plain | {at: each for at, each in carried.fields.items() if at not in plain}
         return plain
 
     def _is_own(self, plain: dict[str, Any]) -> bool:
@@ -147,7 +152,8 @@ class Record(Node):
         if not isinstance(value, self.classes):
             raise self.misfit(value)
         name, base = type(value).__name__, self.cls.__name__
-        raise Misfit(f"a {name} would come back as a {base}", f"annotate it as {base} | {name}")
+        hint = name if name_of(type(value)) == name_of(self.cls) else f"{base} | {name}"
+        raise Misfit(f"a {name} would come back as a {base}", f"annotate it as {hint}")
 
     def _no_field(self, names: Any) -> Misfit:
         name = min(map(str, names), default="UNSET")[:100]
@@ -257,6 +263,12 @@ class Record(Node):
             unset = [at for at in marks.names_in(plain, UNSET_FIELDS) if at in fields]
             self._carry(made, Carried(fields, unset))
 
+    def carry_newer(self, record: object, plain: dict[str, Any]) -> None:
+        """Let a record that a command has read from `plain` carry the fields of newer releases."""
+        fields = {at: each for at, each in plain.items() if at in self.newer}
+        unset = [at for at in marks.names_in(plain, UNSET_FIELDS) if at in fields]
+        self._carry(record, Carried(fields, unset))
+
     def _check_not_renamed(self, plain: dict[str, Any]) -> None:
         unknown = {*self._unknown_in(plain)} - {*self.described.discriminator}
         missing = [
@@ -311,7 +323,8 @@ class Record(Node):
             if how.retired is None:
                 # The text may quote values, but only those that its reader has given.
                 text = " ".join(str(error.args[0] if error.args else error).split())[:500]
-                raise Misfit(f"{type(error).__name__}: {text}") from error
+                remedy = _CONVERT_LATER if is_converted else ""
+                raise Misfit(f"{type(error).__name__}: {text}", remedy) from error
             made = self._unvalidated(values, plain)
         if is_converted:
             # A validator may have changed a part of `values` in place.

@@ -241,7 +241,10 @@ class Adapted(Node):
     def dump(self, value: Any, how: Dumping, old: Any) -> Any:
         """See `Node`."""
         how.is_doubtful = True
-        plain = self._adapter.as_json(value)
+        try:
+            plain = self._adapter.as_json(value)
+        except ValueError:
+            raise Misfit(f"a {type(value).__name__} cannot be stored", "store its name") from None
         if hasattr(value, "get_secret_value"):
             return plain
         if type(plain) not in (str, int, float):

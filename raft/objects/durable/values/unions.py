@@ -45,7 +45,8 @@ class Union(Node):
         counts = Counter(name for head in heads.values() for name in head.plain_types)
         for each, head in heads.items():
             if self._by_tag.setdefault(head.tag, each) is not each:
-                raise Misfit(f"two members of a union have the name {head.tag}", "rename one")
+                remedy = "rename one, or make a subclass of it"
+                raise Misfit(f"two members of a union have the name {head.tag}", remedy)
             if any(counts[name] > 1 for name in head.plain_types):
                 self._tags[each] = head.tag
             else:

@@ -71,6 +71,7 @@ class UnknownFields:
         """The `id` of each map whose unknown fields are in an encoded row."""
         self._new: list[New] = []
         self._displaced: object = None
+        self._uncarried: set[int] = set()
 
     def note(self, node: Record, record: Any, plain: dict[str, Any]) -> None:
         """Remember a record that was read from `plain`."""
@@ -81,6 +82,14 @@ class UnknownFields:
         )
         origin = self.origins[id(record)] = Origin(node, record, fields, name, plain)
         self.recent.append(origin)
+        if name:
+            self._uncarried.add(id(record))
+
+    def carry(self) -> None:
+        """Let the records that were read take their newer fields into a job or timer."""
+        while self._uncarried:
+            if (origin := self.origins.get(self._uncarried.pop())) is not None:
+                origin.node.carry_newer(origin.record, origin.plain)
 
     def forget(self, origins: list[Origin]) -> None:
         """Forget records of a row that the command no longer has."""
