@@ -86,15 +86,16 @@ class JobClasses:
         return found if isinstance(found, type) and (is_own or is_used) else None
 
     def _named(self, tag: str) -> type | None:
-        """Return the class with this tag that the module of the `Durable` class uses, or None."""
+        """Return the only class with this tag that the `Durable` class's module uses, or None."""
         home = sys.modules.get(self._kind.__module__, sys)
         package = home.__name__.partition(".")[0]
         used = [it for it in list(vars(home).values()) if type(it) is ModuleType]
+        found: set[type] = set()
         for module in home, *(it for it in used if it.__name__.partition(".")[0] == package):
             for each in map(vars(module).get, (tag, *self._kind._renamed)):
                 if isinstance(each, type) and (_described(each) or [""])[0] == tag:
-                    return each
-        return None
+                    found.add(each)
+        return found.pop() if len(found) == 1 else None
 
     def facts(self, queue: str, item: int, jobs: Jobs) -> JobFacts:
         """Return what a worker needs to know of a job."""
@@ -169,10 +170,22 @@ def _enqueued_in(function: FunctionType) -> Iterator[tuple[str, type]]:
         if call.argval != "enqueue" or first.opname not in ("LOAD_CONST", "LOAD_GLOBAL"):
             continue
         queue = first.argval if first.opname == "LOAD_CONST" else variables.get(first.argval)
-        # A job that is not made in place may have any class that the method makes.
-        for each in filter(_calls_global, [second] if _calls_global(second) else steps):
+        for each in [second] if _calls_global(second) else _assigned_to(second.argval, steps):
             if type(queue) is str and isinstance(cls := variables.get(each.argval), type):
                 yield queue, cls
+
+
+def _assigned_to(name: object, steps: list[dis.Instruction]) -> Iterator[dis.Instruction]:
+    """Yield the outermost call of each statement like `name = Mail(...)`."""
+    call = None
+    for step in steps:
+        if call is None and _calls_global(step):
+            call = step
+        elif step.opname.startswith(("STORE_", "POP_")):
+            target = step.argval[0] if type(step.argval) is tuple else step.argval
+            if call is not None and step.opname.startswith("STORE_FAST") and target == name:
+                yield call
+            call = None
 
 
 def _calls_global(step: dis.Instruction) -> bool:

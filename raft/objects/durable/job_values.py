@@ -71,7 +71,7 @@ def plain_job(
         raise
     if nests_deeper(content, DEPTH_LIMIT - 1):
         raise Misfit("it is nested too deeply")
-    has_marks = _has_models(node) or (how.is_doubtful and not how.has_any)
+    has_marks = _has_models(node) or how.has_carried
     plain, marks = without_marks(unpack(content)) if has_marks else (unpack(content), b"")
     is_record = isinstance(node, Record) and node.described.style != "dict"
     return {**plain, TAG: node.head().tag} if is_record else plain, marks
@@ -146,7 +146,8 @@ class JobType:
         node, hint = self._node, self._hint
         how = Loading()
         # Without an entry in `renamed`, a renamed field would get its default.
-        how.refuses_renaming = how.carries = True
+        how.refuses_renaming = True
+        how.carries = not isinstance(node, Record) or (type(plain) is dict and TAG in plain)
         if isinstance(node, Record) and self._is_foreign(plain):
             hint = _class_for(node, plain[TAG], known) or hint
             # A view may leave fields out on purpose.

@@ -30,6 +30,9 @@ class App(Durable):
     @command
     def buy(self) -> None:
         self.enqueue("jobs", Charge(1))
+    @command
+    def keep(self, row: Refund) -> None:
+        self.rows[2] = row
 """
 PATCH = "Patch(inner=[Patch(name='', more=1)])"
 
@@ -82,13 +85,15 @@ def test_a_job_from_a_client_is_distinct_from_a_class_that_is_put_through_a_vari
         shop.taken(view)
 
 
-def test_newer_fields_stay_in_a_job_that_an_older_node_and_worker_put(shop):
+def test_newer_fields_pass_through_the_timers_jobs_and_workers_of_an_older_release(shop):
     edit = "    cents: int\nclass Patch", "    cents: int\n    why: str = ''\nclass Patch"
     shop.do("self.rows[1] = Refund(1)")
     shop.edit(*edit)
     shop.do("self.rows[1].why = 'late'")
     shop.edit("", "")
-    shop.do("self.enqueue('jobs', self.rows[1])")
+    shop.do("self.start_timer('move', 1, self.keep, self.rows.pop(1))")
+    shop.advance(3)
+    shop.do("self.enqueue('jobs', self.rows[2])")
     kind = shop.module.Refund
     shop.blocking_coordination().queue("jobs", kind).put(shop.taken(kind))
     assert shop.taken(None) == {"$type": "Refund", "cents": 1, "why": "late"}

@@ -90,7 +90,7 @@ class ModelRecord(Record):
     def _unknown_unset(self, value: object, how: Dumping, old: Any) -> list[str]:
         """Return the unset fields among those that this class lacks, and that are kept."""
         if how.unknown is None:
-            carried = self._carried_by(value)
+            carried = self.carried_by(value)
             return [] if carried is None else carried.unset
         source = how.unknown.source_of(value) or old
         found = marks.names_in(source, UNSET_FIELDS) if type(source) is dict else []
@@ -110,7 +110,8 @@ class ModelRecord(Record):
     def _is_unset(self, value: object, name: str) -> bool:
         return name not in set_fields(value)
 
-    def _carried_by(self, value: object) -> Carried | None:
+    def carried_by(self, value: object) -> Carried | None:
+        """See `Record`."""
         found: Carried | None = attached(value)
         return found
 

@@ -112,13 +112,14 @@ class Dumping:
         is_job: whether the value is a job, whose records include the fields that they carry.
         is_json: whether the value is for people, who know fields by their present names.
         has_any: becomes true if a part has no annotated type.
+        has_carried: becomes true if a record of a job carries fields.
         has_marks: whether records get their marks.
         is_converted: whether an argument's converters must not change it again.
         input: how a node would read an argument.
         machine_version: that of the cluster in which the value is to be stored.
     """
 
-    is_doubtful = is_argument = is_job = is_json = has_any = is_converted = False
+    is_doubtful = is_argument = is_job = is_json = has_any = has_carried = is_converted = False
     unknown: FieldKeeper | None = None
     has_marks = True
     input = INPUT

@@ -134,8 +134,8 @@ class Record(Node):
             self._mark_argument(value, plain, how)
         elif how.is_json:
             return {name: plain[at] for name, at in self._present_names.items() if at in plain}
-        elif how.is_job and (carried := self._carried_by(value)) is not None:
-            how.is_doubtful = True
+        elif how.is_job and (carried := self.carried_by(value)) is not None:
+            how.has_carried = True
             return plain | {at: each for at, each in carried.fields.items() if at not in plain}
         return plain
 
@@ -171,7 +171,7 @@ class Record(Node):
                 del plain[stored_name]
             else:
                 listed.append(stored_name)
-        if (carried := self._carried_by(value)) is not None:
+        if (carried := self.carried_by(value)) is not None:
             names = [each for each in carried.fields if each not in self._stored_names]
             plain |= {each: marks.with_ignorable_marks(carried.fields[each]) for each in names}
             marks.put_names(plain, CARRIED, names)
@@ -184,7 +184,8 @@ class Record(Node):
     def _is_unset(self, value: object, name: str) -> bool:
         return False
 
-    def _carried_by(self, value: object) -> Carried | None:
+    def carried_by(self, value: object) -> Carried | None:
+        """Return the fields that `value` has although this class lacks them, or None."""
         return CARRIED_FIELDS.of(value)
 
     def _carry(self, value: object, carried: Carried) -> None:
@@ -214,7 +215,11 @@ class Record(Node):
         except Misfit as error:
             raise error.within(f".{name}") from None
         if how.is_input:
-            return self._constructed(values, plain, how)
+            made = self._constructed(values, plain, how)
+            if CARRIED in plain and how.retired is not None:
+                # A command has given this timer a record with the fields of a newer release.
+                self._carry_unknown(made, plain)
+            return made
         if count and how.refuses_renaming:
             self._check_not_renamed(plain)
         made = self._rebuilt(values, plain, how)

@@ -82,7 +82,10 @@ class UnknownFields:
         )
         origin = self.origins[id(record)] = Origin(node, record, fields, name, plain)
         self.recent.append(origin)
-        if name:
+        if name and node.described.model is not None:
+            # Its copies then have them too.
+            node.carry_newer(record, plain)
+        elif name:
             self._uncarried.add(id(record))
 
     def carry(self) -> None:
@@ -129,6 +132,8 @@ class UnknownFields:
             if old:
                 plain |= _foreign_in(node, old)
                 self._stored.add(id(old))
+            elif (carried := node.carried_by(record)) is not None:
+                plain |= {at: each for at, each in carried.fields.items() if at in node.newer}
 
     def source_of(self, record: object) -> dict[str, Any] | None:
         """See `FieldKeeper`."""
