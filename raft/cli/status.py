@@ -201,7 +201,8 @@ def _print_problems(rows: Sequence[Row]) -> None:
         if reason := said.get("handover_reason"):
             say(f"{row.id} last gave up the leadership because {reason}.")
         for member in said.get("members", ()):
-            for call in member.get("long_calls", ()) if member["id"] == row.id else ():
+            is_own = isinstance(member, dict) and member.get("id") == row.id
+            for call in member.get("long_calls", ()) if is_own else ():
                 end = ", and still hangs in its thread" if call["was_interrupted"] else ""
                 say(f"On {row.id}, {describe_call(call)}{end}.")
         if (tls := said.get("tls")) and tls["allow_plaintext"]:

@@ -48,7 +48,7 @@ class Machine:
 """
 
 DRIVER = """
-import sys
+import sys, types
 sys.path.insert(0, {directory!r})
 from twisted.application.service import MultiService
 from twisted.internet import reactor
@@ -58,7 +58,7 @@ from raft import errors, tap
 class Failing(MultiService):
     def __init__(self):
         super().__init__()
-        self.ended = Deferred()
+        self.ended, self.components = Deferred(), types.SimpleNamespace()
         self.settings, self.unready = tap.NodeSettings("n1", "", ""), str
 
     def startService(self):

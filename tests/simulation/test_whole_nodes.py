@@ -148,13 +148,13 @@ def test_nothing_is_promised_in_vain_whatever_befalls_the_nodes(seed: int) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", ci_and_deep([-2, -9, *range(-40, -10)], 2))
+@pytest.mark.parametrize("seed", ci_and_deep([-2, -22, *range(-53, -23)], 2))
 def test_the_commands_of_a_durable_class_take_effect_once_and_in_order(seed: int) -> None:
     """C1 to C8."""
     report = simulate(seed)
     assert report.commits
     assert seed != -2 or report.fired["stale entry"]
-    assert seed != -9 or report.fired["backup restored"]
+    assert seed != -22 or report.fired["backup restored"]
 
 
 @pytest.mark.deep
