@@ -147,7 +147,8 @@ class JobType:
         how = Loading()
         # Without an entry in `renamed`, a renamed field would get its default.
         how.refuses_renaming = True
-        how.carries = not isinstance(node, Record) or (type(plain) is dict and TAG in plain)
+        how.refuses_ambiguity = has_tag = type(plain) is dict and TAG in plain
+        how.carries = has_tag or not isinstance(node, Record)
         if isinstance(node, Record) and self._is_foreign(plain):
             hint = _class_for(node, plain[TAG], known) or hint
             # A view may leave fields out on purpose.

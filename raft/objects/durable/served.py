@@ -50,6 +50,7 @@ class Served:
         self.operations = [it for it in plan.operations.values() if it.name not in retired]
         self.timer_input = Loading(is_input=True)
         self.timer_input.retired, self.timer_input.keeps_given = self.kind._retired, True
+        self.timer_input.refuses_ambiguity = True
         self._commands = [each for each in plan.operations.values() if each.is_command]
         self._signatures = pending_timers.signatures(self._commands)
         self._hidden_class = hidden

@@ -115,6 +115,14 @@ def test_a_timer_gets_the_value_of_an_enum_that_it_was_given():
         assert cluster.blocking_coordination().queue("seen").get(timeout=9).value == "'p'"
 
 
+@pytest.mark.parametrize("call", ["enqueue('jobs', ", "start_timer('a', 999, self.keep, "])
+def test_a_wider_union_waits_for_the_values_that_fit_two_of_its_members(shop, call):
+    shop.do(f"self.{call}Refund(1))")
+    wider = "    cents: int | __import__('enum').Enum('Fee', 'flat')\nclass Patch"
+    with pytest.raises(BadConfiguration, match="cents: its type may be int or Fee"):
+        shop.edit("    cents: int\nclass Patch", wider)
+
+
 def test_a_subclass_arrives_as_itself(shop):
     shop.do("self.enqueue('jobs', Partial(9, 0.5))")
     assert shop.taken(shop.module.Charge) == shop.module.Partial(9, 0.5)

@@ -47,6 +47,8 @@ class Loading:
         unknown: collects the stored fields that this code lacks.
         retired: for the stored arguments of a timer, the names in the class statement. Those fields
             are left out, and no validator refuses what it accepted when the timer was started.
+        refuses_ambiguity: whether a value without a tag must fit only one tagged member of a
+            union. Its writer had a narrower type, which is not recorded.
         refuses_renaming: whether a record must not both lack a field and have an unknown one.
         keeps_given: whether validators only check, because the value may have passed them before.
         checks_constraints: whether pydantic's constraints outside of models apply.
@@ -64,6 +66,7 @@ class Loading:
         "is_input",
         "is_json",
         "keeps_given",
+        "refuses_ambiguity",
         "refuses_renaming",
         "retired",
         "unknown",
@@ -75,7 +78,7 @@ class Loading:
         self.checks_limits, self.is_input, self.is_json = checks_limits, is_input, is_json
         self.unknown: FieldKeeper | None = None
         self.retired: Collection[str] | None = None
-        self.refuses_renaming = self.keeps_given = self.carries = False
+        self.refuses_ambiguity = self.refuses_renaming = self.keeps_given = self.carries = False
         self.checks_constraints = checks_limits and is_input
         self.has_inline_extras = is_json
         self.deleted: Collection[str] = ()

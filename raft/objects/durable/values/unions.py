@@ -112,6 +112,8 @@ class Union(Node):
 
     def _load_untagged(self, plain: Any, how: Loading) -> Any:
         """Load a value that no member owns, such as an int for a float, or a caller's JSON."""
+        if how.refuses_ambiguity and type(plain) in (str, int):
+            self._check_unambiguous(plain, how)
         found = []
         for each in sorted(self.items, key=lambda it: it.exact is None):
             with suppress(Misfit):
@@ -124,6 +126,16 @@ class Union(Node):
             count, names = "several" if found else "none", ", ".join(self._tags.values())
             raise Misfit(f"it fits {count} of {names}", f'name its class under the key "{TAG}"')
         raise self.misfit(plain)
+
+    def _check_unambiguous(self, plain: Any, how: Loading) -> None:
+        found = {}
+        for each, tag in self._tags.items():
+            with suppress(Misfit):
+                if type(plain).__name__ in each.head().plain_types:
+                    found[tag] = each.load(plain, how)
+        if len(found) > 1 and any(each != plain for each in found.values()):
+            names = " or ".join(found)
+            raise Misfit(f"its type may be {names}", "add a field or argument for the new type")
 
     def head(self) -> Shape:
         """See `Node`."""
