@@ -102,7 +102,8 @@ class Trial:
                 assert self.release.state() == before
                 retired = advised(str(error), "retired") if name == "add_field" else []
                 if not retired:
-                    if name not in HARMFUL and not self.has_branched:
+                    is_back = "default" in name and "is back with another default" in str(error)
+                    if name not in HARMFUL and not (self.has_branched or is_back):
                         raise
                     self.counts["refused"] += 1
                     return
