@@ -54,7 +54,7 @@ class Injector:
             def trace(frame, event, _):
                 if event == "line" and next(lines) == self.point:
                     self.has_raised = True
-                    call.seconds = 1000
+                    call.seconds = 0.001
                     call.interrupt("by the test")
                     call.raise_interrupt(frame)
                 return trace
