@@ -52,7 +52,7 @@ class Call(msgspec.Struct, eq=False, gc=False):
         name: that of its method.
         module: that of the application's class.
         deadline: until when its caller waits.
-        patience: the factor for its time limits.
+        limit_factor: the factor for its time limits.
         seconds: how long it had run when it was last watched.
         reason: why it must end, once it must.
         line: the application's line at which the first `Interrupt` was raised, once one was.
@@ -67,7 +67,7 @@ class Call(msgspec.Struct, eq=False, gc=False):
     kind: Kind
     module: str = ""
     deadline: float = -math.inf
-    patience: int = 1
+    limit_factor: int = 1
     seconds: float = 0.0
     reason: str = ""
     line: str = ""

@@ -41,7 +41,7 @@ MOST_RETRIES: Final = 8
 """The limits and the pause of a timer stop growing after so many interrupts."""
 
 
-def patience_after(interrupts: int) -> int:
+def limit_factor_after(interrupts: int) -> int:
     """Return the factor for the limits of a timer [RULES A4]."""
     return int(3 ** min(interrupts, MOST_RETRIES))
 
@@ -171,7 +171,9 @@ class CallWatch:
         call, limits = watched.call, self.limits
         short_seconds = min(limits.busy_seconds, limits.call_seconds)
         is_awaited = self.clock() < call.deadline
-        is_stuck = stuck_seconds >= limits.busy_seconds * call.patience and self.is_replaceable()
+        is_stuck = (
+            stuck_seconds >= limits.busy_seconds * call.limit_factor and self.is_replaceable()
+        )
         if call.kind == "query":
             # One that can begin again in another thread need not cost an election.
             is_over = (is_stuck and call.pace) if is_awaited else call.seconds >= short_seconds
@@ -180,9 +182,9 @@ class CallWatch:
             is_over = not is_awaited and stuck_seconds >= limits.call_seconds
             return "because it touched no more rows" if is_over else ""
         last = self._interrupted_at.get(call.name, -math.inf)
-        is_known = call.patience == 1 and self.clock() < last + REMEMBERED_SECONDS
-        limit_seconds = short_seconds if is_known else limits.call_seconds * call.patience
-        is_looping = _repeats_rows(watched, limit_seconds, short_seconds * call.patience)
+        is_known = call.limit_factor == 1 and self.clock() < last + REMEMBERED_SECONDS
+        limit_seconds = short_seconds if is_known else limits.call_seconds * call.limit_factor
+        is_looping = _repeats_rows(watched, limit_seconds, short_seconds * call.limit_factor)
         if is_awaited or not (is_stuck or is_looping):
             return ""
         return "because nobody waited for it and it reached no new rows"

@@ -124,7 +124,7 @@ def stop(app):
     call = app._machine.served.unit.call
     call.seconds = 10
     call.interrupt("by the test")
-    SEEN.append(call.patience)
+    SEEN.append(call.limit_factor)
     len(app.rows)
 """
 

@@ -99,7 +99,7 @@ class SlowCalls:
         if self.isolation is not None and call.replica is context.replica:
             is_interrupting = self.isolation.watch.check()
             # The retry of an interrupted timer has longer limits [RULES A4].
-            stuck_seconds = call.stuck_seconds / self.isolation.watch.running().patience
+            stuck_seconds = call.stuck_seconds / self.isolation.watch.running().limit_factor
             call = evolve(call, progress_seconds=call.seconds - stuck_seconds)
         # The timer is not exact, and a check that comes a little early must not skip a keepalive.
         if now - max(context.server.now, self._sent_at) >= 0.8 * self.interval_seconds:
@@ -174,7 +174,7 @@ class SlowCalls:
         own = NO_CALL if self.isolation is None else self.isolation.ended()
         if own.name:
             call = evolve(call, method=own.name)
-            if own.line or own.patience > 1:
+            if own.line or own.limit_factor > 1:
                 # The followers have waited for it, so the leader gets its grace period.
                 call = evolve(call, progress_seconds=call.seconds)
         if call.seconds <= SLOW * context.settings.options.election_timeout_seconds:

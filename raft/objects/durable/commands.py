@@ -25,7 +25,7 @@ from raft.internal_interfaces import (
 )
 from raft.isolation.calls import TOO_LONG, Call, CallAborted
 from raft.isolation.placement import UNKNOWN_DEADLINE
-from raft.isolation.watch import patience_after, pause_after
+from raft.isolation.watch import limit_factor_after, pause_after
 from raft.objects.coordination import VERBS, checked_name, checked_seconds, is_for_coordination
 from raft.objects.durable.data import Data, change_in
 from raft.objects.durable.dated_timers import REACH, DatedTimers
@@ -313,8 +313,8 @@ class Commands:
     ) -> Ran:
         method = self.operation(name, True, has_marks)
         if timer:
-            patience = patience_after(self._interrupts_of(timer))
-            call = Call(method.name, "timer", self.module, patience=patience)
+            limit_factor = limit_factor_after(self._interrupts_of(timer))
+            call = Call(method.name, "timer", self.module, limit_factor=limit_factor)
         else:
             call = Call(method.name, "command", self.module, self.deadline)
         return self._atomically(self._run_method, (method, given, timer), call)
