@@ -139,6 +139,8 @@ TYPES: Final = "$types"
 TIMERS: Final = "_raft_timers"
 """The table that holds the commands of its timers."""
 JOB_CLASSES: Final = "_raft_job_classes"
+PASS: Final = "$pass"  # noqa: S105
+"""The argument in which the timer of a pass has its cursor."""
 JOB: Final = "$job"
 """The first word of the query for the `JobFacts` of a job."""
 
@@ -153,6 +155,8 @@ class RunContext(Context, Protocol):
     """The context of a command on the leader. `entry` is `index`, for txraft's own use."""
 
     entry: int
+    has_given_index: bool
+    is_transfer: bool
 
 
 DATA: Final = "$data"
@@ -279,6 +283,39 @@ class StateQuota(Protocol):
         """Its size before it had a quota."""
 
 
+class IndexFacts(NamedTuple):
+    """The size of an index, the rows that it leaves out by failure, and its duplicates."""
+
+    name: str
+    table: str
+    entries: int
+    size_bytes: int
+    failed_rows: int
+    duplicates: int
+
+
+class IndexBuilder(Protocol):
+    """Keeps the indexes of the applied state."""
+
+    @property
+    def backlog(self) -> int:
+        """About how many rows are still to be indexed."""
+
+    @property
+    def is_warm(self) -> bool:
+        """Whether the backlog is so small that a call can index those rows itself."""
+
+    @property
+    def is_built(self) -> bool:
+        """Whether the backlog has only rows that have changed since they were indexed."""
+
+    def step(self, is_over: Callable[[], bool]) -> None:
+        """Index rows until `is_over`. This runs the application's code."""
+
+    def facts(self) -> list[IndexFacts]:
+        """Describe the indexes."""
+
+
 class IOutcomeMachine(ITimerMachine):
     """The state machine of a `Durable` class; see `raft.replica.chain`."""
 
@@ -293,6 +330,7 @@ class IOutcomeMachine(ITimerMachine):
     instance: object = Attribute("The application's object.")
     migration_row: str = Attribute("The `MigrationFailed.row` of that failure.")
     quota: StateQuota = Attribute("The node sets its limit, which only a leader enforces.")
+    indexes: IndexBuilder | None = Attribute("None if the class declares no index.")
     commands: CommandRunner = Attribute("Runs the commands on the leader.")
     unusable_fields: list[str] = Attribute("The fields whose stored types this code cannot read.")
     plain_entries: int = Attribute(

@@ -14,6 +14,7 @@ from raft.cli.cluster_options import Cluster, cluster_options
 from raft.cli.json_output import print_result, to_json
 from raft.cli.tables import print_table
 from raft.errors import CommandError, CommandFailed
+from raft.internal_interfaces import PASS
 
 PAGE: Final = 1000
 COMMAND_WIDTH: Final = 100
@@ -60,7 +61,7 @@ def list_(cluster: Cluster, as_json: bool, failing: bool, limit: int, after: str
     """List the timers by name, with the seconds until each is due.
 
     The seconds count from the last log entry, which is up to 10 s old. Long commands are shortened;
-    --json shows them whole.
+    --json shows them whole. A pass shows how far it is, and a schedule is named $schedule:COMMAND.
     """
     rows: list[list[Any]] = []
     with _connect(cluster) as client:
@@ -85,8 +86,13 @@ def list_(cluster: Cluster, as_json: bool, failing: bool, limit: int, after: str
         click.echo("There may be more: give --after or --limit.", err=True)
 
 
-def _shortened(command: object) -> str:
+def _shortened(command: Any) -> str:
+    cursor = command[1].pop(PASS, {})
     text = to_json(command)
+    if cursor.get("total"):
+        count = cursor["done"] + cursor["refused"] + cursor["failed"]
+        others = "".join(f", {cursor[at]:,} {at}" for at in ("refused", "failed") if cursor[at])
+        text = f"{count:,} of {cursor['total']:,} rows of {cursor['table']}{others}; next: {text}"
     return text if len(text) <= COMMAND_WIDTH else f"{text[: COMMAND_WIDTH - 3]}..."
 
 
@@ -94,14 +100,17 @@ def _shortened(command: object) -> str:
 @click.argument("name")
 @cluster_options
 def cancel(cluster: Cluster, as_json: bool, name: str) -> None:
-    """Cancel the timer NAME.
+    """Cancel the timer or the pass NAME.
 
     With TLS, this requires the admin role.
     """
     with _connect(cluster) as client:
         if not client.write(["$cancel-timer", name]):
             raise click.ClickException(f"there is no timer {name}")
-    print_result(as_json, f"The timer {name} is cancelled.", timer=name)
+    text = f"The timer {name} is cancelled."
+    if name.startswith("$schedule:"):
+        text += " While the code declares that schedule, it still runs at its next date."
+    print_result(as_json, text, timer=name)
 
 
 @timers.command()

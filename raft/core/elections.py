@@ -163,6 +163,7 @@ def become_candidate(server: Server, leadership_transfer: bool = False) -> None:
     server.adopt_term(server.current_term + 1)
     server.vote_for(server.id)
     server.state = Candidate(server.now)
+    server.is_transfer_target = leadership_transfer
     reset_timer(server)
     request = RequestVote(
         server.current_term, server.log.last_index, server.log.last_term, leadership_transfer

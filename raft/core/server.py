@@ -118,6 +118,8 @@ class Server:
     election_wait_seconds: float = 0.0
     """The current election timeout, which is drawn again for each leader [RULES E9]."""
     failed_elections: int = 0
+    is_transfer_target: bool = field(default=False, eq=False, repr=False)
+    """Whether its last candidacy followed a leadership transfer. No rule of Raft reads it."""
     crashed_leader: str = ""
     """The leader of the current term, while it is believed to be down [RULES E12]."""
     incarnation: str = ""

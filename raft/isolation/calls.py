@@ -37,7 +37,7 @@ _LIBRARIES: Final = (*map(sysconfig.get_path, ("stdlib", "purelib", "platlib")),
 
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
-Kind = Literal["command", "timer", "query", "migration"]
+Kind = Literal["command", "timer", "query", "migration", "index"]
 Line = tuple[FrameType, int]
 
 

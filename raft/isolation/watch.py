@@ -174,7 +174,7 @@ class CallWatch:
         is_stuck = (
             stuck_seconds >= limits.busy_seconds * call.limit_factor and self.is_replaceable()
         )
-        if call.kind == "query":
+        if call.kind in ("query", "index"):
             # One that can begin again in another thread need not cost an election.
             is_over = (is_stuck and call.pace) if is_awaited else call.seconds >= short_seconds
             return "in which the node could answer no other request" if is_over else ""

@@ -60,6 +60,7 @@ from raft.node.settings import NodeSettings, client_limits, peer_limits
 from raft.node.snapshots.policy import SnapshotPolicy
 from raft.node.snapshots.snapshots import Snapshots
 from raft.node.turn.applying import Applying
+from raft.node.turn.indexing import Indexing
 from raft.node.turn.ticks import Ticks
 from raft.node.turn.turn import Turn
 from raft.node.upgrades.apply_limit import ApplyLimit
@@ -251,6 +252,8 @@ def _build_isolation(node: Components, date: Callable[[], float]) -> MigrationSu
     def back_up() -> Deferred[None]:
         return succeed(None) if node.migration_backup is None else node.migration_backup.save()
 
+    if chain.machine.indexes is not None:
+        node.indexing = Indexing(context, chain.machine.indexes)
     if context.calls.watchdog.has_thread:
         node.rehearsal = Rehearsal(context, chain.machine, upgrades, limits, date, is_current)
     return MigrationSupport(limits, back_up, upgrades.is_rolled_back)
@@ -426,7 +429,14 @@ def _build_health_checks(node: Components) -> None:
         dict if tls is None else tls.authorities,
         node.transfer_leadership,
         node.rehearsal,
+        node.indexing,
     )
+    _build_transfers(node, outages)
+
+
+def _build_transfers(node: Components, outages: Outages) -> None:
+    """Create the components that transfer the leadership to a node that would serve better."""
+    context = node.context
     node.unfit_leader = UnfitLeader(
         context, outages.own_fault, outages.can_lead, node.transfer_leadership
     )
@@ -437,6 +447,21 @@ def _build_health_checks(node: Components) -> None:
         lambda id: upgrades.runs_active_schema(id) and outages.can_lead(id),
         node.transfer_leadership,
     )
+
+    def has_indexes(id: str) -> bool:
+        report = node.reports.newest.get(id)
+        is_current = report and (report.last_applied or 0) >= max(
+            node.replica.revived_index, node.replica.migrated_index, 1
+        )
+        return bool(
+            report and is_current and not report.condition.unindexed_rows and outages.can_lead(id)
+        )
+
+    if node.indexing is not None:
+        seconds = context.settings.options.heartbeat_seconds
+        node.indexing_leader = UnfitLeader(
+            context, node.indexing.fault, has_indexes, node.transfer_leadership, seconds
+        )
 
 
 def _identity_for_clients(node: Components, identity: Identity) -> Identity:

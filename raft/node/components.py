@@ -54,6 +54,7 @@ from raft.node.requests.refusals import refusal
 from raft.node.requests.waiters import Waiters
 from raft.node.settings import NodeSettings
 from raft.node.snapshots.snapshots import Snapshots
+from raft.node.turn.indexing import Indexing
 from raft.node.turn.ticks import Ticks
 from raft.node.turn.turn import Turn
 from raft.node.upgrades.machine_versions import MachineVersions
@@ -135,6 +136,8 @@ class Components:
     # Only for a `Durable` class.
     isolation: Isolation | None = None
     rehearsal: Rehearsal | None = None
+    indexing: Indexing | None = None
+    indexing_leader: UnfitLeader
     migration_backup: MigrationBackup | None = None
     owns_process = False
     """Whether the node may end its process, which only `twistd raft` allows."""
@@ -187,6 +190,8 @@ class Components:
                 if replica.chain is not None:
                     self.unmigrated_leader.update()
                     self._update_migration()
+                if self.indexing is not None:
+                    self.indexing_leader.update()
                 self.copied_state.update()
                 self.divergence.turned()
             elif self.replica.last_applied >= self.divergence.due_index:
@@ -201,6 +206,8 @@ class Components:
                 checkpoints.write(now)
             if self.ticks is not None:
                 self.ticks.append_due()
+            if self.indexing is not None:
+                self.indexing.update()
             if self.parked is not None:
                 self.parked.wake_changed()
         if self.waiters.waiting:
@@ -279,6 +286,14 @@ class Components:
         with suppress(RaftError):
             await self.waiters.wait(lambda: not attempts(), seconds, "the migration has not ended")
 
+    async def finish_timers(self, seconds: float) -> None:
+        """Before a stop, run the claimed timers, which would otherwise count as interrupted."""
+        timers = self.ticks and self.ticks.timers
+        if timers and self.replica.chain is not None and self.turns.is_open:
+            timers.is_stopping = True
+            with suppress(RaftError):
+                await self.waiters.wait(lambda: timers.is_idle, seconds, "timers are running")
+
     def has_answered(self) -> bool:
         """Return whether no write is in flight that could still get its result.
 
@@ -325,6 +340,8 @@ class Components:
         self.self_check.stop()
         if self.rehearsal is not None:
             self.rehearsal.stop()
+        if self.indexing is not None:
+            self.indexing.stop()
         if self.ticks is not None and self.ticks.timers is not None:
             self.ticks.timers.stop()
         if self.parked is not None:

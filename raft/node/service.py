@@ -855,6 +855,7 @@ class RaftService(Service):
 
     async def _stop(self) -> None:
         await self.components.cancel_migration(STOP_SECONDS)
+        await self.components.finish_timers(STOP_SECONDS)
         server = self.context.server
         transfer_targets = [
             peer

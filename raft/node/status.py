@@ -281,6 +281,7 @@ def _of_machine(node: Components) -> dict[str, object]:
         "class_version": versions[0],
         "code_version": versions[1],
         "unusable_fields": replica.chain.machine.unusable_fields if replica.chain else None,
+        "indexes": [it._asdict() for it in node.indexing.builder.facts()] if node.indexing else [],
         "takeover": _takeover(node.context),
         "timer_count": timer_count,
         "failing_timer_count": failing_count,

@@ -22,7 +22,9 @@ shared by both.
 """
 
 from raft.objects.changes import Change
-from raft.objects.durable.base import Durable, convert_rows
+from raft.objects.durable.base import Durable, convert_rows, start_pass
+from raft.objects.durable.indexes.definition import Duplicate
+from raft.objects.durable.indexes.index import Index
 from raft.objects.frozen.coordinated import Coordinated
 from raft.objects.frozen.replicated import Replicated
 from raft.objects.methods import Refusal, command, query
@@ -36,7 +38,9 @@ __all__ = [
     "Change",
     "Coordinated",
     "DeferredProxy",
+    "Duplicate",
     "Durable",
+    "Index",
     "Refusal",
     "Replicated",
     "Table",
@@ -44,4 +48,5 @@ __all__ = [
     "convert_rows",
     "migration",
     "query",
+    "start_pass",
 ]

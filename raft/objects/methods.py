@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Callable, Coroutine, Iterator
+from datetime import timedelta, tzinfo
 from functools import cached_property, partial, update_wrapper
 from reprlib import recursive_repr
 from types import CellType, FunctionType
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
+from typing import Any, Concatenate, Generic, NamedTuple, ParamSpec, Self, TypeVar, overload
 
 from twisted.internet.defer import Deferred
 
@@ -51,6 +52,18 @@ class ReturnsCoroutines(Remote):
     """A proxy whose methods are coroutines."""
 
 
+class OnlyForDurable:
+    """The base of the members that the former base classes refuse."""
+
+
+class Recurrence(NamedTuple):
+    """The keywords of a scheduled `command`. A node checks them."""
+
+    cron: object
+    zone: object
+    every: object
+
+
 class Method(Generic[P, R]):
     """A method that `command` or `query` has marked.
 
@@ -63,6 +76,7 @@ class Method(Generic[P, R]):
         self.function: Any = function
         self.is_command = is_command
         self.name = ""
+        self._raft_recurrence: Recurrence | None = None
         self.repaired_cells: list[tuple[CellType, type]] = []
         self._raft_owner: type | None = None
         self._first_owner: type | None = None
@@ -70,6 +84,11 @@ class Method(Generic[P, R]):
         # That may have replaced `self.function`, and existing logs depend on the replacement.
         if self.function is not function and not issubclass(type(function), Method):
             warnings.warn(_ignored_wrapper_text(self.function), RuntimeWarning, stacklevel=3)
+
+    @property
+    def recurrence(self) -> Recurrence | None:
+        """Its schedule, which does not apply to its further names."""
+        return None if isinstance(self, _SecondName) else self._raft_recurrence
 
     def __set_name__(self, owner: type, name: str) -> None:
         if self._raft_owner is not None and self.name != name:
@@ -127,21 +146,27 @@ class Method(Generic[P, R]):
 
     def _call_here(self, instance: Any, /, *args: object, **named: object) -> Any:
         machine = instance._machine
-        if not self.is_command or machine is None:
+        if not self.is_command or (
+            machine is None and not getattr(type(instance), "_raft_indexes", ())
+        ):
             return self.function(instance, *args, **named)
-        if machine.context is None:
+        if machine is None:
+            undo, check = bool, instance._raft_index_check()
+        elif machine.context is None:
             raise TypeError(f"{self.name} is a command; call it through a proxy, or from a command")
-        # The call is made here, since a further frame would lower the depth that a recursion has.
-        if machine.active.format > 2:
+        elif machine.active.format > 2:
             # `Durable` also undoes changes to the arguments, which may be rows.
-            undo = machine.begin_nested((*args, *named.values()))
+            undo, check = machine.begin_nested((*args, *named.values()))
         else:
-            undo = machine.begin_nested()
+            undo, check = machine.begin_nested(), bool
         try:
-            return self.function(instance, *args, **named)
+            # The call is made here, since a further frame would lower the depth of a recursion.
+            result = self.function(instance, *args, **named)
+            check()
         except BaseException:
             undo()
             raise
+        return result
 
     def __call__(self, instance: Any, /, *args: P.args, **named: P.kwargs) -> R:
         """Call the method through its class, as in `Base.method(self)`."""
@@ -201,13 +226,54 @@ def _cells(function: object) -> list[CellType]:
     return [cell for name, cell in cells if name == "__class__"]
 
 
-def command(function: Callable[Concatenate[Any, P], R]) -> Method[P, R]:
-    """Mark a method that changes the state. It runs on every node, and must be deterministic.
+@overload
+def command(function: Callable[Concatenate[Any, P], R]) -> Method[P, R]: ...
+
+
+@overload
+def command(
+    *, cron: str, zone: str | tzinfo = "UTC"
+) -> Callable[[Callable[Concatenate[Any, P], R]], Method[P, R]]: ...
+
+
+@overload
+def command(
+    *, every: float | timedelta
+) -> Callable[[Callable[Concatenate[Any, P], R]], Method[P, R]]: ...
+
+
+def command(
+    function: Callable[Concatenate[Any, P], R] | None = None,
+    *,
+    cron: str | None = None,
+    zone: str | tzinfo | None = None,
+    every: float | timedelta | None = None,
+) -> Method[P, R] | Callable[[Callable[Concatenate[Any, P], R]], Method[P, R]]:
+    """Mark a method that changes the state.
 
     It is atomic: if it raises, all its changes are undone. Annotate its arguments and its result.
-    Take time and randomness from `self.context`.
+    In a `Replicated` or `Coordinated` class it runs on every node, and must be deterministic.
+
+    With `cron` or `every`, a command of a `Durable` class also runs by itself. If it has a
+    parameter `due`, that gets the planned `datetime` in UTC.
+
+    Args:
+        function: the method.
+        cron: minute, hour, day of the month, month and day of the week, as in "0 3 * * mon".
+        zone: the IANA time zone of `cron`; UTC by default.
+        every: an interval of at least a second, in seconds or as a `timedelta`. It counts from
+            1970, so no restart resets it.
     """
-    return Method(function, is_command=True)
+    if isinstance(function, str | timedelta | int | float):
+        raise TypeError(f"name the schedule of a command: cron= or every={function!r}")
+
+    def marked(function: Callable[Concatenate[Any, P], R]) -> Method[P, R]:
+        method = Method(function, is_command=True)
+        if (cron, zone, every) != (None, None, None):
+            method._raft_recurrence = Recurrence(cron, zone, every)
+        return method
+
+    return marked if function is None else marked(function)
 
 
 def query(function: Callable[Concatenate[Any, P], R]) -> Method[P, R]:

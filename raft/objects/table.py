@@ -9,7 +9,15 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import deque
-from collections.abc import ItemsView, Iterable, Iterator, Mapping, MutableMapping, ValuesView
+from collections.abc import (
+    ItemsView,
+    Iterable,
+    Iterator,
+    KeysView,
+    Mapping,
+    MutableMapping,
+    ValuesView,
+)
 from typing import Any, Final, TypeVar, overload
 
 K = TypeVar("K")
@@ -196,6 +204,8 @@ class Storage:
 
     is_format_1 = False
     """Whether commands must behave as under txraft 0.1, whose log may be replayed."""
+    is_replayed = False
+    """Whether old commands run again, so that those that raised a TypeError must still do so."""
 
     def __init__(self) -> None:
         self.rows = SortedRows()
@@ -244,6 +254,10 @@ class Storage:
             if key[: len(prefix)] != prefix:
                 return
             yield key, self.decode(row)
+
+    def last_with(self, prefix: Any) -> Iterator[tuple[Any, Any]]:
+        """Yield the rows of `starting_with` in reverse order."""
+        return (pair for pair in self.range(prefix, None, True) if pair[0][: len(prefix)] == prefix)
 
 
 class Table(MutableMapping[K, V]):
@@ -311,11 +325,15 @@ class Table(MutableMapping[K, V]):
         storage = self._storage
         return default if (row := storage.find(key)) is MISSING else storage.decode(row)
 
-    def items(self) -> ItemsView[K, V]:
+    def keys(self) -> _Keys[K]:
+        """Return a view of the keys, in order. All three views work with `reversed`."""
+        return _Keys(self)
+
+    def items(self) -> _Items[K, V]:
         """Return a view of the keys with their values, in order."""
         return _Items(self)
 
-    def values(self) -> ValuesView[V]:
+    def values(self) -> _Values[V]:
         """Return a view of the values, in the order of their keys."""
         return _Values(self)
 
@@ -333,9 +351,26 @@ class Table(MutableMapping[K, V]):
         """
         return self._storage.range(start, end, reverse)
 
-    def starting_with(self, prefix: str | bytes | tuple[object, ...]) -> Iterator[tuple[K, V]]:
+    def starting_with(
+        self, prefix: str | bytes | tuple[object, ...], *, reverse: bool = False
+    ) -> Iterator[tuple[K, V]]:
         """Yield the keys that begin with a string, bytes or a shorter tuple, with their values."""
+        if reverse:
+            self._check_reversible()
+            return self._storage.last_with(prefix)
         return self._storage.starting_with(prefix)
+
+    def _check_reversible(self) -> None:
+        if self._storage.is_replayed:
+            raise TypeError("only a Durable class can reverse this; use range(reverse=True)")
+
+
+class _Keys(KeysView[K]):
+    _mapping: Table[K, Any]
+
+    def __reversed__(self) -> Iterator[K]:
+        self._mapping._check_reversible()
+        return reversed(self._mapping)
 
 
 class _Items(ItemsView[K, V]):
@@ -344,9 +379,16 @@ class _Items(ItemsView[K, V]):
     def __iter__(self) -> Iterator[tuple[K, V]]:
         return self._mapping.range()
 
+    def __reversed__(self) -> Iterator[tuple[K, V]]:
+        self._mapping._check_reversible()
+        return self._mapping.range(reverse=True)
+
 
 class _Values(ValuesView[V]):
     _mapping: Table[Any, V]
 
     def __iter__(self) -> Iterator[V]:
         return (value for _, value in self._mapping.range())
+
+    def __reversed__(self) -> Iterator[V]:
+        return (value for _, value in reversed(_Items(self._mapping)))

@@ -24,6 +24,8 @@ Problem = dict[str, Any]
 BEHIND_SECONDS: Final = 2.0
 SLOW_CALL_SECONDS: Final = 1.0
 """A slow call below this duration is shown as an event on the page, but not as a problem."""
+INDEXING_ROWS: Final = 20_000
+"""A node indexes fewer rows within about a second."""
 QUOTA_WARNING_SHARE: Final = 0.75
 QUOTA_FULL_SHARE: Final = 0.95
 NEW_NODE: Final = "a new node (raft init --join) to replace it:"
@@ -88,6 +90,8 @@ KINDS: Final = {
     "rehearsal": ("warning", "{id} is not ready, because its migration would fail"),
     "shrinking": ("warning", "The migration that {id} has rehearsed removes rows"),
     "migrating": ("warning", "{id} is running a migration"),
+    "indexing": ("warning", "{id} is building its indexes"),
+    "index-rows": ("warning", "Some rows do not fit an index"),
     "timers": ("warning", "Timers are failing"),
     "jobs": ("warning", "Jobs have failed"),
     "engines": ("warning", "The nodes run different versions of SQLite"),
@@ -126,6 +130,8 @@ def problems(status: Facts) -> list[Problem]:
             found.append(_damaged_log(status, member["id"]))
         if member.get("migration") and not is_gone:
             found.append(_migrating(member))
+        if member.get("unindexed_rows", 0) > INDEXING_ROWS and not is_gone:
+            found.append(_indexing(member))
         found += _of_gone(status, member) if is_gone else _of_running(status, member)
     return sorted(found, key=lambda each: list(KINDS).index(each["kind"]))
 
@@ -478,6 +484,8 @@ def _of_code(status: Facts) -> Iterator[Problem]:
         yield _problem("ticks-paused", "", "Nothing expires, and no timer runs.", again)
     if count := status.get("failing_timer_count"):
         yield _failing_timers(status, count)
+    if unfit := [it for it in status.get("indexes", ()) if it["failed_rows"] or it["duplicates"]]:
+        yield _index_rows(unfit)
     is_migrating = any(each.get("migration") == "running" for each in status["members"])
     if status.get("unusable_fields") and status.get("role") == "leader" and not is_migrating:
         yield _unusable_fields(status)
@@ -498,6 +506,32 @@ def _of_code(status: Facts) -> Iterator[Problem]:
             f"{named}. The same statement may store different values.",
             ("Finish the upgrade as described in docs/howto/sqlite.md.", ""),
         )
+
+
+def _indexing(member: Facts) -> Problem:
+    effect = f"{member['unindexed_rows']:,} rows are left. If it leads, calls wait for them."
+    return _problem("indexing", member["id"], effect, ("Wait before you restart another node.", ""))
+
+
+def _index_rows(indexes: list[Facts]) -> Problem:
+    texts = {
+        "failed_rows": "{} leaves out {:,} row(s) for which its function fails.",
+        "duplicates": "{} is unique, but has {:,} duplicate(s).",
+    }
+    return _problem(
+        "index-rows",
+        "",
+        " ".join(
+            text.format(it["name"], it[at])
+            for it in indexes
+            for at, text in texts.items()
+            if it[at]
+        ),
+        (
+            "The nodes' logs name a row. Correct the function, or the rows:",
+            "raft data set TABLE KEY VALUE",
+        ),
+    )
 
 
 def _failing_timers(status: Facts, count: int) -> Problem:

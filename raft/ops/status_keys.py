@@ -76,7 +76,10 @@ KEYS: Final[Mapping[str, str]] = {
     "`low_memory`, `log_damaged`, `database_damaged`, `quota_bytes` (the quota that the member "
     "wants), `signed_by` and `trusts` (as in `tls`). For a `Durable` class also `long_calls` (the "
     "queries and migrations that are running in threads, each like `slow_call`), `migration` "
-    "(rehearsing, rehearsed, running, or empty), `rehearsal_error` and `rehearsal_warning`.",
+    "(rehearsing, rehearsed, running, or empty), `rehearsal_error`, `rehearsal_warning` and "
+    "`unindexed_rows` (while calls would wait for its indexes, or else 0).",
+    "indexes": "The indexes of a `Durable` class, each with `name`, `table`, `entries`, "
+    "`size_bytes`, `failed_rows` (left out, because its function raises) and `duplicates`.",
     "machine_held": "Whether the node was started with `--hold`, and applies nothing.",
     "skipped": "The entries that were skipped.",
     "paused": "What the leader has stopped appending after a skip: `switch`, `ticks`, or nothing.",

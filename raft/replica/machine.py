@@ -120,6 +120,7 @@ class LeaderContext:
     Attributes:
         entry: a lower bound of the index of the command's entry, above that of all earlier entries.
         has_given_index: whether a command has read `index`. The entry then ends with that command.
+        is_transfer: whether the leader of the previous term has transferred the leadership.
     """
 
     term: int
@@ -128,6 +129,7 @@ class LeaderContext:
     time: float = 0.0
     entry: int = 0
     has_given_index: bool = False
+    is_transfer: bool = False
 
     @property
     def index(self) -> int:

@@ -68,6 +68,7 @@ class Condition(msgspec.Struct, frozen=True):
     migration: str = ""
     rehearsal_error: str = ""
     rehearsal_warning: str = ""
+    unindexed_rows: int = 0
 
 
 class RowsReport(msgspec.Struct, frozen=True):

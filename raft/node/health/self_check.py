@@ -24,6 +24,7 @@ from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slow_leader import SlowLeader
 from raft.node.integrity.damage import DamageSearch
 from raft.node.turn.alarm import LATE_SECONDS
+from raft.node.turn.indexing import Indexing
 from raft.node.turn.turn import Turn
 from raft.node.upgrades.rehearsal import Rehearsal
 
@@ -56,9 +57,11 @@ class SelfCheck:
         authorities: Callable[[], dict[str, Any]],
         transfer_leadership: Callable[[str, float], Deferred[str]],
         rehearsal: Rehearsal | None,
+        indexing: Indexing | None,
     ) -> None:
         """Create the checks without starting them."""
         self._rehearsal = rehearsal
+        self._indexing = indexing
         self._turn, self._slowness, self.slow_calls = turn, slow_calls.slowness, slow_calls
         self._context = context = turn.context
         # An application's own storage may measure nothing.
@@ -154,7 +157,9 @@ class SelfCheck:
             return "it knows no leader"
         is_old = self._age() > CURRENT_TIMEOUTS * server.options.election_timeout_seconds
         is_busy = self._turn.snapshots.installing.is_active or server.is_repairing
-        return "it is catching up with the cluster" if is_old or is_busy else ""
+        if is_old or is_busy:
+            return "it is catching up with the cluster"
+        return "" if self._indexing is None else self._indexing.unready()
 
     def run(self, now: float) -> None:
         """Take the measurements of the last second, and send a report if anything has changed.
@@ -257,10 +262,12 @@ class SelfCheck:
         )
 
     def _background_work(self) -> dict[str, Any]:
-        """Return the fields of `Condition` for long queries, migrations and rehearsals."""
+        """Return the fields of `Condition` for long queries, indexes, migrations and rehearsals."""
         if (isolation := self.slow_calls.isolation) is None:
             return {}
         found: dict[str, Any] = {"long_calls": isolation.long_calls()}
+        if self._indexing is not None and not self._indexing.builder.is_warm:
+            found["unindexed_rows"] = self._indexing.builder.backlog
         evaluation = self._turn.pending.evaluation
         if evaluation is not None and evaluation.migration.has_begun:
             found["migration"] = "running"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from attrs import define
+from attrs import Factory, define
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
@@ -30,13 +30,15 @@ class UnfitLeader:
         fault: returns why this node cannot serve as the leader, or "".
         can_lead: returns whether another voter can serve, according to its reports.
         transfer: transfers leadership to a node, with a timeout in seconds.
+        first_seconds: see `FIRST_SECONDS`.
     """
 
     context: NodeContext
     fault: Callable[[], str]
     can_lead: Callable[[str], bool]
     transfer: Callable[[str, float], Deferred[str]]
-    _wait_seconds: float = FIRST_SECONDS
+    first_seconds: float = FIRST_SECONDS
+    _wait_seconds: float = Factory(lambda self: self.first_seconds, takes_self=True)
     _since: float | None = None
     _ended_at: float = 0.0
     _tried: str = ""
@@ -48,7 +50,7 @@ class UnfitLeader:
             self._since = None
             # The other nodes may each lead for as long before this one's turn comes again.
             if now > self._ended_at + 2 * self._wait_seconds + LONGEST_SECONDS and not self.fault():
-                self._wait_seconds = FIRST_SECONDS
+                self._wait_seconds = self.first_seconds
             return
         self._ended_at = now
         context.turns.review_by(now)

@@ -34,6 +34,8 @@ class DueTimers:
     machine: ITimerMachine
     is_woken: bool = False
     """Whether a wake-up or an answer has come, and the state machine has not been asked since."""
+    is_stopping: bool = False
+    """Whether only the timers that are already claimed may run."""
     _most: int = 1
     """The maximum number of timers in the next batch, which is one until a batch succeeds."""
     _is_in_flight: bool = False
@@ -45,6 +47,11 @@ class DueTimers:
         context, date = self.turn.context, self.turn.log.encoding.date
         self.machine.use_clock(context.clock, date, lambda: context.replica.last_time_us / 1e6)
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no batch is in flight."""
+        return not self._is_in_flight
+
     def append_due(self) -> None:
         """Append a batch of due timers. Call it only on a leader that has applied its own term.
 
@@ -54,7 +61,8 @@ class DueTimers:
         if self._is_in_flight:
             return
         now, time = context.clock(), self.turn.log.encoding.now_us() / 1_000_000
-        commands, due = context.calls.poll("tick", self.machine.timer_commands, time, self._most)
+        most = 0 if self.is_stopping else self._most
+        commands, due = context.calls.poll("tick", self.machine.timer_commands, time, most)
         if not commands:
             if due is not None:
                 self._wake_in(min(due - time + 0.001, WAKE_SECONDS) if due > time else POLL_SECONDS)

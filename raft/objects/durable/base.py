@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
-from typing import Any, ClassVar, ParamSpec, Self, TypeVar, cast
+from typing import Any, ClassVar, Concatenate, ParamSpec, Self, TypeVar, cast
 
 from raft.interfaces import Context
 from raft.objects.base import ClassPlan, ClusterObject
 from raft.objects.durable.declaration import give_tables_defaults, prepare_defaults
+from raft.objects.durable.indexes.index import Index, check_without_node, indexes_of
 from raft.objects.durable.plan import plan_of
 from raft.objects.durable.tables import binding_of
 from raft.objects.methods import Remote
@@ -42,6 +43,8 @@ class Durable(ClusterObject):
     _raft_has_coordination = True
     _raft_own_plan: ClassVar[ClassPlan | None] = None
     _raft_is_prepared: ClassVar[bool] = True
+    _raft_indexes: ClassVar[Mapping[str, Index[Any, Any, Any]]] = {}
+    _raft_index_check = check_without_node
 
     def __init_subclass__(
         cls,
@@ -53,11 +56,13 @@ class Durable(ClusterObject):
         super().__init_subclass__(version=version, renamed=renamed, retired=retired)
         # They exist from the start, so that no thread adds one while another examines the class.
         cls._raft_own_plan, cls._raft_is_prepared = None, False
+        cls._raft_indexes = {}
         give_tables_defaults(cls)
 
     def __new__(cls, *_: object, **__: object) -> Self:
         """Make an object that no node serves yet."""
         if not cls._raft_is_prepared:
+            cls._raft_indexes = indexes_of(cls)
             prepare_defaults(cls)
             cls._raft_is_prepared = True
         return super().__new__(cls)
@@ -94,7 +99,7 @@ class Durable(ClusterObject):
         """Schedule a command of this class to take effect once, and never early.
 
         The timer replaces one of the same name. If the command raises a `Refusal`, the timer ends.
-        After any other exception it is retried every minute.
+        After `Duplicate` or any other exception it is retried every minute.
 
         Args:
             name: the timer's name, at most 512 bytes.
@@ -108,7 +113,7 @@ class Durable(ClusterObject):
         _running(self).start_timer(name, when, call, args, named)
 
     def cancel_timer(self, name: str) -> bool:
-        """Remove a timer, and return whether it existed."""
+        """Remove a timer or end a pass, and return whether it existed."""
         machine = _running(self)
         return bool(machine.is_coordinated and machine.cancel_timer(name))
 
@@ -147,6 +152,39 @@ def convert_rows(table: Table[K, V], function: Callable[[Any], V]) -> None:
     if found is None:
         raise TypeError("convert_rows() needs a table of a Durable class, such as self.orders")
     cast("Any", found[0].machine).migration_for("convert_rows()").convert(found[1], function)
+
+
+def start_pass(
+    name: str,
+    table: Table[K, Any],
+    command: Callable[Concatenate[K, P], object],
+    /,
+    *args: P.args,
+    **named: P.kwargs,
+) -> bool:
+    """In a command, start to run `command` once for each key of a table, in the background.
+
+    The pass goes in short slices, in the order of the keys, up to the key that is now the last. A
+    `Refusal` skips a row. After any other exception the row gets a timer of its own, and the pass
+    goes on. `Durable.cancel_timer` ends the pass and those timers.
+
+    Args:
+        name: the name of its timer, at most 480 bytes.
+        table: a table of the class, such as `self.orders`.
+        command: a command whose first parameter is the key, such as `self.purge`.
+        *args: its further arguments.
+        **named: its further arguments by name.
+
+    Returns:
+        False, without any effect, if a timer with this name exists.
+    """
+    if not isinstance(table, Table):
+        raise TypeError("start_pass() needs a name, a table such as self.orders, and a command")
+    found = binding_of(table)
+    machine: Any = found and found[0].machine
+    if found is None or machine.context is None:
+        raise TypeError("start_pass() works only in a command that a node or a test's cluster runs")
+    return bool(machine.start_pass(name, found[1], command, args, named))
 
 
 def _running(instance: Durable) -> Any:

@@ -13,6 +13,7 @@ from attrs import define
 
 from raft.isolation.placement import NeedsReactor
 from raft.objects.durable.fields import Field
+from raft.objects.durable.indexes.tracking import Indexes
 from raft.objects.durable.unit import Unit
 
 T = TypeVar("T")
@@ -24,6 +25,7 @@ class Binding:
 
     unit: Unit
     fields: list[Field]
+    indexes: Indexes
     machine: object = None
 
 

@@ -54,6 +54,7 @@ class BufferedStore(Store):
         """Return an independent copy of `store`."""
         copy = cls({name: cast("SortedRows", BufferedRows(rows)) for name, rows in store.items()})
         copy.size_bytes = store.size_bytes
+        copy.copy_indexes(store)
         return copy
 
     def deleted(self, name: str, key: bytes) -> None:

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from attrs import define
 from twisted.logger import Logger
@@ -23,38 +23,37 @@ from raft.internal_interfaces import (
     RunContext,
     Write,
 )
-from raft.isolation.calls import TOO_LONG, Call, CallAborted
+from raft.isolation.calls import Call, CallAborted
 from raft.isolation.placement import UNKNOWN_DEADLINE
-from raft.isolation.watch import limit_factor_after, pause_after
 from raft.objects.coordination import VERBS, checked_name, checked_seconds, is_for_coordination
 from raft.objects.durable.data import Data, change_in
 from raft.objects.durable.dated_timers import REACH, DatedTimers
 from raft.objects.durable.due_migrations import Holding, held_fields, unfilled_tables
-from raft.objects.durable.fields import bad_value
+from raft.objects.durable.fields import Field, bad_value
+from raft.objects.durable.indexes.tracking import StaleLookup
 from raft.objects.durable.job_classes import JobClasses
 from raft.objects.durable.job_values import plain_job
 from raft.objects.durable.jobs import JOB_BYTES, JOB_OVERHEAD_BYTES, MOST_JOBS, Jobs
 from raft.objects.durable.migrating import Migration
 from raft.objects.durable.operations import Operation
+from raft.objects.durable.passes import Passes
 from raft.objects.durable.quota import Quota
+from raft.objects.durable.schedules import PLAN, Schedules
 from raft.objects.durable.served import Served
 from raft.objects.durable.store import Store, size_of
-from raft.objects.durable.timer_claims import CLAIM, INTERRUPTED, TimerClaims
+from raft.objects.durable.timer_claims import CLAIM, TimerClaims
+from raft.objects.durable.timer_runs import TimerRuns
 from raft.objects.durable.unit import Changed, Unit
-from raft.objects.durable.values import pack
+from raft.objects.durable.values import pack, unpack
 from raft.objects.durable.values.nodes import MACHINE_VERSION
 from raft.objects.methods import Refusal
 from raft.objects.roles import by_request_name
-from raft.objects.timer_batches import TimerBatches
-from raft.objects.timers import CANCEL, RESUME, RETRY_SECONDS, TIMER
-from raft.replica.error_facts import class_name, encoded_error, reason_of
+from raft.objects.table import MISSING
+from raft.objects.timers import CANCEL, RESUME, TIMER
+from raft.replica.error_facts import class_name, encoded_error
 from raft.replica.outcomes import NOTHING, Result
-from raft.runtime.rate_limited_log import RateLimitedLog
 
 _log = Logger()
-
-PAUSE_FACTOR: Final = 2
-"""After an interrupted timer, the others of its command wait for this many times its run."""
 
 T = TypeVar("T")
 Done = tuple[Result, list[Changed]]
@@ -105,16 +104,16 @@ class Commands:
         self.deadline = UNKNOWN_DEADLINE
         self._quota = quota
         self._has_noted_release = False
-        self._ends_batch = False
-        self._paused_until: dict[str, float] = {}
-        self._pause_step = 0.0
         self.needs_migration = False
         self.context: Context | None = None
         self.log_exception: Callable[[BaseException], None] = lambda _: None
         self.timers = DatedTimers(served.hidden)
         self.job_classes = JobClasses(served.hidden._raft_job_classes, served.kind)
         self.claims = TimerClaims(self.timers, served.hidden)
-        self.batches = TimerBatches(self.timers)
+        self.schedules = Schedules(served.schedules, self.timers, served.hidden._raft_schedules)
+        self.passes = Passes(served.unit, served.fields, self.timers, served.hidden._raft_passes)
+        self.timer_runs = TimerRuns(self)
+        self._indexes = served.indexes if served.indexes.definitions else None
         self.clock: Callable[[], float] = float
         self.outside, self.data = OutsideContext(), Data(served)
         self.served, self._unit, self._coordination = served, served.unit, coordination
@@ -124,15 +123,14 @@ class Commands:
         self._operations: list[Any] = []
         self._migration: Migration | None = None
         self._applied = served.unit.store
-        self._run: RunContext
-        self._lines = RateLimitedLog(_log, lambda: self.clock())
+        self.run_context: RunContext
         self.switch_to(active)
 
     # What the node calls.
 
     def begin(self, fork: Store, context: RunContext) -> None:
         """See `CommandRunner`."""
-        self._applied, self.context, self._run = self._unit.store, context, context
+        self._applied, self.context, self.run_context = self._unit.store, context, context
         self.served.show(fork)
 
     def end(self) -> None:
@@ -147,8 +145,7 @@ class Commands:
         writes = self.served.evolution.record(fork) + self._quota.record_inherited(fork)
         fork.size_bytes += self._applied.growth_by(writes)
         if not self._has_noted_release:
-            self._conditions, self._operations = None, []
-            noted = self._own(self.job_classes.note_release)[1]
+            noted = self.run_own(self.job_classes.note_release)[1]
             self._has_noted_release = not noted
             writes += noted
         return writes
@@ -170,7 +167,7 @@ class Commands:
             return verb
         if verb == DATA:
             return CORRECTION if self.change_in(words) else DATA
-        if verb != TIMER or not self.timers.due_command(name := words[-1], self._run.time):
+        if verb != TIMER or not self.timers.due_command(name := words[-1], self.run_context.time):
             return TIMER
         return "" if self.claims.was_interrupted(name) else self.timers.command_name(name)
 
@@ -198,8 +195,11 @@ class Commands:
         """See `CommandRunner`."""
         self.needs_migration = False
         match words:
-            case [verb, name] if verb == TIMER and self.timers.due_command(name, self._run.time):
-                return NOTHING, [] if self._ends_batch else self._fail_timer(name, error), b""
+            case [verb, name] if verb == TIMER and self.timers.due_command(
+                name, self.run_context.time
+            ):
+                runs = self.timer_runs
+                return NOTHING, [] if runs.ends_batch else runs.fail(name, error)[1], b""
         return encoded_error(self.error_for(error)), [], b""
 
     def _run_other(self, words: Any) -> Ran:
@@ -212,16 +212,21 @@ class Commands:
                     self._conditions, self._operations = conditions, list(operations)
                 return self._command(name, given, has_marks="marks" in terms)
             case [verb, str(name)] if verb == TIMER:
-                return self._fire(name)
+                is_ready = self._coordination.is_ready
+                return self.timer_runs.fire(name) if is_ready else (NOTHING, [], b"")
+            case [verb, []] if verb == PLAN:
+                return self.run_own(self.schedules.plan, self.run_context.date.timestamp())
             case [verb, str(name)] if verb == CANCEL:
-                return self._own(self.timers.cancel, name)
+                return self.run_own(self.passes.cancel, name)
             case [verb, str(name)] if verb == RESUME:
-                return self._own(self.timers.resume, name, self._run.time)
+                return self.run_own(self.timers.resume, name, self.run_context.time)
             case [verb, [float(date), float(time)]] if verb == REACH:
-                return self._own(self.timers.reach, date, time)
+                return self.run_own(self.timers.reach, date, time)
             case [verb, list(names)] if verb == CLAIM:
-                self._ends_batch = False
-                return self._own(self.claims.claim, [*map(checked_name, names)], self._run)
+                self.timer_runs.ends_batch = False
+                return self.run_own(
+                    self.claims.claim, [*map(checked_name, names)], self.run_context
+                )
             case ["put", str(), *_]:
                 raise self._quota.refusal()
             case [verb, *rest] if verb == DATA:
@@ -304,23 +309,42 @@ class Commands:
             raise CommandError(f"unknown-{what}", f"this release has no {what} {str(name)[:100]}")
         return found.marked if has_marks else found
 
-    def _own(self, function: Callable[..., object], *arguments: object) -> Ran:
-        """Run a function that is no command of the class in a unit of work."""
-        return self._atomically(self._run_function, partial(function, *arguments))
-
-    def _command(
-        self, name: object, given: object, timer: str = "", has_marks: bool = False
+    def run_own(
+        self, function: Callable[..., object], *arguments: object, call: Call | None = None
     ) -> Ran:
-        method = self.operation(name, True, has_marks)
-        if timer:
-            limit_factor = limit_factor_after(self._interrupts_of(timer))
-            call = Call(method.name, "timer", self.module, limit_factor=limit_factor)
-        else:
-            call = Call(method.name, "command", self.module, self.deadline)
+        """Run a function that is no command of the class in a unit of work."""
+        self._conditions, self._operations = None, []
+        return self._atomically(self._run_function, partial(function, *arguments), call)
+
+    def run_timer(self, method: Operation, given: object, timer: str, call: Call) -> Ran:
+        """See `Runner`."""
         return self._atomically(self._run_method, (method, given, timer), call)
+
+    def invoke(self, method: Operation, given: object) -> object:
+        """See `Runner`. The command may change its arguments in place, so it gets copies."""
+        return method.invoke(self.served.instance, unpack(pack(given)), self.served.timer_input)
+
+    def _command(self, name: object, given: object, has_marks: bool = False) -> Ran:
+        method = self.operation(name, True, has_marks)
+        call = Call(method.name, "command", self.module, self.deadline)
+        return self._atomically(self._run_method, (method, given, ""), call)
 
     def _atomically(self, work: Callable[[T], Done], argument: T, call: Call | None = None) -> Ran:
         """Call `work` in a unit of work. Only as a `call` can it be interrupted."""
+        if (indexes := self._indexes) is None:
+            return self._attempt(work, argument, call)
+        count = len(self._operations)
+        # A migration cannot run again, and the rows that it stores count as existing ones.
+        indexes.is_exact = self._migration is not None
+        work = work if indexes.is_exact else partial(indexes.checked, work)
+        while True:
+            try:
+                return indexes.command(self._attempt, work, argument, call)
+            except StaleLookup:
+                indexes.is_exact = True
+                del self._operations[count:]
+
+    def _attempt(self, work: Callable[[T], Done], argument: T, call: Call | None) -> Ran:
         unit = self._unit
         unit.begin()
         try:
@@ -352,6 +376,9 @@ class Commands:
             # This comes first, so that the command may start its own timer again.
             self.timers.cancel(timer)
         how = self.served.timer_input if timer else self.served.call_input
+        if self._indexes is not None:
+            # It may run again, after it has changed its arguments in place.
+            given = unpack(pack(given))
         result = method.invoke(self.served.instance, given, how)
         self._unit.call.has_returned = True
         changed = self._unit.changes()
@@ -369,11 +396,12 @@ class Commands:
 
         def work(time: float) -> Done:
             done = self._run_function(partial(self.data.answer, words, time, direct))
+            self.data.check_indexes(done[1], direct, self.deadline)
             unit.growth_bytes += unit.store.growth_by(direct)
             self._quota.check(unit.store, unit.growth_bytes, done[1])
             return done
 
-        outcome, writes, guard = self._atomically(work, self._run.time)
+        outcome, writes, guard = self._atomically(work, self.run_context.time)
         unit.store.put(direct)
         return outcome, writes + direct, guard
 
@@ -396,7 +424,9 @@ class Commands:
                 "put a part, and start a timer for the rest",
             )
         if self._operations:
-            self._coordination.try_out(self._operations, self._run.entry, self._run.time)
+            self._coordination.try_out(
+                self._operations, self.run_context.entry, self.run_context.time
+            )
         return guard
 
     def typed_error(self, error: BaseException) -> CommandError | None:
@@ -425,99 +455,83 @@ class Commands:
         self.log_exception(error)
         return CommandFailed(class_name(error))
 
-    def _fire(self, name: str) -> Ran:
-        timers, now, began = self.timers, self._run.time, self.clock()
-        command = timers.due_command(name, now)
-        if command is None or not self._coordination.is_ready or self._ends_batch:
-            return NOTHING, [], b""
-        is_retry = timers.is_failing(name)
-        if not is_retry and now < (due := self._paused_until.get(command[0], now)):
-            # The timers of other commands go first. The step keeps these in their order.
-            self._pause_step += 1e-5
-            return self._own(timers.start, name, due + self._pause_step, command)
-        try:
-            _, writes, guard = self._command(command[0], command[1], name)
-        except CallAborted:
-            if is_retry:
-                self.batches.record(command[0], is_retry, began, self.clock())
-            raise
-        except BaseException as error:
-            writes, guard = self._fail_timer(name, error), b""
-        self.batches.record(command[0], is_retry, began, self.clock())
-        return NOTHING, writes, guard
-
-    def _interrupts_of(self, timer: str) -> int:
-        count, last = self.timers.failures(timer)
-        return count if last in (TOO_LONG, INTERRUPTED) else 0
-
-    def _fail_timer(self, name: str, error: BaseException) -> list[Write]:
-        """End a timer after a `Refusal`, or else plan its retry."""
-        self._conditions, self._operations = None, []
-        if isinstance(error, Refusal):
-            return self._own(self.timers.cancel, name)[1]
-        command = self.timers.command_name(name)
-        delay, retry = RETRY_SECONDS, "each minute"
-        if isinstance(error, CallAborted):
-            # The other timers of this batch may have the same fault, and callers have waited.
-            self._ends_batch = True
-            if not self.timers.is_failing(name):
-                self._paused_until[command] = self._run.time + PAUSE_FACTOR * error.call.seconds
-                self._pause_step = 0.0
-            least = RETRY_SECONDS if error.call.lacks_memory else 0
-            delay = pause_after(self._interrupts_of(name), max(error.call.seconds, least))
-            retry = f"again in {delay:.0f} s"
-        found = self.error_for(error)
-        cause = MemoryError() if isinstance(error, CallAborted) else error
-        reason = reason_of(found) if isinstance(found, CommandError) else class_name(cause)
-        text = "The timer {name!r} has failed with {problem}; it is tried {retry}"
-        problem = f"{reason} ({found.detail})" if isinstance(found, CommandError) else reason
-        self._lines.warn(text, command, name=name, problem=problem, retry=retry)
-        return self._own(self.timers.failed, name, reason, self._run.time, delay)[1]
-
     # What a command calls.
 
-    def begin_nested(self, arguments: Iterable[object] = ()) -> Callable[[], None]:
-        """Begin a command within another one; return a function that undoes it if it raises."""
+    def begin_nested(
+        self, arguments: Iterable[object] = ()
+    ) -> tuple[Callable[[], None], Callable[[], None]]:
+        """Begin a command within another one.
+
+        Return a function that undoes it if it raises, and one that checks it once it has returned.
+        """
+        undo_entries, check = _nothing, _nothing
+        if self._indexes is not None:
+            undo_entries, check = self._indexes.savepoint(is_checked=self._migration is None)
         count, undo_rows = len(self._operations), self._unit.savepoint(arguments)
 
         def undo() -> None:
+            undo_entries()
             undo_rows()
             del self._operations[count:]
 
-        return undo
+        return undo, check
 
-    def start_timer(
-        self, name: str, when: Any, call: Any, args: Any, named: Mapping[str, Any]
-    ) -> None:
-        """See `Durable.start_timer`."""
-        self._unit.carry_newer_fields()
+    def _operation_of(self, function: str, call: Any) -> Operation:
         method = getattr(getattr(call, "func", None), "__self__", None)
         operation = self._methods.get(getattr(method, "name", ""))
         is_plain = getattr(call, "args", ()) == (self.served.instance,) and not call.keywords
         if operation is None or not operation.is_command or not is_plain:
             raise TypeError(
-                "start_timer() needs a command, such as self.expire, followed by its arguments; a "
+                f"{function}() needs a command, such as self.expire, followed by its arguments; a "
                 "partial, a lambda or a method without @command cannot be stored"
             )
+        return operation
+
+    def _stored_call(self, operation: Operation, args: Any, named: Mapping[str, Any]) -> list[Any]:
+        self._unit.carry_newer_fields()
         try:
-            command = [
-                operation.stored_name,
-                operation.plain(args, named, self._unit.machine_version),
-            ]
+            return [operation.stored_name, operation.plain(args, named, self._unit.machine_version)]
         except BadCommand as error:
             # It raises again unless only the version in force was the obstacle.
             operation.plain(args, named, MACHINE_VERSION)
             raise CommandError("bad-value", cause_of(error)) from None
+
+    def start_pass(
+        self, name: str, field: Field, call: Any, args: Any, named: Mapping[str, Any]
+    ) -> bool:
+        """See `raft.objects.start_pass`."""
+        operation = self._operation_of("start_pass", call)
+        try:
+            operation.signature.bind(None, *args, **named)
+        except TypeError as error:
+            text = (
+                f"a pass calls {operation.name}() with a key, and then its own arguments: {error}"
+            )
+            raise CommandError("bad-command", text) from None
+        if (name := checked_name(name)) in self.timers:
+            return False
+        if (key := next(iter(getattr(self.served.instance, field.name)), MISSING)) is not MISSING:
+            command = self._stored_call(operation, (key, *args), named)
+            self.passes.start(name, field, command, self.run_context.time)
+        return True
+
+    def start_timer(
+        self, name: str, when: Any, call: Any, args: Any, named: Mapping[str, Any]
+    ) -> None:
+        """See `Durable.start_timer`."""
+        command = self._stored_call(self._operation_of("start_timer", call), args, named)
         if isinstance(when, datetime):
             if when.utcoffset() is None:
                 raise ValueError("start_timer() needs a datetime with a time zone, such as UTC")
             self.timers.start_at(checked_name(name), when.timestamp(), command)
         else:
-            self.timers.start(checked_name(name), self._run.time + _seconds("when", when), command)
+            self.timers.start(
+                checked_name(name), self.run_context.time + _seconds("when", when), command
+            )
 
     def cancel_timer(self, name: str) -> bool:
         """See `Durable.cancel_timer`."""
-        return self.timers.cancel(checked_name(name))
+        return self.passes.cancel(checked_name(name))
 
     def enqueue(self, queue: str, value: object, delay: Any, attempts: int) -> None:
         """See `Durable.enqueue`."""
@@ -543,6 +557,10 @@ class Commands:
         if self._migration is None:
             raise TypeError(f"{function} works only in a migration")
         return self._migration
+
+
+def _nothing() -> None:
+    pass
 
 
 def _seconds(name: str, delay: Any) -> float:

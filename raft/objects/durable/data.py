@@ -7,7 +7,8 @@ name that the client has drawn. Like any command, each may run twice.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import chain
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -15,11 +16,14 @@ from attrs import Factory, define
 
 from raft.errors import CommandError
 from raft.internal_interfaces import Write
+from raft.isolation.calls import Call
 from raft.objects.durable import keys
 from raft.objects.durable.fields import LARGE_ROW_BYTES, Field, key_parts
+from raft.objects.durable.indexes.definition import Duplicate
 from raft.objects.durable.served import Served
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.store import FIELDS
+from raft.objects.durable.unit import Changed
 from raft.objects.durable.values import check
 from raft.objects.durable.values.json_forms import JsonInput, to_json
 from raft.objects.durable.values.nodes import MACHINE_VERSION, Node
@@ -94,6 +98,34 @@ class Data:
             case ["end", bytes(id)]:
                 return self.transfers.pop(id, None) is not None
         raise CommandError("bad-command", "this release does not know the request; upgrade it")
+
+    def check_indexes(self, changed: list[Changed], writes: list[Write], deadline: float) -> None:
+        """Check the rows of a request as those of a command. Only an admin gets to see the keys."""
+        indexes, last = self.served.indexes, [b""]
+        fields = {each.table: each for each in indexes.builder.tables}
+
+        def rows() -> Iterator[Changed]:
+            imported = ((fields[at], key, row) for at, key, row in writes if row and at in fields)
+            for each in chain(
+                changed, ((it, key, it.decode(row), row) for it, key, row in imported)
+            ):
+                last[0] = each[1]
+                yield each
+
+        call = Call("raft data", "command", self.served.kind.__module__, deadline)
+        try:
+            if fields:
+                self.served.unit.run(call, indexes.finish, rows())
+        except Duplicate as error:
+            both = " and ".join(_encode(keys.decode(each)).decode() for each in error._keys)
+            raise CommandError(
+                "bad-value",
+                f"the rows {both} would have the same value in the unique index {error.index}; "
+                "change or delete one of them",
+            ) from None
+        except CommandError as error:
+            key = _encode(keys.decode(last[0])).decode()
+            raise CommandError(error.reason, f"the key {key}: {error.detail}") from None
 
     def _field(self, name: str) -> Field:
         for field in self.served.fields:

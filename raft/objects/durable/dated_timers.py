@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from itertools import islice, takewhile
 from typing import Any, Final
 
-from raft.objects.durable.values import pack
+from raft.objects.durable.values import pack, unpack
 from raft.objects.table import Table
 from raft.objects.timers import Timers
 
@@ -36,6 +36,21 @@ class DatedTimers(Timers):
         """The latest date that was given to `reach`, or None."""
         date: float | None = self._instance._raft_date
         return date
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._timers
+
+    def row_of(self, name: str) -> tuple[float, bytes] | None:
+        """Return a timer's time and encoded command, or None."""
+        return self._timers.get(name)
+
+    def command(self, name: str) -> Any:
+        """Return a timer's decoded command, or None."""
+        return (row := self.row_of(name)) and unpack(row[1])
+
+    def names_from(self, prefix: str) -> Iterator[str]:
+        """Yield the names that begin with `prefix`."""
+        return (name for name, _ in self._timers.starting_with(prefix))
 
     def start(self, name: str, due: float, command: list[Any]) -> None:
         """See `Timers`. Only the leader encodes the arguments, so their dicts keep their order."""

@@ -30,9 +30,16 @@ _USE_NO_FIELD: Final = frozenset("active_version cancel_timer context former sta
 def held_fields(served: Served, due: Iterable[Any]) -> list[Field]:
     """Return the fields that commands cannot use until the migrations in `due` have run."""
     functions = [each for each in due if not getattr(each, KEEPS_SERVING, False)]
-    names = _names_used(served, functions, {each.name for each in served.fields})
-    names |= served.tables_in(names)
-    return [each for each in served.fields if _ANY in names or each.name in names]
+    names = names_used(served, functions, {each.name for each in served.fields})
+    return [each for each in served.fields if each.name in names]
+
+
+def names_used(served: Served, functions: Iterable[Any], wanted: set[str]) -> set[str]:
+    """Return those of the `wanted` fields or indexes that some methods may use."""
+    indexes = {it.name: it.field.name for it in served.indexes.definitions.values()}
+    names = _names_used(served, functions, {*indexes, *(each.name for each in served.fields)})
+    names |= served.tables_in(names) | {indexes[each] for each in names & indexes.keys()}
+    return wanted if _ANY in names else wanted & names
 
 
 def unfilled_tables(held: list[Field], store: Store) -> list[Field]:

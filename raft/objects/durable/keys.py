@@ -199,6 +199,12 @@ def prefix_of(content: bytes) -> bytes:
     return content[: -len(_CLOSE if content[:1] == b"(" else _END)]
 
 
+def after_prefix(prefix: bytes) -> bytes:
+    """Return the least bytes that are above all that begin with `prefix`."""
+    prefix = prefix.rstrip(_AFTER)
+    return prefix[:-1] + bytes([prefix[-1] + 1])
+
+
 def decode(content: bytes) -> Any:
     """Return a key. An enum's member comes as its value, and a datetime or time in UTC."""
     return _part(content, 0)[0]

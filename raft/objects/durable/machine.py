@@ -43,6 +43,7 @@ from raft.objects.durable.migration_run import MigrationRun, attempts_in, attemp
 from raft.objects.durable.pending_timers import pending
 from raft.objects.durable.queries import Queries
 from raft.objects.durable.quota import Quota
+from raft.objects.durable.schedules import PLAN
 from raft.objects.durable.served import Served
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.staging import AGENDA, Staging, is_own
@@ -147,6 +148,7 @@ class DurableMachine:
         if isinstance(staged, Staging):
             self.store.update(staged.store)
             self.store.size_bytes = staged.store.size_bytes
+            self.store.indexes = staged.store.indexes
             is_plain &= self._announce(staged.summary(), context.index)
         for writes in parts:
             self.store.apply(writes)
@@ -180,7 +182,7 @@ class DurableMachine:
 
     def role_of(self, command: Any) -> str:
         """Return the role that a client with a certificate needs for `command`."""
-        if type(command) is list and command[:1] in ([CLAIM], [REACH], [DATA]):
+        if type(command) is list and command[:1] in ([CLAIM], [REACH], [DATA], [PLAN]):
             return "admin"
         return self.coordination.role_in_class(command, self._role_of_call)
 
@@ -221,14 +223,18 @@ class DurableMachine:
         runner, is_ready = self.commands, self.coordination.is_ready
         if (unfinished := runner.claims.unfinished(time)) is not None:
             return unfinished
-        if runner.awaits_migration:
+        if runner.awaits_migration or not most:
             return [], None
         date = float(runner.outside.wall_clock())
+        if runner.schedules.need_plan(date):
+            return [[PLAN, []]], None
         if (seconds := self.date_guard.wait_seconds(time, date)) == 0:
             return [[REACH, [date, float(time)]]], None
         dated = None if seconds is None else time + seconds
         idle_seconds = time - self._last_time
-        found, due = runner.batches.commands(time, runner.clock, most, is_ready, idle_seconds)
+        found, due = runner.timer_runs.batches.commands(
+            time, runner.clock, most, is_ready, idle_seconds
+        )
         return runner.claims.claiming(found), dated if due is None else min(due, dated or due)
 
     def timer_counts(self) -> tuple[int, int]:
@@ -336,8 +342,14 @@ class DurableMachine:
     def prepare(self, query: Value, may_work: bool) -> bool:
         """See `IPreparingStateMachine`."""
         if type(query) is list and query and type(query[0]) is str and query[0] not in VERBS:
-            return True
-        return not self.commands.is_for_all(query) or self.coordination.prepare(query, may_work)
+            return self.queries.is_prepared(query[0], may_work)
+        if self.commands.is_for_all(query):
+            return self.coordination.prepare(query, may_work)
+        return (
+            type(query) is not list
+            or not query
+            or self.queries.is_prepared(str(query[0]), may_work)
+        )
 
     def awaits(self, query: Value) -> Collection[str]:
         """See `IWaitingStateMachine`."""
@@ -383,5 +395,4 @@ class DurableMachine:
             chunks = chain([first], rest) if (first := next(rest, b"")) else Jobs().snapshot()
             yield from self.coordination.restoring(chunks)
         yield from store.measuring()
-        for rows in former.values():
-            yield from rows.dropping()
+        yield from former.dropping()

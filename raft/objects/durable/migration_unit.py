@@ -33,8 +33,12 @@ class MigrationUnit(Unit):
         on_scan: called before each loop over a table.
     """
 
+    stores_early = True
+
     def __init__(self, store: Store) -> None:
         super().__init__(store)
+        # Rows that are stored early bypass the indexes, so a migration builds those that it uses.
+        store.indexes = {}
         self.last_row: tuple[str, bytes] | None = None
         self.write_count = 0
         self.former_row: object = None
@@ -118,6 +122,7 @@ class MigrationUnit(Unit):
         writes += [(it.table, *pair) for it, rows in self._stored.items() for pair in rows.items()]
         self._stored.clear()
         self._repeats.clear()
+        self.store.indexes = {}
         self._added = {}
         self.last_row = None
         return writes
@@ -129,6 +134,7 @@ class MigrationUnit(Unit):
     def release(self) -> None:
         """Let go of all rows."""
         self.store.clear()
+        self.store.indexes = {}
         self._stored.clear()
         self._added = {}
         self.on_scan = lambda _: None

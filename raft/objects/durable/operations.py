@@ -103,6 +103,7 @@ class Operation:
         """Raise `Misfit` if the method `name` of `kind` cannot be called through a cluster."""
         self.name, self.stored_name = name, first_name(name, kind._renamed, {*present})
         self.function, self.is_command = method.function, method.is_command
+        self.recurrence = method.recurrence
         if any(test(inspect.unwrap(self.function)) for test in _LAZY_TESTS):
             raise Misfit("it must return its result", "it cannot be async, or yield")
         written = hints_of_method(kind, name, self.function)
@@ -158,6 +159,11 @@ class Operation:
             except Misfit as error:
                 raise BadCommand(error.at(f"{self.name}(): {name}")) from error
         return given
+
+    def first_argument(self, value: object) -> dict[str, Any]:
+        """Return the plain form of the first argument, such as the key in a pass."""
+        name, node = next(iter(self.arguments.items()))
+        return {name: _plain_argument(node, value)}
 
     def decode_result(self, plain: object, how: Loading = RECEIVING) -> Any:
         """See `PlannedMethod`."""

@@ -6,8 +6,10 @@ from collections.abc import Collection, Iterable, Iterator
 from itertools import chain
 
 from raft.errors import CommandError
+from raft.internal_interfaces import PASS
 from raft.objects.durable import keys
 from raft.objects.durable.operations import Operation
+from raft.objects.durable.schedules import SCHEDULE
 from raft.objects.durable.shapes import fingerprint
 from raft.objects.durable.values import unpack
 from raft.objects.durable.values.nodes import Loading
@@ -44,7 +46,8 @@ def problems(
     found: dict[str, str] = {}
     for key, row in timers:
         name, given = unpack(unpack(row)[1])
-        if name in found or name in retired:
+        given.pop(PASS, None)
+        if name in found or name in retired or SCHEDULE in given:
             continue
         if name not in by_name:
             found[name] = (

@@ -15,8 +15,12 @@ from raft.isolation.calls import Call, CallAborted
 from raft.isolation.placement import MOVED, NeedsReactor, Placement
 from raft.isolation.threads import CallThreads
 from raft.objects.durable.commands import Commands
+from raft.objects.durable.due_migrations import names_used
+from raft.objects.durable.served import Served
 from raft.objects.durable.store import Store
+from raft.objects.roles import by_request_name
 
+PREPARE_SECONDS: Final = 0.001
 _CALLER_LEFT: Final = "because its caller had stopped waiting"
 
 
@@ -27,6 +31,16 @@ class Queries:
         self.placement: Placement | None = None
         self._commands = commands
         self._spare: list[Commands] = []
+        self._indexed = _queries_with_indexes(commands.served)
+
+    def is_prepared(self, name: str, may_work: bool) -> bool:
+        """Return whether a query need not wait for indexes. If it does need one, it builds it."""
+        if name not in self._indexed or (builder := self._commands.served.indexes.builder).is_warm:
+            return True
+        if may_work:
+            end = self._commands.clock() + PREPARE_SECONDS
+            builder.step(lambda: self._commands.clock() > end)
+        return False
 
     def answer(self, name: object, given: object, may_move: bool, has_marks: bool = False) -> Value:
         """Answer from the live state. If it `may_move`, a long query raises `LongQuery`."""
@@ -98,9 +112,8 @@ class View:
         except CallAborted as aborted:
             self._is_reusable = False
             # A thread that hangs within a loop over a table would keep all its rows in memory.
-            for rows in list(copy.served.unit.store.values()):
-                for _ in rows.dropping():
-                    pass
+            for _ in copy.served.unit.store.dropping():
+                pass
             aborted.log()
             raise _error_of(aborted) from None
         except Exception as error:
@@ -124,3 +137,13 @@ class View:
 def _error_of(aborted: CallAborted) -> Exception:
     """Return what a query must raise, so that its caller gets `aborted.error`."""
     return aborted.error if isinstance(aborted.error, CommandError) else MemoryError()
+
+
+def _queries_with_indexes(served: Served) -> set[str]:
+    """Return the names of the queries whose code may use an index."""
+    indexes = {*served.kind._raft_indexes}
+    return {
+        name
+        for name, each in by_request_name(served.operations if indexes else []).items()
+        if not each.is_command and names_used(served, [each.function], indexes)
+    }

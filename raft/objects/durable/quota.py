@@ -39,7 +39,8 @@ class Quota:
     @property
     def used_bytes(self) -> int:
         """See `StateQuota`."""
-        return self.applied().size_bytes + self.coordination.size_bytes
+        store = self.applied()
+        return store.size_bytes + store.index_bytes + self.coordination.size_bytes
 
     @property
     def inherited_bytes(self) -> int:
@@ -58,6 +59,8 @@ class Quota:
     def check(self, fork: Store, growth_bytes: int, changed: list[Changed]) -> None:
         """Raise `CommandError` unless `fork` may grow by these changes [RULES A11]."""
         used_bytes = fork.size_bytes + self.coordination.size_bytes
+        if fork.indexes:
+            used_bytes += fork.index_bytes
         if growth_bytes <= 0 or not 0 < self.quota_bytes < used_bytes + growth_bytes:
             return
         rows = [row for field, _, _, row in changed if not field.name.startswith("_raft_")]

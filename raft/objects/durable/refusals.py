@@ -36,7 +36,7 @@ class RefusalType:
 
     def __init__(self, kind: Any, renamed: Mapping[str, str]) -> None:
         """Raise `Misfit` if one of its fields cannot be sent."""
-        self.kind, self.stored_name = kind, first_name(kind.__name__, renamed)
+        self.kind, self.stored_name = kind, _name_of(kind, renamed)
         self._renamed = renamed
         self._has_fields = attrs.has(kind) or dataclasses.is_dataclass(kind)
         self._fields: dict[str, Node] = {}
@@ -127,6 +127,10 @@ class RefusalType:
         return refusal
 
 
+def _name_of(kind: type, renamed: Mapping[str, str]) -> str:
+    return vars(kind).get("_raft_name") or first_name(kind.__name__, renamed)
+
+
 def _is_number(value: Any) -> bool:
     return value is None or (type(value) in (bool, int, float) and abs(value) < 1 << 63)
 
@@ -174,7 +178,7 @@ class Refusals:
         kinds += [
             each
             for each in reversed([*subclasses()] if not kinds else [])
-            if first_name(each.__name__, self._renamed) == error.reason
+            if _name_of(each, self._renamed) == error.reason
         ]
         for kind in kinds:
             with suppress(Exception):

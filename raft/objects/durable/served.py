@@ -15,9 +15,13 @@ from raft.objects.durable import pending_timers
 from raft.objects.durable.bindings import Binding, Bindings
 from raft.objects.durable.declaration import decorated_defaults, own_classes
 from raft.objects.durable.evolution import SIGNATURES, Evolution, recorded_in
+from raft.objects.durable.indexes.building import warn_if_impure
+from raft.objects.durable.indexes.index import declared_by, refuse_unbound
+from raft.objects.durable.indexes.tracking import Indexes
 from raft.objects.durable.local_state import LocalState, no_field
 from raft.objects.durable.operations import Operation
 from raft.objects.durable.plan import plan_of
+from raft.objects.durable.schedules import schedules_of
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.shared_fields import Forwarding, reachable, unforwarded
 from raft.objects.durable.store import Store
@@ -55,6 +59,10 @@ class Served:
         self._signatures = pending_timers.signatures(self._commands)
         self._hidden_class = hidden
         self._use(Unit(store))
+        self.schedules = schedules_of(self.operations)
+        refuse_unbound(vars(instance) if self.kind.__dictoffset__ else {})
+        for each in self.indexes.definitions.values():
+            warn_if_impure(each)
         self.bindings = bindings = Bindings(self.binding)
         self._initial_tables: dict[str, tuple[Table[Any, Any], Forwarding]] = {}
         members: dict[str, Any] = self._members(bindings, instance)
@@ -74,12 +82,16 @@ class Served:
         """Make all that depends on the store. Converters learn its types, so none is shared."""
         self.unit = unit
         self.fields = self.plan.new_fields()
-        self.binding = Binding(unit, self.fields)
+        declared = {it: declared_by(name, it) for name, it in self.kind._raft_indexes.items()}
+        self.indexes = Indexes(unit, declared, self.fields, self.kind.__module__)
+        self.binding = Binding(unit, self.fields, self.indexes)
         self.evolution = Evolution(self.fields, self.kind._retired, self._signatures)
         self.call_input = Loading(checks_limits=True, is_input=True)
         self.call_input.deleted = self.evolution.deleted
         hidden = self._hidden_class
-        own = self._members(Bindings(Binding(unit, self.plan.new_fields(hidden))), hidden())
+        own = self._members(
+            Bindings(Binding(unit, self.plan.new_fields(hidden), self.indexes)), hidden()
+        )
         self.hidden: Any = type(hidden.__name__, (), own)()
 
     def copy_with(self, unit: Unit) -> Served:

@@ -72,6 +72,10 @@ class Forwarding(Storage):
         """See `Storage`."""
         return self.served.starting_with(prefix)
 
+    def last_with(self, prefix: Any) -> Iterator[tuple[object, object]]:
+        """See `Storage`."""
+        return self.served.starting_with(prefix, reverse=True)
+
 
 def unforwarded(table: Table[Any, Any]) -> Table[Any, Any]:
     """Return a table with the initial rows, even if another node in this process serves `table`."""

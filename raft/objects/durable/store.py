@@ -7,12 +7,16 @@ The state is a set of tables, each of which maps encoded keys to encoded rows:
     a table field   under its first name
     $fields         one row for each field that is no table, under its first name
     $types          one row, with an empty key: the types that the cluster has recorded
-    _raft_...       the timers as in a `Coordinated` class, and five more fields:
+    _raft_...       the timers as in a `Coordinated` class, and seven more fields:
                     _raft_calendar  (date, name) -> None, for each timer that waits for a date
                     _raft_claim     the timers that the leader is running
                     _raft_date      the latest date that a leader has trusted, if there is one
                     _raft_job_classes  (queue, tag) -> its module and path, the tags of distinct
                                     classes, and the fingerprints of its accepted shapes
+                    _raft_passes    name -> None, for each timer that may be a pass; its arguments
+                                    then have its cursor under "$pass"
+                    _raft_schedules command -> its schedule or "", its next date, its last dates,
+                                    and its last refusal; its timer is "$schedule:COMMAND"
                     _raft_queues    name -> None, for each queue into which the class has put a job
                     and two rows of $fields, which may be absent:
                     _raft_attempts  how many leaders have begun a migration and not seen its end
@@ -38,6 +42,7 @@ import msgspec
 from raft.internal_interfaces import TYPES as TYPES
 from raft.internal_interfaces import Write as Write
 from raft.machines.slices import SLICE_BYTES, one_by_one, packed, unpacked
+from raft.objects.durable.indexes.entries import TableIndexes
 from raft.objects.table import LEAF_ROWS, MISSING, SortedRows
 
 MARK: Final = "durable 1"
@@ -95,22 +100,53 @@ class Store(dict[str, SortedRows]):
     size_bytes = 0
     """The size as the quota counts it. `apply` and `measuring` keep it, and `put` does not."""
 
+    def __init__(self, tables: dict[str, SortedRows] | None = None) -> None:
+        super().__init__(tables or {})
+        self.indexes: dict[str, TableIndexes] = {}
+        """What this node has derived from the tables. Any of it may be dropped."""
+
     def __missing__(self, name: str) -> SortedRows:
         return self.setdefault(name, SortedRows())
 
     def fork(self) -> Store:
         """Return an independent copy, which shares all rows."""
-        return Store({name: rows.fork() for name, rows in self.items()})
+        other = Store({name: rows.fork() for name, rows in self.items()})
+        other.copy_indexes(self)
+        return other
+
+    def copy_indexes(self, source: Store) -> None:
+        """Take copies of the indexes of a store with the same rows."""
+        self.indexes = {name: each.fork() for name, each in source.indexes.items()}
+
+    @property
+    def index_bytes(self) -> int:
+        """The size of the indexes, as the quota counts it."""
+        return sum(
+            [it.size_bytes for each in self.indexes.values() for it in each.contents.values()]
+        )
+
+    def dropping(self) -> Iterator[None]:
+        """Free all rows and indexes, in short steps."""
+        for rows in list(self.values()):
+            yield from rows.dropping()
+        for content in [
+            it for each in list(self.indexes.values()) for it in each.contents.values()
+        ]:
+            yield from content.dropping()
 
     def put(self, writes: Iterable[Write]) -> None:
         """Store and delete rows."""
         for name, key, row in writes:
             self[name].exchange(key, MISSING if row is None else row)
+            if name in self.indexes:
+                self.indexes[name].note(key)
 
     def apply(self, writes: Iterable[Write]) -> None:
         """Store and delete rows, and count their size."""
-        size_bytes = self.size_bytes
+        size_bytes, indexes = self.size_bytes, self.indexes
         for name, key, row in writes:
+            if name in indexes:
+                indexes[name].note(key)
             if row is not None:
                 size_bytes += len(key) + len(row) + ROW_OVERHEAD_BYTES
             before = self[name].exchange(key, MISSING if row is None else row)[1]

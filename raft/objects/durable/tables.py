@@ -38,6 +38,9 @@ class ServedTable(Table[Any, Any]):
         """Let `copy` and `pickle` make a table of the same values that is no part of the state."""
         return Table, (list(self.range()),)
 
+    def _check_reversible(self) -> None:
+        pass
+
     def __len__(self) -> int:
         return self._open()[2].count
 
@@ -107,14 +110,15 @@ class ServedTable(Table[Any, Any]):
                 return
             yield _key(field, key), unit.read(field, key, row)
 
-    def starting_with(self, prefix: Any) -> Iterator[Any]:
+    def starting_with(self, prefix: Any, *, reverse: bool = False) -> Iterator[Any]:
         """See `Table`."""
         unit, field, rows = self._open()
         try:
             begin = keys.prefix_of(_bound(field, prefix))
         except Misfit as error:
             raise bad_value(f"a key of {field.name}", error) from None
-        for key, row in _scan(unit, field, rows.forwards(begin)):
+        pairs = rows.backwards(keys.after_prefix(begin)) if reverse else rows.forwards(begin)
+        for key, row in _scan(unit, field, pairs):
             if not key.startswith(begin):
                 return
             yield _key(field, key), unit.read(field, key, row)

@@ -70,6 +70,8 @@ class Takeover:
         self.running_call = self.new.running_call
         self.read_view = self.new.read_view
         self.quota = self.new.quota
+        builder = self.new.served.indexes.builder
+        self.indexes = builder if builder.tables else None
         self.migration_row = ""
         self.format_switch_index, self.migration_error = 0, ""
         self.record_effects: Callable[[int, bytes, bool], None] = lambda *_: None
@@ -141,7 +143,7 @@ class Takeover:
 
     def use_clock_vote(self, vote: Callable[[float], bool | None]) -> None:
         """See `IOutcomeMachine`."""
-        self.new.date_guard.vote = vote
+        self.new.date_guard.vote = self.commands.schedules.vote = vote
 
     # Changing the engine.
 

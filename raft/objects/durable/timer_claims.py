@@ -13,8 +13,10 @@ from typing import Any, Final, NamedTuple
 
 from attrs import Factory, define
 
-from raft.interfaces import Context, Value
+from raft.interfaces import Value
+from raft.internal_interfaces import RunContext
 from raft.objects.durable.job_classes import JobClass
+from raft.objects.durable.schedules import ScheduleRow
 from raft.objects.table import Table
 from raft.objects.timers import TIMER, TimerFields, Timers
 
@@ -45,6 +47,8 @@ class HiddenFields(TimerFields):
     _raft_calendar: Table[tuple[float, str], None] = Factory(Table)
     _raft_date: float | None = None
     _raft_job_classes: Table[tuple[str, str], JobClass] = Factory(Table)
+    _raft_passes: Table[str, None] = Factory(Table)
+    _raft_schedules: Table[str, ScheduleRow] = Factory(Table)
     _raft_queues: Table[str, None] = Factory(Table)
     """The queues into which the class has put a job. Their retries have a growing delay."""
 
@@ -79,11 +83,12 @@ class TimerClaims:
         """Return whether the last run of a timer was interrupted."""
         return self.timers.failures(name)[1] == INTERRUPTED
 
-    def claim(self, names: list[str], context: Context) -> None:
-        """In a command, replace the claim. One of another process was interrupted."""
+    def claim(self, names: list[str], context: RunContext) -> None:
+        """In a command, replace the claim. One of a leader that was lost was interrupted."""
         before, time = self._fields._raft_claim, context.time
         suspects, not_before = before.suspects, before.not_before
-        if before.term != self._own_term:
+        has_survived = context.is_transfer and before.term == context.term - 1
+        if before.term != self._own_term and not has_survived:
             due = [name for name in before.running if self.timers.due_command(name, time)]
             if len(due) == 1:
                 count = min(self.timers.failures(due[0])[0], 10)

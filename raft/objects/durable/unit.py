@@ -84,13 +84,18 @@ class Unit(CallSite):
         guard: watches the attributes that are no fields, if any can change in place.
         cached: the values of the cached properties in the running call.
         growth_bytes: by how much the last `changes` enlarge the state.
+        watchers: get the key of each row that the command is about to read or to replace.
     """
+
+    stores_early = False
+    """Whether changed rows may leave `rows` before the end of the command."""
 
     def __init__(self, store: Store) -> None:
         super().__init__()
         self.store = store
         self.cached: dict[object, object] = {}
         self.growth_bytes = 0
+        self.watchers: dict[Field, list[Callable[[bytes], None]]] = {}
         self.rows: dict[Place, Row] | None = None
         self.copies: dict[Field, Any] | None = None
         self.guard: LocalState | None = None
@@ -128,6 +133,8 @@ class Unit(CallSite):
         self.touch(field, key)
         if (rows := self.rows) is None:
             return field.decode(content)
+        if self.watchers and field.is_tracked:
+            self._announce(field, key)
         if (row := rows.get((field, key))) is not None:
             for each in self._live_savepoints() if self._savepoints else ():
                 if row.scope < each.scope:
@@ -143,6 +150,15 @@ class Unit(CallSite):
             row = Row(field.decode(content), content, False, self._scope)
         rows[field, key] = row
         return row.value
+
+    def _announce(self, field: Field, key: bytes) -> None:
+        for each in self.watchers.get(field, ()):
+            each(key)
+
+    def may_change(self, field: Field, key: bytes) -> bool:
+        """Return whether the command still refers to a row, and so can change it in place."""
+        row = self.rows.get((field, key)) if self.rows else None
+        return row is not None and is_shared(row, self._unknown.origins if self._unknown else ())
 
     def scan(
         self, field: Field, pairs: Iterable[tuple[bytes, bytes]]
@@ -219,6 +235,8 @@ class Unit(CallSite):
         if field.problem:
             field.check_usable()
         self.touch(field, key, True)
+        if self.watchers:
+            self._announce(field, key)
         table, place = self.store[field.table], (field, key)
         before, present = rows.get(place), table.get(key)
         if before is None:

@@ -33,7 +33,7 @@ from raft.objects.frozen.shapes import (
     shape_of,
 )
 from raft.objects.frozen.values import parts_of
-from raft.objects.methods import Method, Refusal, subclasses
+from raft.objects.methods import Method, OnlyForDurable, Refusal, subclasses
 from raft.objects.migrations import migrations_of
 from raft.objects.table import Table
 
@@ -154,7 +154,19 @@ def plan_of(kind: Any) -> Plan:
     return plan
 
 
+def _refuse_declarations(kind: Any) -> None:
+    """Refuse indexes and schedules, unless this engine only serves a `Durable` class for now."""
+    for name, each in () if hasattr(kind, "_raft_indexes") else inspect.getmembers_static(kind):
+        is_scheduled = issubclass(type(each), Method) and each.recurrence is not None
+        if is_scheduled or issubclass(type(each), OnlyForDurable):
+            raise BadConfiguration(
+                f"{kind.__name__}.{name}: indexes and schedules need the base class Durable; first "
+                "deploy a release that changes only the base class"
+            )
+
+
 def _plan(kind: Any) -> Plan:
+    _refuse_declarations(kind)
     name, renamed = kind.__name__, kind._renamed
     for each in ("_renamed", "_retired", "_version"):
         if inspect.ismemberdescriptor(getattr(kind, each)):

@@ -82,6 +82,8 @@ class TableStorage(Storage):
         values: the converter of the rows.
     """
 
+    is_replayed = True
+
     def __init__(self, field: StateField, state: State, plan: Plan) -> None:
         super().__init__()
         self.field, self._state, self._owner = field, state, plan.name

@@ -117,6 +117,9 @@ def _idle_seconds(leader: RaftService | None, live: Collection[int]) -> float:
     if leader is None:
         return math.inf
     machine: Any = leader.replica.machine
+    runner = machine.commands
+    if not runner.awaits_migration and runner.schedules.differ(leader.turn.log.encoding.date()):
+        return 0.0
     if not machine.logs_outcomes:
         # A cluster that has never had a command has nothing that could be due.
         return 0.0 if machine.active_schema else math.inf

@@ -168,7 +168,14 @@ class Evaluation:
             return False
         if self.migration.state is not State.IDLE and self._awaits_migration():
             return False
+        if self.chain.machine.indexes is not None and self._awaits_indexes():
+            return False
         return self._obstacle() is None and self._room_bytes() > 0
+
+    def _awaits_indexes(self) -> bool:
+        """Return whether a new fork is needed, whose first look-up would block the node."""
+        needs_fork = self._fork is None or self._must_drain
+        return needs_fork and (it := self.chain.machine.indexes) is not None and not it.is_warm
 
     def _awaits_migration(self) -> bool:
         if self.migration.is_expected:
@@ -182,9 +189,9 @@ class Evaluation:
         """Queue batches that the leader has accepted, or pass on those that need not wait."""
         if (error := self._obstacle()) is not None:
             self.give_up(error)
-        if self.migration.has_begun:
+        if is_held := self.migration.has_begun or self._awaits_indexes():
             self._drop_expired()
-        has_backlog, now = bool(self._waiting), self.context.clock()
+        has_backlog, now = bool(self._waiting) or (is_held and error is None), self.context.clock()
         for batch in batches:
             session = batch.sequence_range.session if batch.sequence_range else NO_SESSION
             is_free = batch.kind not in _QUEUED or batch.frees_log or batch.is_tick
@@ -323,6 +330,7 @@ class Evaluation:
         context, machine = self.context, self.chain.machine
         seed = b"%s %d" % (context.replica.seed, context.server.log.last_index)
         run = LeaderContext(self._term, Random(seed), self.date)
+        run.is_transfer = context.server.is_transfer_target
         parts = context.replica, machine.commands, self._notices, context.clock
         return Fork(*parts, machine.fork(), run, self.chain.basis, self._number)
 

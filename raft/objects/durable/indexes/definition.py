@@ -1,0 +1,157 @@
+"""A declared index, checked against the fields of its class."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterator, Mapping, ValuesView
+from collections.abc import Set as AbstractSet
+from types import NoneType, UnionType
+from typing import Any, Final, NamedTuple, Union, get_args, get_origin
+
+from raft.errors import BadConfiguration, CommandError
+from raft.isolation.calls import line_of
+from raft.objects.durable import keys
+from raft.objects.durable.fields import Field, bad_value
+from raft.objects.durable.indexes.entries import RowEntries, ending_for
+from raft.objects.durable.shapes import Misfit
+from raft.objects.methods import Refusal
+from raft.objects.table import MISSING
+from raft.replica.error_facts import class_name
+
+USAGE: Final = (
+    'write `NAME = Index[VALUE, KEY, ROW]("TABLE", lambda key, row: ...)` in the class body, '
+    "without an annotation"
+)
+_COLLECTIONS: Final = (list, AbstractSet, Mapping, ValuesView, Iterator)
+
+
+class Duplicate(Refusal):
+    """A command would have given two rows the same value of a unique `Index`.
+
+    Attributes:
+        index: the name of that index.
+    """
+
+    # Applications have their own refusals with this name.
+    _raft_name = "$duplicate"
+    _keys: tuple[bytes, ...] = ()
+
+    def __init__(self, index: str) -> None:
+        """Take the name of the index."""
+        super().__init__(index)
+        self.index = index
+
+
+def is_deliberate(error: BaseException) -> bool:
+    """Return whether the application has chosen to refuse, so that a timer needs no retry."""
+    return isinstance(error, Refusal) and not isinstance(error, Duplicate)
+
+
+class Declared(NamedTuple):
+    """The name and the arguments of an `Index`, and the `types` in its brackets."""
+
+    name: str
+    table: str
+    function: Callable[[Any, Any], Any]
+    is_unique: bool
+    types: tuple[Any, ...]
+
+
+class Definition:
+    """Computes the entries of one index.
+
+    Attributes:
+        field: its table.
+        values: converts its values, as if they were the keys of a table.
+    """
+
+    def __init__(self, declared: Declared, fields: list[Field]) -> None:
+        """Raise `BadConfiguration` for a wrong declaration."""
+        self.name = name = declared.name
+        self.function = declared.function
+        self.is_unique = declared.is_unique
+        try:
+            self.field = _table_of(declared, fields)
+            _check_function(declared.function)
+            self.values = Field(name, name, (_value_type(declared.types[0]), None), {})
+        except Misfit as error:
+            raise BadConfiguration(error.at(f"the index {name}")) from None
+        has_tuples = self.values.key_shape.kind in ("tuple", "list")
+        self._collections = _COLLECTIONS if has_tuples else (*_COLLECTIONS, tuple)
+        self._single = tuple if has_tuples else self.values.key_node.exact
+
+    def encoded(self, value: object, is_prefix: bool = False) -> bytes:
+        """Return the bytes of a value or a bound, or raise `CommandError`."""
+        try:
+            content = self.values.encode_key(value)
+            return keys.prefix_of(content) if is_prefix else content
+        except Misfit as error:
+            raise bad_value(f"a value of the index {self.name}", error) from None
+
+    def entries(self, key: bytes, row: object) -> RowEntries:
+        """Return the entries of a row, which may be `MISSING`."""
+        try:
+            return () if row is MISSING else self._entries(key, row)
+        except MemoryError:
+            raise
+        except (Exception, SystemExit):
+            return None
+
+    def _entries(self, key: bytes, row: object) -> tuple[bytes, ...]:
+        if (found := self.function(self.field.key_of(key), row)) is None:
+            return ()
+        if type(found) is self._single or not isinstance(found, self._collections):
+            return (self.encoded(found) + ending_for(key),)
+        ending = ending_for(key)
+        return tuple(sorted({self.encoded(each) + ending for each in found if each is not None}))
+
+    def error_for(self, key: bytes, row: object) -> Exception:
+        """Return the error for a row for which the function has failed."""
+        cause = "has failed"
+        try:
+            self._entries(key, row)
+        except (CommandError, Refusal) as error:
+            return error
+        except (Exception, SystemExit) as error:
+            line = line_of(error, getattr(self.function, "__module__", None) or "")
+            cause = f"raises {class_name(error)} at {line}"
+        return CommandError(
+            "bad-value",
+            f"for a row of {self.field.name}, the function of the index {self.name} {cause}; let "
+            "it return None for the rows that it should leave out",
+        )
+
+
+def _table_of(declared: Declared, fields: list[Field]) -> Field:
+    tables = {each.name: each for each in fields if each.is_table}
+    if type(declared.table) is not str or declared.table not in tables:
+        names = ", ".join(map(repr, tables)) or "none"
+        raise Misfit(f"{declared.table!r} names no table", f"the class has {names}")
+    if len(declared.types) != 3:
+        raise Misfit("its types are missing", USAGE)
+    field = tables[declared.table]
+    for given, stored in zip(declared.types[1:], field.types, strict=True):
+        are_classes = all(isinstance(it, type) and it is not Any for it in (given, stored))
+        if are_classes and given not in stored.__mro__ and not hasattr(given, "_is_protocol"):
+            raise Misfit(
+                f"it has {given.__name__} where {field.name} has {stored.__name__}",
+                "write Index[VALUE, KEY, ROW] with the KEY and ROW of the table",
+            )
+    return field
+
+
+def _check_function(function: Callable[..., object]) -> None:
+    try:
+        inspect.signature(function).bind(None, None)
+    except (TypeError, ValueError):
+        raise Misfit("its function must take a key and a row", USAGE) from None
+
+
+def _value_type(hint: Any) -> Any:
+    """Return the type of the values. None is no value, since it leaves a row out."""
+    if get_origin(hint) in (list, set, frozenset):
+        raise Misfit(
+            "a collection is no value", "give the type of its items, as in Index[str, ...]"
+        )
+    others = [each for each in get_args(hint) if each is not NoneType]
+    return others[0] if get_origin(hint) in (Union, UnionType) and len(others) == 1 else hint

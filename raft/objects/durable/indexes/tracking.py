@@ -1,0 +1,260 @@
+"""Lets the look-ups of a command see its own changes, and checks those at its end.
+
+A command can change any row that it holds in place. Examining them all at each look-up would make
+an import quadratic. So with many rows, a look-up examines only the newly touched and the most
+recent ones, and *trusts* the others. If a trusted row turns out to have changed, the command runs
+again in *exact* mode, which examines all rows that it still refers to.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Final, TypeVar, TypeVarTuple
+
+from twisted.logger import Logger
+
+from raft.errors import CommandError
+from raft.isolation.calls import NO_CALL, CallAborted
+from raft.objects.durable.fields import Field
+from raft.objects.durable.indexes.building import Builder
+from raft.objects.durable.indexes.definition import Declared, Definition, Duplicate
+from raft.objects.durable.indexes.entries import IndexContent, RowEntries
+from raft.objects.durable.unit import Changed, Unit
+from raft.objects.table import MISSING
+
+_log = Logger()
+
+T = TypeVar("T")
+R = TypeVar("R")
+Arguments = TypeVarTuple("Arguments")
+
+FEW_ROWS: Final = 16
+RECENT_ROWS: Final = 4
+SLOW_EXAMINATIONS: Final = 100_000
+
+
+class StaleLookup(Exception):
+    """A look-up may have missed a change in place, so the command must run again."""
+
+
+class _Edit:
+    """What the running command has done to one index.
+
+    Attributes:
+        before: the former entries of the rows whose entries it has changed.
+        log: the keys of those rows, once for each change.
+        recent: the rows that the next look-up examines, or None before the first look-up.
+        trusted: the other rows that a look-up has examined.
+        examined_at: the unit's `progress` at which each row was last examined, in that order.
+    """
+
+    def __init__(self, unit: Unit, definition: Definition, content: IndexContent) -> None:
+        self.unit, self.definition, self.content = unit, definition, content
+        self.before: dict[bytes, RowEntries] = {}
+        self.log: list[bytes] = []
+        self.recent: dict[bytes, None] | None = None
+        self.trusted: set[bytes] = set()
+        self.examined_at: dict[bytes, int] = {}
+
+    def entries(self, key: bytes) -> RowEntries:
+        """Return the entries that a row should have now."""
+        unit, field = self.unit, self.definition.field
+        unit.touch(self, key)
+        if unit.rows and (held := unit.rows.get((field, key))) is not None:
+            return self.definition.entries(key, held.value)
+        if (stored := unit.store[field.table].get(key)) is MISSING:
+            return ()
+        try:
+            return self.definition.entries(key, field.decode(stored))
+        except CommandError:
+            return None
+
+    def store(self, key: bytes, entries: RowEntries) -> None:
+        if (old := self.content.replace(key, entries)) != entries:
+            self.before.setdefault(key, old)
+            self.log.append(key)
+
+    def store_final(self, key: bytes, row: object) -> None:
+        """Store the entries of a changed row, and raise if the function newly fails for it."""
+        self.unit.touch(self, key)
+        self.store(key, entries := self.definition.entries(key, row))
+        if entries is None and self.before.get(key) is not None:
+            raise self.definition.error_for(key, row)
+
+    def check_unique(self, start: int = 0) -> None:
+        """Raise `Duplicate` if a row in `log[start:]` has gained a value that another has."""
+        for key in self.log[start:] if self.content.duplicate_count else ():
+            for entry in {*(self.content.of(key) or ())}.difference(self.before[key] or ()):
+                if (other := self.content.other_key(entry)) is not None:
+                    error = Duplicate(self.definition.name)
+                    error._keys = key, other
+                    raise error
+
+
+class Indexes:
+    """The indexes of one unit of work.
+
+    Attributes:
+        definitions: by the `Index` objects of the class.
+        is_exact: whether look-ups trust no row to which the command refers.
+    """
+
+    def __init__(
+        self, unit: Unit, declared: dict[object, Declared], fields: list[Field], module: str = ""
+    ) -> None:
+        self.definitions = {at: Definition(each, fields) for at, each in declared.items()}
+        self.builder = Builder(unit, self.definitions.values(), module)
+        self.is_exact = False
+        self._unit = unit
+        self._unique = [each for each in self.definitions.values() if each.is_unique]
+        self._edits: dict[Definition, _Edit] = {}
+        self._is_stale = False
+        self._examinations = 0
+        self._slow_calls: set[str] = set()
+
+    # Look-ups.
+
+    def content(self, definition: Definition) -> IndexContent:
+        """Return an index as the running command or query must see it."""
+        if self._unit.rows is None:
+            return self.builder.current(definition.field).contents[definition.name]
+        if self._unit.stores_early and definition not in self._edits:
+            # The other indexes of the table are built now too, and must not miss those rows.
+            for each in self.builder.tables[definition.field]:
+                self._examined(each)
+        return self._examined(definition).content
+
+    def has_entry(self, definition: Definition, key: bytes, entry: bytes) -> bool:
+        """Return whether a row still has an entry that it had at the beginning of a loop."""
+        if (edit := self._edits.get(definition)) is None:
+            return True
+        is_touched = key in (edit.recent or ()) or key in edit.examined_at
+        return not is_touched or entry in (edit.entries(key) or ())
+
+    def _edit(self, definition: Definition) -> _Edit:
+        if (edit := self._edits.get(definition)) is None:
+            content = self.builder.current(definition.field).contents[definition.name]
+            edit = self._edits[definition] = _Edit(self._unit, definition, content)
+        return edit
+
+    def _examined(self, definition: Definition) -> _Edit:
+        unit, field, edit = self._unit, definition.field, self._edit(definition)
+        if edit.recent is None:
+            edit.recent = {key: None for at, key in unit.rows or () if at is field}
+            unit.watchers.setdefault(field, []).append(partial(self._touch, edit))
+        for key in (keys := list(edit.recent)):
+            edit.store(key, edit.entries(key))
+            edit.examined_at.pop(key, None)
+            edit.examined_at[key] = unit.progress
+        if not field.node.is_mutable:
+            edit.recent = {}
+        elif self.is_exact:
+            edit.recent = {key: None for key in keys if unit.may_change(field, key)}
+            self._count(len(edit.recent) - FEW_ROWS, definition)
+        elif edit.trusted or len(keys) > FEW_ROWS:
+            edit.trusted.update(keys[:-RECENT_ROWS])
+            edit.recent = dict.fromkeys(keys[-RECENT_ROWS:])
+        return edit
+
+    def _touch(self, edit: _Edit, key: bytes) -> None:
+        """Note that the command is about to get or to replace a row."""
+        if key in edit.trusted:
+            edit.trusted.remove(key)
+            self._is_stale |= edit.content.of(key) != edit.entries(key)
+        if edit.recent is not None:
+            edit.recent.pop(key, None)
+            edit.recent[key] = None
+
+    def _count(self, examinations: int, definition: Definition) -> None:
+        self._examinations += max(0, examinations)
+        name = self._unit.call.name
+        if self._examinations > SLOW_EXAMINATIONS and name not in self._slow_calls:
+            self._slow_calls.add(name)
+            _log.warn(
+                "{name}() is slow, because it keeps many rows of {table}, and each use of the "
+                "index {index} must examine them all. Loop over the table without list(), or keep "
+                "only the keys",
+                name=name,
+                table=definition.field.name,
+                index=definition.name,
+            )
+
+    # Commands.
+
+    def savepoint(self, is_checked: bool) -> tuple[Callable[[], None], Callable[[], None]]:
+        """Begin an inner command. Return what to call before its undo, and after its return."""
+        unique = [each for each in self._unique if is_checked and not each.field.problem]
+        starts = {each: len(self._examined(each).log) for each in unique}
+        began = self._unit.progress
+
+        def undo() -> None:
+            for edit in self._edits.values():
+                for key, progress in reversed(edit.examined_at.items()):
+                    if progress <= began:
+                        break
+                    self._touch(edit, key)
+
+        def check() -> None:
+            for each in unique:
+                self._examined(each).check_unique(starts[each])
+
+        return undo, check
+
+    def checked(
+        self, work: Callable[[T], tuple[R, list[Changed]]], argument: T
+    ) -> tuple[R, list[Changed]]:
+        """Call `work`, which returns a result and the changed rows, and `finish` those."""
+        try:
+            done = work(argument)
+        except CallAborted:
+            raise
+        except Exception:
+            self._verify()
+            raise
+        if self._unit.call is not NO_CALL:
+            # The functions are the application's code, so the time limits apply to them.
+            self._unit.call.has_returned = False
+            self.finish(done[1])
+        return done
+
+    def _verify(self) -> None:
+        """Raise `StaleLookup` if a trusted row has changed."""
+        edits = self._edits.values()
+        if self._is_stale or any(
+            it.content.of(at) != it.entries(at) for it in edits for at in it.trusted
+        ):
+            raise StaleLookup
+
+    def finish(self, changed: Iterable[Changed]) -> None:
+        """Index the changed rows of a command, and raise if it must fail or run again."""
+        if self._edits:
+            self._verify()
+        for edit in self._edits.values():
+            # A row may have been changed back since the last look-up.
+            for key in edit.before.keys() & (edit.recent or ()):
+                edit.store(key, edit.entries(key))
+        for field, key, row, _ in changed:
+            for each in self.builder.tables.get(field, ()):
+                if key not in (edit := self._edit(each)).trusted or edit.content.of(key) is None:
+                    edit.store_final(key, row)
+        for edit in self._edits.values():
+            edit.check_unique()
+
+    def command(self, run: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+        """Call `run`, which commits or undoes a unit of work, and do the same for the indexes."""
+        try:
+            return run(*arguments)
+        except CallAborted:
+            # The copy of the state is dropped.
+            raise
+        except BaseException:
+            for edit in self._edits.values():
+                for key, entries in edit.before.items():
+                    edit.content.replace(key, entries)
+            raise
+        finally:
+            self._edits = {}
+            self._unit.watchers.clear()
+            self._is_stale = False
+            self._examinations = 0
