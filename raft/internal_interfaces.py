@@ -363,6 +363,9 @@ class IOutcomeMachine(ITimerMachine):
     def migration(context: RunContext) -> MigrationWork:
         """Prepare the due migrations on a copy of the applied state."""
 
+    def has_only_schedules() -> bool:
+        """Return whether the state has schedules, and is otherwise that of a new cluster."""
+
     def migration_attempts() -> int:
         """Return how many leaders have begun a migration, and have not seen its end."""
 

@@ -2,7 +2,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
-from raft.objects import Durable, Refusal, Table, command, query
+from raft.objects import Durable, Index, Refusal, Table, command, query
 
 
 class Unavailable(Refusal): ...
@@ -17,14 +17,14 @@ class Order:
 
 
 class Tickets(Durable):
-    seats: Table[str, str]  # the order that has the seat
     orders: Table[str, Order]
+    taken = Index[str, str, Order]("orders", lambda _, o: None if "expired" in o.events else o.seat)
 
     @command
     def reserve(self, seat: str, email: str, seconds: float = 600) -> str:
-        if seat in self.seats:
+        if seat in self.taken:
             raise Unavailable(f"seat {seat} is taken")
-        order = self.seats[seat] = str(uuid4())
+        order = str(uuid4())
         expires = datetime.now(UTC) + timedelta(seconds=seconds)
         self.orders[order] = Order(seat, email, expires, ["reserved"])
         self.start_timer(order, expires, self.expire, order)
@@ -39,7 +39,6 @@ class Tickets(Durable):
 
     @command
     def expire(self, order: str) -> None:
-        del self.seats[self.orders[order].seat]
         self.orders[order].events.append("expired")
         self.enqueue("mail", [order, self.orders[order].email, "Your reservation has expired."])
 

@@ -325,13 +325,15 @@ def holds_state(context: NodeContext, node_log: NodeLog) -> bool:
 
     Unapplied entries count, because a former leader may have acknowledged them. A log that is
     compacted or long is assumed to hold such a command. Raises `NotAppended` if an entry cannot be
-    read.
+    read. The entries with which the schedules of a class start do not count.
     """
-    log = context.server.log
+    log, chain = context.server.log, context.replica.chain
     end = log.last_index + 1
-    if log.first_index > 1 or end > SCAN_ENTRIES:
-        return True
     index = 1
+    if chain is not None and chain.machine.logs_outcomes and chain.machine.has_only_schedules():
+        index += context.replica.last_applied
+    if log.first_index > index or end - index >= SCAN_ENTRIES:
+        return True
     while index < end:
         try:
             index, records = node_log.cache.slice(index, end, SCAN_BYTES)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, Final
 
 import msgspec
@@ -236,6 +236,15 @@ class DurableMachine:
             time, runner.clock, most, is_ready, idle_seconds
         )
         return runner.claims.claiming(found), dated if due is None else min(due, dated or due)
+
+    def has_only_schedules(self) -> bool:
+        """See `IOutcomeMachine`."""
+        initial = {it for each in self.served.fields for it in each.initial_writes()}
+        tables = ((at, it) for at, it in self.store.items() if not is_own(at, b""))
+        rows = ((at, *pair) for at, it in tables for pair in it.forwards(MISSING))
+        found = islice((each for each in rows if not is_own(*each[:2])), len(initial) + 1)
+        has_them = 0 < len(self.served.schedules) == self.timers.counts[0]
+        return has_them and {*found} == initial and not self.coordination.size_bytes
 
     def timer_counts(self) -> tuple[int, int]:
         """See `ITimerMachine`."""

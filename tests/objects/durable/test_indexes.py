@@ -1,0 +1,269 @@
+"""Indexes: their declarations, their look-ups, and the nodes that build them."""
+
+import json
+import random
+
+import pytest
+
+from raft.errors import BadConfiguration, CommandError
+from raft.internal_interfaces import DATA
+from raft.objects import BlockingProxy, Duplicate, Table
+from raft.objects.durable.indexes import building, entries, tracking
+from raft.replica.machine import adapted
+from raft.testing import SimCluster
+from tests.node.deployment import Deployment
+from tests.objects.durable.releases import Release, module_of, refusal, with_keywords
+from tests.objects.loading import load
+
+PLAIN = """
+@dataclass
+class User:
+    email: str | None
+    teams: tuple[str, ...] = ()
+
+class App(Durable):
+    users: Table[int, User]
+
+    @command
+    def put(self, key: int, email: str | None) -> None:
+        self.users[key] = User(email)
+"""
+INDEXED = f"""{PLAIN}
+    by_email = Index[str, int, User]("users", lambda _, it: it.email.lower(), unique=True)
+    by_team = Index[str | None, int, User]("users", lambda _, it: it.teams)
+
+    @query
+    def find(self, email: str) -> list[int]:
+        return [key for key, _ in self.by_email.find(email)]
+
+    @query
+    def count(self) -> int:
+        return len(self.users)
+"""
+
+
+def fill(count):
+    return f"self.users.update((n, User(f'u{{n}}', ('a',))) for n in range({count}))"
+
+
+@pytest.mark.parametrize(
+    ("line", "text"),
+    [
+        ('Index[str, int, User]("user", lambda k, u: 1)', "'user' names no table.*'users'"),
+        ('Index("users", lambda k, u: 1)', r"types are missing.*Index\[VALUE"),
+        ('Index[int, str, User]("users", lambda k, u: 1)', "has str where users has int"),
+        ('Index[str, int, User]("users", lambda u: 1)', "must take a key and a row"),
+        ('Index[str, int, User]("users", "email")', "must take a key and a row"),
+        ('Index[list[str], int, User]("users", lambda k, u: 1)', "the type of its items"),
+        ('Index[User, int, User]("users", lambda k, u: 1)', "must have an order"),
+    ],
+)
+def test_a_wrong_declaration_is_refused_by_name(line, text):
+    with pytest.raises(BadConfiguration, match=f"the index wrong.*{text}"):
+        Release(f"{PLAIN}\n    wrong = {line}")
+
+
+def test_an_index_must_belong_to_a_durable_class():
+    index = 'Index[str, int, User]("users", lambda k, u: u.email)'
+    assert "class body" in refusal(f"{PLAIN}\n    def __init__(self): self.wrong = {index}")
+    annotated = f"{PLAIN}\n    wrong: Index = {index}".replace("class App", "@define\nclass App")
+    assert "without an annotation" in refusal(annotated)
+    for member in "x = Index('t', max)", "@command(every=5)\n    def x(self) -> None: ...":
+        with pytest.raises(BadConfiguration, match=r"Old\.x: .* need the base class Durable"):
+            adapted(load(f"@define\nclass Old(Coordinated):\n    {member}").Old())
+
+
+def test_a_function_that_uses_the_clock_is_reported(logged_texts):
+    Release(f"{PLAIN}\n    late = Index[date, int, User]('users', lambda k, u: date.today())")
+    assert any("index late uses `today`" in each for each in logged_texts)
+
+
+@pytest.mark.parametrize("has_node", [False, True])
+def test_new_duplicates_and_failures_are_refused(has_node):
+    app = Release(INDEXED).proxy if has_node else module_of(INDEXED).App()
+    app.put(1, "a")
+    with pytest.raises(Duplicate) as caught:
+        app.put(2, "A")
+    assert caught.value.index == "by_email"
+    with pytest.raises(CommandError, match="index by_email raises AttributeError"):
+        app.put(3, None)
+    app.put(4, "b")
+    assert app.find("a") == ([1] if has_node else [1, 2])
+
+
+def test_every_slice_of_a_result_equals_that_of_a_list(monkeypatch):
+    monkeypatch.setattr(entries, "LEAF_ENTRIES", 3)
+    release, rng = Release(INDEXED).do(fill(40)), random.Random(1)
+    wanted = sorted((n for n in range(40) if "u13" <= f"u{n}" < "u7"), key=str)
+    for _ in range(200):
+        ends = [rng.choice([None, rng.randint(-40, 40), rng.randint(0, 5)]) for _ in "ab"]
+        part, step = slice(*ends, rng.choice([None, 2, -1, -3])), rng.choice([1, -1])
+        found = release.see(f"self.by_email.range('u13', 'u7', reverse={step < 0})[{part}]")
+        assert [key for key, _ in found] == wanted[::step][part]
+    assert release.see("self.by_email.range('z', 'a') == [] == self.by_team.find(None)[:]")
+    assert release.see("self.by_team.find('a')[-1][0]") == 39
+
+
+def test_a_count_and_a_page_read_only_the_rows_of_that_page():
+    release = Release(INDEXED).do(fill(2000))
+    release.proxy.find("")
+    before = release.machine.progress
+    assert release.see("len(it := self.by_team.find('a')), it[1500:1502][0][0]") == (2000, 1500)
+    assert release.machine.progress - before < 10
+
+
+def test_a_command_runs_again_only_if_a_row_has_changed_unseen(monkeypatch, logged_texts):
+    release = Release(INDEXED).do(fill(60))
+    release.do("SEEN.append(1)\nfor _, it in list(self.by_team.find('a')): it.teams = ('b',)")
+    assert release.module.SEEN == [1]
+    monkeypatch.setattr(tracking, "SLOW_EXAMINATIONS", 100)
+    release.do(
+        "for it in list(self.users.values()): it.teams = (str(len(self.by_team.find('b'))),)"
+    )
+    assert release.see("sorted(map(int, self.by_team))") == list(range(1, 61))
+    assert any("without list()" in each for each in logged_texts)
+
+
+def test_a_migration_can_use_indexes_and_they_follow_it(monkeypatch):
+    monkeypatch.setattr("raft.objects.durable.unit.KEPT_ROWS", 4)
+    source = f"""{with_keywords(INDEXED, version=2)}
+    @migration(2)
+    def rename(self):
+        for _, user in self.by_email.starting_with("u"):
+            user.email, user.teams = user.email.replace("u", "v"), ("b",)
+        SEEN.append((len(self.by_team.find("b")), "v7" in self.by_email, "u7" in self.by_email))
+    """
+    release = Release(PLAIN).do(fill(30)).then(source)
+    assert release.proxy.find("u7") == [7]
+    release.migrate()
+    assert release.module.SEEN == [(30, True, False)]
+    assert (release.proxy.find("u7"), release.proxy.find("v7")) == ([], [7])
+
+
+def test_an_index_follows_a_renamed_table():
+    source = with_keywords(INDEXED.replace("users", "people"), renamed={"people": "users"})
+    release = Release(PLAIN).do(fill(3)).then(source)
+    assert release.proxy.find("u1") == [1]
+    release.proxy.put(1, "new")
+    assert (release.proxy.find("u1"), release.proxy.find("new")) == ([], [1])
+
+
+def test_corrections_and_imports_are_checked_and_name_the_rows():
+    release = Release(INDEXED).do(fill(3))
+
+    def imported(*emails):
+        rows = [{"key": at, "value": {"email": it}} for at, it in enumerate(emails)]
+        release.write([DATA, "stage", "users", b"", True, [*enumerate(map(json.dumps, rows))]])
+        release.write([DATA, "import", "users", b"", len(rows)])
+
+    with pytest.raises(CommandError, match=r"rows 7 and 1 .* unique index by_email"):
+        release.write([DATA, "set", "users", "7", '{"email": "U1"}'])
+    with pytest.raises(CommandError, match="rows 0 and 2"):
+        imported("u2")
+    with pytest.raises(CommandError, match=r"the key 1: .*AttributeError"):
+        imported("x", None)
+    imported("u1", "u0")
+    assert release.proxy.find("u1") == [0]
+
+
+def test_a_copy_for_a_long_query_keeps_the_indexes_of_its_moment():
+    release = Release(INDEXED).do(fill(3))
+    release.proxy.find("")
+    release.proxy.put(1, "before")
+    copy = release.machine.commands.for_copy(release.machine.store.fork())
+    release.proxy.put(1, "after")
+    assert release.proxy.find("after") == [1]
+    assert copy.served.bound(lambda: list(release.instance.by_email)) == ["before", "u0", "u2"]
+
+
+def test_a_function_that_hangs_for_an_old_row_costs_only_that_row(logged_texts):
+    release = Release(PLAIN).do(fill(3)).then(INDEXED.replace("it.email.lower()", "HOOK(it)"))
+
+    def hook(user):
+        if user.email == "u1":
+            release.machine.running_call().interrupt("by the test")
+            release.machine.running_call().raise_interrupt()
+        return user.email
+
+    release.module.HOOK = hook
+    for _ in range(2):
+        release.machine.indexes.step(bool)
+    assert release.see("list(self.by_email), len(self.by_team.range())") == (["u0", "u2"], 3)
+    assert any("leaves out 1 of its rows, such as users[1]" in each for each in logged_texts)
+
+
+def test_the_status_counts_the_old_rows_that_do_not_fit(tmp_path):
+    with Deployment(module_of(PLAIN).App, nodes=1) as old:
+        for key, email in enumerate(["a", "A", None]):
+            old.write(["put", {"key": key, "email": email}])
+        old.run(old.caller.backup(path := str(tmp_path / "backup")))
+    with Deployment(module_of(INDEXED).App) as cluster:
+        cluster.write(["put", {"key": 9, "email": "a"}])
+        cluster.run(cluster.caller.restore(path, replace=True))
+        cluster.advance(2)
+        found = cluster.nodes[cluster.follower].status()["indexes"][0]
+        assert (found["entries"], found["failed_rows"], found["duplicates"]) == (2, 1, 1)
+        assert cluster.problems() == ["index-rows"]
+        assert cluster.read(["find", {"email": "a"}]) == [0, 1]
+        cluster.caller = cluster.client()
+        cluster.write(["do", {"code": "self.put(1, 'b'); self.put(2, 'c')"}])
+        assert cluster.problems() == []
+
+
+def test_the_rows_of_a_command_in_several_parts_are_indexed(monkeypatch):
+    monkeypatch.setattr("raft.node.requests.evaluation.fork.ENTRY_BYTES", 2000)
+    with Deployment(module_of(INDEXED).App) as cluster:
+        cluster.write(["put", {"key": 0, "email": "a"}])
+        cluster.write(["do", {"code": fill(700)}])
+        assert [it.status()["indexes"][0]["entries"] for it in cluster.nodes.values()] == [700] * 3
+
+
+def test_a_node_without_its_indexes_is_not_ready_and_gives_up_the_leadership(monkeypatch):
+    monkeypatch.setattr(building, "WARM_ROWS", 5)
+    with Deployment(module_of(INDEXED).App) as cluster:
+        cluster.write(["do", {"code": fill(20)}])
+        node = cluster.nodes[id := cluster.follower]
+        with monkeypatch.context() as patch:
+            patch.setattr(node.components.indexing, "_call", "never")
+            node.replica.machine.store.indexes.clear()
+            assert node.status()["unready"] == "it is building its indexes"
+            machine = node.replica.machine
+            assert machine.prepare(["count", {}], False)
+            assert not machine.prepare(["find", {"email": ""}], False)
+            assert cluster.run(cluster.nodes[cluster.leader].transfer_leadership(id)) == id
+            cluster.write(["put", {"key": 0, "email": "a"}])
+            assert cluster.leader != id
+        cluster.advance(1)
+        assert node.status()["unready"] == ""
+
+
+def test_indexes_count_for_the_quota():
+    plain = Release(PLAIN).do(fill(100))
+    indexed = plain.then(INDEXED)
+    indexed.machine.quota.quota_bytes = plain.machine.quota.used_bytes + 5000
+    assert indexed.failure("self.put(100, 'x')").startswith("full")
+
+
+def test_look_ups_work_in_a_sim_cluster():
+    with SimCluster(app := module_of(INDEXED).App) as cluster:
+        proxy = type("Remote", (BlockingProxy, app), {})(cluster)
+        proxy.do(fill(600))
+        assert proxy.find("u5") == [5]
+
+
+def test_views_and_prefixes_can_be_reversed():
+    code = (
+        "[[*reversed(it)] for it in (t.keys(), t.values(), t.items())], "
+        "[*t.starting_with((255,), reverse=True)]"
+    )
+    rows = {(1, 1): 1, (255, 1): 2, (255, 2): 3, (256, 0): 4}
+    views = [[*reversed(it)] for it in (rows.keys(), rows.values(), rows.items())]
+    release = Release("class App(Durable):\n    t: Table[tuple[int, int], int]")
+    release.do(f"self.t.update({rows})")
+    found = release.see(f"(lambda t: ({code}))(self.t)")
+    assert found == eval(code, {"t": Table(rows)}) == (views, [((255, 2), 3), ((255, 1), 2)])
+    old = load("@define\nclass Old(Replicated):\n    t: Table[int, int] = Factory(Table)").Old()
+    adapted(old)
+    # Such a command has failed in existing logs.
+    with pytest.raises(TypeError, match="only a Durable class"):
+        reversed(old.t.values())

@@ -1,0 +1,155 @@
+"""`start_pass`: each row takes effect once, and a bad row costs only itself."""
+
+import random
+
+import pytest
+
+from raft.cli.timers import _shortened
+from raft.errors import BadConfiguration
+from raft.objects.durable import passes
+from raft.objects.timers import CANCEL, LIST
+from tests.node.deployment import Deployment
+from tests.objects.durable.releases import Release, module_of, with_keywords
+from tests.tiers import ci_and_deep
+
+SOURCE = """
+class Closed(Refusal): ...
+
+def hang(app):
+    call = app._machine.served.unit.call
+    call.seconds = 1
+    call.interrupt("by the test")
+    call.raise_interrupt()
+
+class App(Durable):
+    owed: Table[int, list[int]]
+    faults: Table[int, str]
+    names: Table[int, str]
+    by_name = Index[str, int, str]("names", lambda _, it: it, unique=True)
+
+    @command
+    def begin(self, fee: int) -> bool:
+        return start_pass("billing", self.owed, self.bill, [fee])
+
+    @command
+    def bill(self, key: int, fees: list) -> None:
+        self.owed[key].append(fees.pop())
+        self.enqueue("mail", key)
+        exec(self.faults.get(key, ""))
+
+    @query
+    def rows(self) -> dict[int, list[int]]:
+        return dict(self.owed)
+"""
+ERRORS = ["1 / 0", "self.owed[key] = 'text'", "self.names.update({1: '', 2: ''})", "hang(self)"]
+REFUSAL = "raise Closed"
+
+
+class Billing(Deployment):
+    def __init__(self, count, faults=(), nodes=1):
+        super().__init__(module_of(SOURCE).App, nodes=nodes)
+        self.do(f"self.owed.update((n, []) for n in range({count})); self.faults.update({faults})")
+        self.advance(2)
+
+    def do(self, code):
+        self.run(self.caller.write(["do", {"code": code}]))
+
+    def begin(self, fee=7):
+        return self.run(self.caller.write(["begin", {"fee": fee}]))
+
+    def unbilled(self):
+        rows = self.read(["rows"])
+        assert all(each in ([], [7]) for each in rows.values())
+        return [key for key, each in rows.items() if not each]
+
+    def timers(self):
+        return {each[0]: each[4] for each in self.read([LIST, False, 200])}
+
+
+@pytest.fixture(autouse=True)
+def short_slices(monkeypatch, logged_errors):
+    monkeypatch.setattr(passes, "SLICE_ROWS", 4)
+    yield
+    logged_errors[:] = [each for each in logged_errors if not each.check(ZeroDivisionError)]
+
+
+@pytest.mark.parametrize("seed", ci_and_deep(range(30), 2))
+def test_each_row_takes_effect_once_through_crashes_deploys_and_rollbacks(seed):
+    rng = random.Random(seed)
+    faults = {key: rng.choice([*ERRORS, REFUSAL]) for key in rng.sample(range(200), 8)}
+    renamed = SOURCE.replace("self.bill", "self.charge").replace("def bill", "def charge")
+    releases = SOURCE, with_keywords(renamed, renamed={"charge": "bill"})
+    with Billing(200, faults, nodes=3) as cluster:
+        assert (cluster.begin(), cluster.begin(9)) == (True, False)
+        cluster.do("self.owed[200] = []; del self.owed[199]")
+        for _ in range(4):
+            left = len(cluster.unbilled())
+            while len(cluster.unbilled()) == left and "billing" in (timers := cluster.timers()):
+                cluster.advance(0.5 if timers["billing"] else rng.random() / 500)
+            cluster.install(cluster.leader, module_of(rng.choice(releases)).App)
+        cluster.advance(500)
+        assert cluster.unbilled() == sorted({*faults, 200} - {199})
+        cluster.do("self.faults.clear()")
+        cluster.advance(3000)
+        refused = {key for key, each in faults.items() if each == REFUSAL} - {199}
+        assert (cluster.unbilled(), cluster.timers()) == (sorted({*refused, 200}), {})
+        assert cluster.read(["queue", "mail"])["ready"] == 199 - len(refused)
+
+
+def test_a_pass_waits_after_too_many_bad_rows_and_is_cancelled_with_them(monkeypatch):
+    monkeypatch.setattr(passes, "MOST_SET_ASIDE", 4)
+    with Billing(
+        20, dict(zip(range(1, 12, 2), [REFUSAL, *ERRORS, "1 / 0"], strict=True))
+    ) as cluster:
+        cluster.do("self.start_timer('billing/other', 1e6, self.begin, 1)")
+        cluster.begin()
+        cluster.advance(30)
+        assert cluster.unbilled() == [1, 3, 5, 7, 9, *range(11, 20)]
+        errors = "ZeroDivisionError ZeroDivisionError bad-value Duplicate too-long "
+        assert " ".join(cluster.timers().values()) == errors
+        shown = _shortened(cluster.read([LIST, False, 1])[0][2])
+        assert shown.startswith("11 of 20 rows of owed, 1 refused, 4 failed; next: ")
+        with pytest.raises(BadConfiguration, match=r"'billing' will call bill\(\)"):
+            cluster.deploy(module_of(SOURCE.replace("def bill", "def other")).App)
+        cluster.do("del self.owed[5]")
+        cluster.advance(130)
+        assert cluster.unbilled() == [1, 3, 7, 9, 11]
+        assert cluster.write([CANCEL, "billing"])
+        assert list(cluster.timers()) == ["billing/other"]
+
+
+def test_each_row_has_its_own_index_and_can_end_the_pass():
+    faults = dict.fromkeys(range(5), "self.names[self.context.index] = str(key)")
+    with Billing(9, faults | {6: "self.cancel_timer('billing')"}) as cluster:
+        cluster.begin()
+        cluster.advance(1)
+        assert (cluster.unbilled(), cluster.timers()) == ([7, 8], {})
+        cluster.do("assert len(self.names) == 5")
+
+
+def test_a_command_with_other_parameters_is_refused_even_without_rows():
+    text = Release(SOURCE).failure("start_pass('x', self.owed, self.bill)")
+    assert "calls bill() with a key" in text
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_transfer_or_an_orderly_stop_fails_no_timer(nodes):
+    with Billing(1000, nodes=nodes) as cluster:
+        cluster.begin()
+        for attempt in range(6):
+            cluster.advance(0.00003 + attempt * 0.00017)
+            node = cluster.nodes[cluster.leader]
+            cluster.run(node.stopService() if nodes == 1 else node.transfer_leadership())
+            if nodes == 1:
+                cluster.install("n1")
+            assert not any(cluster.timers().values())
+        cluster.advance(2)
+        assert cluster.unbilled() == []
+
+
+def test_a_refusal_that_ends_a_timer_is_logged(logged_texts):
+    with Billing(1, {0: REFUSAL}) as cluster:
+        cluster.do("self.start_timer('once', 0, self.bill, 0, [1])")
+        cluster.advance(1)
+        assert cluster.timers() == {}
+    assert any("'once' has raised Closed" in each for each in logged_texts)
