@@ -11,6 +11,7 @@ import argparse
 import statistics
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 from durable import TIMEOUT_SECONDS, Run
@@ -19,6 +20,8 @@ from raft.blocking import BlockingClient
 from raft.errors import RaftError
 from raft.testing.processes import ProcessCluster
 
+STARTER = ThreadPoolExecutor(1)
+"""A node ends with the thread that has started it."""
 PLAIN = """
 from dataclasses import dataclass
 from raft.objects import Durable, Index, Table, command, query, start_pass
@@ -72,7 +75,7 @@ class Declared(Run):
         if node.running:
             node.process.terminate()
             node.process.wait()
-        node.start()
+        STARTER.submit(node.start).result()
         while node.running:
             time.sleep(0.2)
             with suppress(RaftError):

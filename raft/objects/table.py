@@ -18,6 +18,7 @@ from collections.abc import (
     MutableMapping,
     ValuesView,
 )
+from itertools import chain
 from typing import Any, Final, TypeVar, overload
 
 K = TypeVar("K")
@@ -139,6 +140,10 @@ class SortedRows:
             key = leaf.keys[at]
             yield key, leaf.rows[at]
             number, at = (number, at + 1) if changes == self.changes else self._place(key)
+
+    def unchanging(self) -> Iterator[Any]:
+        """Return the rows in order, more quickly. The table must not change meanwhile."""
+        return chain.from_iterable(leaf.rows for leaf in self._leaves)
 
     def backwards(self, end: Any) -> Iterator[tuple[Any, Any]]:
         """Yield `(key, row)` for the keys below `end`, or all for `MISSING`, greatest first."""
@@ -360,6 +365,9 @@ class Table(MutableMapping[K, V]):
             return self._storage.last_with(prefix)
         return self._storage.starting_with(prefix)
 
+    def _values(self) -> Iterator[V]:
+        return (value for _, value in self.range())
+
     def _check_reversible(self) -> None:
         if self._storage.is_replayed:
             raise TypeError("only a Durable class can reverse this; use range(reverse=True)")
@@ -388,7 +396,7 @@ class _Values(ValuesView[V]):
     _mapping: Table[Any, V]
 
     def __iter__(self) -> Iterator[V]:
-        return (value for _, value in self._mapping.range())
+        return self._mapping._values()
 
     def __reversed__(self) -> Iterator[V]:
         return (value for _, value in reversed(_Items(self._mapping)))

@@ -13,6 +13,7 @@ from raft.objects.durable.shapes import Misfit, Release, Shape
 from raft.objects.durable.store import FIELDS, Write
 from raft.objects.durable.values import check, unpack
 from raft.objects.durable.values.annotations import node_of
+from raft.objects.durable.values.fast_path import UNFIT, decoder_for
 from raft.objects.durable.values.marks import EXTRAS
 from raft.objects.durable.values.models import models_in
 from raft.objects.durable.values.nodes import READING, Dumping, Loading, Node
@@ -64,10 +65,12 @@ class Field:
             self.shape = Shape("table", (self.key_shape, self.shape))
             self.encode_key = keys.encoder(self.key_shape)
             self._typed_key = _key_converter(self.key_node)
+            is_tuple = self.key_node.kind == "tuple" and "dump" not in vars(self.key_node)
+            self._exact_parts = [each.exact for each in self.key_node.items] if is_tuple else None
         self.problem, self.initial, self.is_recorded = "", SortedRows(), True
         self.is_tracked, self.lacks_fields = self.node.is_mutable, False
         self.last: tuple[bytes | None, Any] = None, None
-        self._decode_flat: Callable[[bytes], Any] | None = None
+        self._decode_fast: Callable[[bytes], Any] = self._decode_first
         self._is_reported = False
         self.has_models = bool(models := models_in(self.node))
         self.has_private = any(each.model.private_names for each in models)
@@ -80,7 +83,7 @@ class Field:
         node.learn(recorded.items[1] if self.is_table else recorded, release)
         self.lacks_fields, self.last = release.lacks_fields, (None, None)
         self.is_tracked = node.is_mutable or release.lacks_fields
-        self._decode_flat = node.flat_decoder() if isinstance(node, Record) else None
+        self._decode_fast = self._decode_first
 
     def check_usable(self) -> None:
         """Raise `CommandError` if this code cannot read what is stored."""
@@ -105,6 +108,9 @@ class Field:
         content, kind = self.encode_key(key), type(key)
         if kind is self.key_node.exact and (kind is not int or key.bit_length() < 64):
             return content
+        if kind is tuple and [*map(type, key)] == self._exact_parts:
+            check.packed(key)
+            return content
         check.packed(self.key_node.dump(key, how := Dumping(), None))
         if not how.is_doubtful:
             return content
@@ -121,15 +127,16 @@ class Field:
         key = keys.decode(content)
         return key if self._typed_key is None else self._typed_key(key)
 
-    def decode(self, content: bytes, how: Loading = READING) -> Any:
+    def _decode_first(self, content: bytes) -> Any:
+        self._decode_fast = decoder_for(self.node)
+        return self._decode_fast(content)
+
+    def decode(self, content: bytes) -> Any:
         """Return a new object for a stored row, or raise `CommandError`."""
-        if self._decode_flat is not None and (found := self._decode_flat(content)) is not None:
-            return found
-        plain = unpack(content)
         try:
-            return plain if type(plain) is self.node.exact else self.node.load(plain, how)
-        except Misfit as error:
-            raise self.unreadable(error) from None
+            return self._decode_fast(content)
+        except UNFIT:
+            return self.load(unpack(content), READING)
 
     def load(self, plain: Any, how: Loading) -> Any:
         """Return a new object for the plain form of a stored row, or raise `CommandError`."""

@@ -32,6 +32,7 @@ from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from itertools import chain, repeat
+from operator import call
 from typing import Any, Final
 from uuid import UUID
 
@@ -132,7 +133,6 @@ _KINDS: Final[dict[str, tuple[Any, Callable[[Any], bytes]]]] = {
     "timedelta": (timedelta, lambda key: _number(b"D", key // _MICROSECOND)),
 }
 _OF_NUMBER: Final[dict[bytes, Callable[[int], Any]]] = {
-    b"i": int,
     b"?": bool,
     b"d": lambda days: date.min + timedelta(days),
     b"t": _aware_datetime,
@@ -183,11 +183,13 @@ def encoder(shape: Shape) -> Callable[[Any], bytes]:
 def _tuple_encoder(shape: Shape) -> Callable[[Any], bytes]:
     items = [encoder(each) for each in shape.items]
 
+    further = items[0] if shape.kind == "list" else lambda _: _AFTER
+
     def of_tuple(key: Any) -> bytes:
         if not isinstance(key, tuple):
             raise Misfit(f"expected a key like {shape}, got {type(key).__name__}")
-        each = repeat(items[0]) if shape.kind == "list" else chain(items, repeat(lambda _: _AFTER))
-        return b"(%b\1" % b"".join([item(part) for item, part in zip(each, key, strict=False)])
+        each = items if len(key) <= len(items) else chain(items, repeat(further))
+        return b"(%b\1" % b"".join(map(call, each, key))
 
     return of_tuple
 
@@ -213,7 +215,9 @@ def decode(content: bytes) -> Any:
 def _part(content: bytes, at: int) -> tuple[Any, int]:
     """Return the part that begins at `at`, and where it ends."""
     letter, at = content[at : at + 1], at + 1
-    if letter in b"sb":
+    if letter == b"i":
+        return int.from_bytes(content[at : at + 9]) - _MIDDLE, at + 9
+    if letter in (b"s", b"b"):
         end = content.index(_END, at)
         found = content[at:end].replace(b"\0\xff", b"\0")
         return found.decode() if letter == b"s" else found, end + 2

@@ -144,13 +144,13 @@ class Migration:
     ) -> Iterator[tuple[bytes, Any]]:
         unit = self._unit
         (table, rows), shape = version.place(name), version.fields[name].shape
-        shape = shape if table == FIELDS else shape.items[1]
+        as_last_read = plain_rows.as_last_read(shape if table == FIELDS else shape.items[1])
         for count, (key, row) in enumerate(rows.forwards(MISSING), 1):
             unit.touch(name, key)
             unit.last_row = None if table == FIELDS else (given_name, key)
             if count == rows.count and version is self._first:
                 self._read.add(name)
-            found = unit.former_row = plain_rows.as_last_read(shape, unpack(row))
+            found = unit.former_row = as_last_read(unpack(row))
             is_watched = is_emptied and not (unit.write_count or self._edited)
             before = repr(found) if is_watched else ""
             yield b"" if table == FIELDS else key, found
@@ -217,9 +217,10 @@ class Migration:
         return self._recording(recorded, writes)
 
     def _rewritten(self, table: str, rows: SortedRows, shape: Shape) -> Iterator[Write]:
+        without_unrecorded = plain_rows.without_unrecorded(shape)
         for key, row in rows.forwards(MISSING):
             self._served.unit.progress += 1
-            if (content := pack(plain_rows.without_unrecorded(shape, unpack(row)))) != row:
+            if (content := pack(without_unrecorded(unpack(row)))) != row:
                 yield table, key, content
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 from typing import Final
 
 from raft.objects.durable.fields import Field
@@ -83,9 +82,11 @@ class MigrationUnit(Unit):
             return
         for (field, key), row in list(rows.items()):
             if field.is_table and not is_shared(row, unknown.origins if unknown else ()):
-                # The migration may yet correct such a row.
-                with suppress(Misfit):
+                try:
                     self._store(rows, field, key, row)
+                except Misfit:
+                    # The migration may yet correct this row.
+                    continue
         if self._unknown is not None:
             self._unknown.begin_encoding()
             self._unknown.forget_unused(it for row in rows.values() for it in row.origins or ())
@@ -93,7 +94,7 @@ class MigrationUnit(Unit):
         self._most_rows = max(KEPT_ROWS, 2 * len(rows))
 
     def _store(self, rows: dict[Place, Row], field: Field, key: bytes, row: Row) -> None:
-        if row.value is MISSING or self._repeats[field, key] >= MOST_REPEATS:
+        if row.value is MISSING or self._repeats.get((field, key), 0) >= MOST_REPEATS:
             return
         content = self._checked_content(field, key, row)
         if content != row.stored or row.is_assigned:

@@ -148,6 +148,8 @@ class Operation:
         """
         if self._is_positional and not named and len(args) == len(self.arguments):
             given = dict(zip(self.arguments, args, strict=True))
+        elif self._is_by_name and not args and named.keys() == self.arguments.keys():
+            given = {name: named[name] for name in self.arguments}
         else:
             try:
                 given = self.signature.bind(*args, **named).arguments

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from operator import call
 from typing import Any
 
 import msgspec
@@ -54,49 +55,62 @@ class _FormerRecord(dict[str, Any]):
         return super().pop(key) if super().__contains__(key) else self.defaults.pop(key, *default)
 
 
-def as_last_read(shape: Shape, plain: Any) -> Any:
-    """Return a row as the former release saw it: with its names, and with the fields' defaults."""
-    return _Rewriting(_with_defaults, keeps_tags=False).of(shape, plain, ())
+Rewrite = Callable[[Any], Any]
+"""Returns another form of a plain value, which it may change in place."""
 
 
-def without_unrecorded(shape: Shape, plain: Any) -> Any:
-    """Return a row without the fields of records that `shape` lacks."""
-    return _Rewriting(_recorded_only, keeps_tags=True).of(shape, plain, ())
+def as_last_read(shape: Shape) -> Rewrite:
+    """Give rows as the former release saw them: with its names, and with the fields' defaults."""
+    return _Rewriting(_with_defaults, keeps_tags=False).of(shape, ())
 
 
-Inner = Callable[[Shape, Any], Any]
+def without_unrecorded(shape: Shape) -> Rewrite:
+    """Give rows without the fields of records that `shape` lacks."""
+    return _Rewriting(_recorded_only, keeps_tags=True).of(shape, ())
 
 
-def _with_defaults(shape: Shape, plain: dict[str, Any], inner: Inner) -> dict[str, Any]:
-    found = _FormerRecord({TAG: plain[TAG]} if TAG in plain else {})
-    found.latest, found.defaults = {}, {}
-    found.unset = {}
-    unset = names_in(plain, UNSET_FIELDS) if UNSET_FIELDS in plain else ()
-    for name, part in sorted(shape.fields.items(), key=lambda pair: not pair[1].gone):
-        latest = (name, *part.names)[-1]
-        found.latest |= dict.fromkeys((name, *part.names), latest)
-        if name in plain:
-            found[latest] = inner(part.shape, plain[name])
-        elif part.default:
-            values = found.defaults if part.gone else found
-            values[latest] = inner(part.shape, unpack(part.default))
-        if (name in unset or name not in plain) and dict.__contains__(found, latest):
-            found.unset[latest] = found[latest]
-    if EXTRAS in plain:
-        found.update(extras_in(plain))
-    return found
+def _with_defaults(shape: Shape, inner: dict[str, Rewrite]) -> Rewrite:
+    parts = sorted(shape.fields.items(), key=lambda pair: not pair[1].gone)
+    fields = [(name, (name, *part.names)[-1], part) for name, part in parts]
+    names = {each: latest for name, latest, part in fields for each in (name, *part.names)}
+    # A row with exactly these keys needs no other names and no defaults.
+    complete = names.keys() if all(name == latest for name, latest in names.items()) else None
+    nested = [(name, each) for name, each in inner.items() if each is not _same]
+
+    def rewrite(plain: dict[str, Any]) -> dict[str, Any]:
+        if plain.keys() == complete:
+            for name, each in nested:
+                plain[name] = each(plain[name])
+            return plain
+        found = _FormerRecord({TAG: plain[TAG]} if TAG in plain else {})
+        found.latest, found.defaults, found.unset = names, {}, {}
+        unset = names_in(plain, UNSET_FIELDS) if UNSET_FIELDS in plain else ()
+        for name, latest, part in fields:
+            if name in plain:
+                found[latest] = inner[name](plain[name])
+            elif part.default:
+                values = found.defaults if part.gone else found
+                values[latest] = inner[name](unpack(part.default))
+            if (name in unset or name not in plain) and dict.__contains__(found, latest):
+                found.unset[latest] = found[latest]
+        if EXTRAS in plain:
+            found.update(extras_in(plain))
+        return found
+
+    return rewrite
 
 
 def keep_unset(value: object, former: object) -> None:
     """Let the fields stay unset that a migration has only copied from `former` into a new model."""
-    if isinstance(former, _FormerRecord) and (described := record_class(type(value))) is not None:
+    if isinstance(former, dict) and (described := record_class(type(value))) is not None:
         for name, each in former.items():
-            if name in described.attributes and isinstance(each, dict | list):
+            if name in described.attributes and isinstance(each, (dict, list)):
                 keep_unset(getattr(value, name, None), each)
-        for name in former.unset.keys() & described.attributes.keys() if described.model else ():
+        unset = former.unset if isinstance(former, _FormerRecord) and described.model else {}
+        for name in unset and unset.keys() & described.attributes.keys():
             new, default = getattr(value, name, None), described.attributes[name].default
             is_default = default is not None and new == default()
-            if is_default or msgspec.to_builtins(new, enc_hook=str) == former.unset[name]:
+            if is_default or msgspec.to_builtins(new, enc_hook=str) == unset[name]:
                 set_fields(value).discard(name)
     elif isinstance(value, list | tuple) and type(former) is list and len(value) == len(former):
         for pair in zip(value, former, strict=True):
@@ -106,56 +120,78 @@ def keep_unset(value: object, former: object) -> None:
             keep_unset(value[key], former[key])
 
 
-def _recorded_only(shape: Shape, plain: dict[str, Any], inner: Inner) -> dict[str, Any]:
-    found = {
-        name: inner(shape.fields[name].shape, each) if name in shape.fields else each
-        for name, each in plain.items()
-        if name in shape.fields or name in RESERVED_KEYS
-    }
-    if len(found) < len(plain):
-        move_masks(plain, found, {})
-    return found
+def _recorded_only(shape: Shape, inner: dict[str, Rewrite]) -> Rewrite:
+    def rewrite(plain: dict[str, Any]) -> dict[str, Any]:
+        found = {
+            name: inner[name](each) if name in shape.fields else each
+            for name, each in plain.items()
+            if name in shape.fields or name in RESERVED_KEYS
+        }
+        if len(found) < len(plain):
+            move_masks(plain, found, {})
+        return found
+
+    return rewrite
+
+
+def _same(plain: Any) -> Any:
+    return plain
 
 
 class _Rewriting:
-    """Copies a plain value, and lets `of_record` make each record in it."""
+    """Makes the `Rewrite` for a shape. `of_record` makes that of a record from its fields'."""
 
-    def __init__(self, of_record: Callable[[Shape, Any, Inner], Any], keeps_tags: bool) -> None:
+    def __init__(
+        self, of_record: Callable[[Shape, dict[str, Rewrite]], Rewrite], keeps_tags: bool
+    ) -> None:
         self._of_record, self._keeps_tags = of_record, keeps_tags
+        self._made: dict[int, Rewrite] = {}
+        """By the `id` of their shapes, for the references of recursive types."""
 
-    def of(self, shape: Shape, plain: Any, around: Around) -> Any:
-        if type(plain) not in (list, dict) or shape.kind == "any":
-            return plain
+    def of(self, shape: Shape, around: Around) -> Rewrite:
         if shape.back:
-            shape, around = _definition(shape, around)
-        if shape.kind != "union":
-            return self._of_member(shape, plain, around)
-        around = (*around, shape) if shape.recursive else around
-        if not is_wrapper(plain):
-            return self.of(_owner(shape, plain), plain, around)
-        member = next(each for each in shape.items if each.tag == plain[TAG])
-        found = self.of(member, plain[VALUE], around)
-        return {**plain, VALUE: found} if self._keeps_tags else found
+            definition = id(_definition(shape, around))
+            return lambda plain: self._made[definition](plain)
+        if shape.kind == "record":
+            inner = {at: self.of(it.shape, (*around, shape)) for at, it in shape.fields.items()}
+            found = self._of_record(shape, inner)
+        elif shape.kind == "union":
+            found = self._of_union(shape, (*around, shape) if shape.recursive else around)
+        else:
+            found = self._of_container(shape.kind, [self.of(each, around) for each in shape.items])
+        self._made[id(shape)] = found
+        return found
 
-    def _of_member(self, shape: Shape, plain: Any, around: Around) -> Any:
-        around = (*around, shape) if shape.kind == "record" else around
+    def _of_union(self, shape: Shape, around: Around) -> Rewrite:
+        members = {id(each): self.of(each, around) for each in shape.items}
 
-        def inner(item: Shape, each: Any) -> Any:
-            return self.of(item, each, around)
+        def rewrite(plain: Any) -> Any:
+            if type(plain) not in (list, dict):
+                return plain
+            if not is_wrapper(plain):
+                return members[id(_owner(shape, plain))](plain)
+            member = next(each for each in shape.items if each.tag == plain[TAG])
+            found = members[id(member)](plain[VALUE])
+            return {**plain, VALUE: found} if self._keeps_tags else found
 
-        match shape.kind, shape.items:
-            case "record", _:
-                return self._of_record(shape, plain, inner)
-            case "dict", (_, item):
-                return {key: inner(item, each) for key, each in plain.items()}
-            case "pairs", (key, item):
-                return [[inner(key, at), inner(item, each)] for at, each in plain]
-            case "tuple", items:
-                return list(map(inner, items, plain))
-            case "deque", (item,):
-                found = [inner(item, each) for each in plain[1]]
-                return [plain[0], found] if self._keeps_tags else found
-        return [inner(shape.items[0], each) for each in plain]
+        return rewrite
+
+    def _of_container(self, kind: str, items: list[Rewrite]) -> Rewrite:
+        if kind != "deque" and all(each is _same for each in items):
+            return _same
+        item = items[-1]
+        match kind:
+            case "dict":
+                return lambda plain: {key: item(each) for key, each in plain.items()}
+            case "pairs":
+                return lambda plain: [[items[0](key), item(each)] for key, each in plain]
+            case "tuple":
+                return lambda plain: list(map(call, items, plain))
+            case "deque" if self._keeps_tags:
+                return lambda plain: [plain[0], list(map(item, plain[1]))]
+            case "deque":
+                return lambda plain: list(map(item, plain[1]))
+        return lambda plain: list(map(item, plain))
 
 
 def _owner(union: Shape, plain: Any) -> Shape:
@@ -167,11 +203,11 @@ def _owner(union: Shape, plain: Any) -> Shape:
     return next(each for each in union.items if each.tag == plain[TAG])
 
 
-def _definition(reference: Shape, around: Around) -> tuple[Shape, Around]:
-    """Return the shape to which `reference` points back, and what is around that."""
+def _definition(reference: Shape, around: Around) -> Shape:
+    """Return the shape to which `reference` points back."""
     level, found = 1, 0
     for at, each in enumerate(around):
         if level == reference.back and each.kind == reference.kind:
             found = at
         level += each.kind == "record"
-    return around[found], around[:found]
+    return around[found]

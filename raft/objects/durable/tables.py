@@ -95,6 +95,20 @@ class ServedTable(Table[Any, Any]):
         unit, field, rows = self._open()
         return _keys(unit, field, rows.backwards(MISSING))
 
+    def _values(self) -> Iterator[Any]:
+        unit, field, rows = self._open()
+        pairs = _scan(unit, field, rows.forwards(MISSING))
+        if unit.copies is None:
+            yield from (unit.read(field, key, row) for key, row in pairs)
+            return
+        # This is `read` for a query, which saves a report a fifth of its time.
+        call = unit.call
+        for row in rows.unchanging():
+            unit.progress += 1
+            if unit.progress >= call.check_at:
+                unit.touch(field, b"")
+            yield field.decode(row)
+
     def clear(self) -> None:
         """See `Table`."""
         unit, field, rows = self._open()

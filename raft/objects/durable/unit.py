@@ -424,11 +424,8 @@ def _is_unchanged(field: Field, row: Row, content: bytes) -> bool:
         # This decides for most changed rows, without decoding them again.
         for name, each in before.items():
             # A mask depends on the fields that a row has.
-            if (
-                name not in MARKS
-                and type(each) is type(other := after.get(name)) in _SIMPLE
-                and each != other
-            ):
+            other = after.get(name)
+            if each != other and type(each) is type(other) in _SIMPLE and name not in MARKS:
                 return False
     values = field.decode(row.stored), row.value
     first, second = (pack(field.node.dump(each, Dumping(), None)) for each in values)

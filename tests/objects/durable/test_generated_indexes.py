@@ -140,7 +140,8 @@ def test_look_ups_equal_scans_at_each_stage_of_a_build(seed):
     rng, model, real, duplicates = random.Random(seed), Bench(Checking), Bench(Indexed), 0
     for _ in range(250):
         request = ["work", {"seed": rng.getrandbits(32)}]
-        assert outcome(real, request) == (wanted := outcome(model, request))
+        wanted = outcome(model, request)
+        assert outcome(real, request) == wanted
         duplicates += "$duplicate" in wanted
         match rng.randrange(12):
             case 0:

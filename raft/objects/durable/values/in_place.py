@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Container, Iterable
-from operator import is_
+from collections.abc import Callable, Container, Iterable
+from functools import lru_cache
+from itertools import product
+from operator import attrgetter, is_
 from sys import getrefcount
+from types import SimpleNamespace
 from typing import Any, Final
 
 from msgspec import UNSET
@@ -91,17 +94,52 @@ class Images:
                     described.assign(value, name, each)
 
 
-def _counts(values: list[Any]) -> list[int]:
-    return list(map(getrefcount, values))
+@lru_cache(4096)
+def _parts_of(kind: type) -> Callable[[Any], Iterable[Any]] | None:
+    """Return a quicker `_content` for one class, or None if it is no container and no record."""
+    if issubclass(kind, _CONTAINERS):
+        return _content if issubclass(kind, dict) else iter
+    if (described := record_class(kind)) is None:
+        return None
+    return attrgetter(*described.parts) if len(described.parts) > 1 else _content
 
 
-def _count_of_unshared() -> int:
-    holder: list[Any] = [[]]
-    return _counts(_with_parts(holder))[0]
+def _has_references(holder: Any, noted: Container[int], most: int, most_of_dict: int) -> bool:
+    waiting = [holder.value]
+    while waiting:
+        # No variable holds it yet, of which a debugger would have a copy.
+        count = getrefcount(waiting[-1])
+        each = waiting.pop()
+        kind: Any = type(each)
+        if (parts_of := _parts_of(kind)) is None:
+            continue
+        if count > most and count > most + (id(each) in noted) and (kind is not tuple or each):
+            return True
+        # A record can also be changed through `vars()`.
+        if kind.__dictoffset__ and getrefcount(each.__dict__) > most_of_dict:
+            return True
+        try:
+            for part in parts_of(each):
+                if type(part) not in _SCALARS:
+                    waiting.append(part)  # noqa: PERF401
+        except AttributeError:
+            # A field was deleted, or is still to be set.
+            return True
+        part = None
+    return False
 
 
-_UNSHARED: Final = _count_of_unshared()
-"""What `_counts` gives for an object that has one owner. It depends on the version of Python."""
+class _Sample(list[object]):
+    """A container with a `__dict__`."""
+
+
+def _counts_of_unshared() -> tuple[int, int]:
+    holder = SimpleNamespace(value=_Sample())
+    return next(it for it in product(range(9), range(9)) if not _has_references(holder, (), *it))
+
+
+_UNSHARED, _UNSHARED_DICT = _counts_of_unshared()
+"""The counts for an object that has one owner. They depend on the version of Python."""
 
 
 def is_shared(holder: Any, noted: Container[int]) -> bool:
@@ -109,16 +147,4 @@ def is_shared(holder: Any, noted: Container[int]) -> bool:
 
     `noted` has the `id` of each object to which the engine itself has one further reference.
     """
-    level = _with_parts([holder.value])
-    while level:
-        for count, each in zip(_counts(level), level, strict=True):
-            if count > _UNSHARED + (id(each) in noted) and (type(each) is not tuple or each):
-                return True
-        # A record can also be changed through `vars()`.
-        if (
-            max(_counts([vars(it) for it in level if type(it).__dictoffset__]), default=0)
-            > _UNSHARED
-        ):
-            return True
-        level = _with_parts([part for value in level for part in _content(value)])
-    return False
+    return _has_references(holder, noted, _UNSHARED, _UNSHARED_DICT)

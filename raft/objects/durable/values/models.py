@@ -123,7 +123,7 @@ class ModelRecord(Record):
     def _fill_in(self, values: dict[str, Any], slot: Slot, how: Loading) -> None:
         attribute = self.described.attributes[slot.name]
         is_derived = attribute.default is None and not attribute.is_required
-        if is_derived and not (how.is_input or self._first_defaults.get(slot.stored_name)):
+        if is_derived and not (how.is_input or self.first_defaults.get(slot.stored_name)):
             values[slot.name] = self.model.default_of(slot.name, values)
         else:
             super()._fill_in(values, slot, how)
@@ -166,18 +166,19 @@ class ModelRecord(Record):
         vars(made).update({at: it for at, it in kept.items() if vars(made).get(at) != it})
         return made
 
-    def _flat_maker(self) -> tuple[list[str], Callable[[tuple[Any, ...]], Any]]:
+    def maker(self, mask_key: str) -> Callable[[dict[str, Any]], Any]:
+        """Return a function that makes a stored model from all fields and their mask."""
         names, bits, restore = list(self._bits), self._bits, self.model.restore
 
         @lru_cache(256)
         def given(mask: bytes) -> frozenset[str]:
             return frozenset(it for it in names if not int.from_bytes(mask, "little") & bits[it])
 
-        def make(values: tuple[Any, ...]) -> Any:
-            fields = dict(zip(names, values, strict=False))
-            return self._hooked(restore(fields, set(given(values[-1]))), names)
+        def make(values: dict[str, Any]) -> Any:
+            made = restore(values, set(given(values.pop(mask_key))))
+            return self._hooked(made, names) if self.model.has_hook else made
 
-        return [UNSET_FIELDS], make
+        return make
 
     # From a caller's input.
 

@@ -6,6 +6,7 @@ Those are attrs classes, dataclasses, msgspec Structs, NamedTuples, TypedDicts a
 from __future__ import annotations
 
 import dataclasses
+import inspect
 from collections.abc import Callable, Mapping
 from functools import cached_property, lru_cache
 from typing import Any, Final
@@ -60,6 +61,7 @@ class RecordClass:
         construct: makes a record as the application would.
         assign: sets an attribute, even of a frozen record.
         discriminator: the key and the value by which a tagged Struct names its class.
+        is_in_dict: whether a record is nothing but its fields in its `__dict__`.
     """
 
     style: str
@@ -70,6 +72,7 @@ class RecordClass:
     assign: Callable[[Any, str, Any], None] = _set
     discriminator: Mapping[str, Any] = Factory(dict)
     model: Model | None = None
+    is_in_dict: bool = False
 
     @cached_property
     def parts(self) -> tuple[str, ...]:
@@ -180,7 +183,11 @@ def _of_class(cls: Any) -> RecordClass:
     is_frozen = (
         "frozen" in cls.__setattr__.__name__ if is_attrs else cls.__dataclass_params__.frozen
     )
-    return RecordClass("class", found, restore, construct, is_frozen)
+    members = (inspect.getattr_static(cls, name, None) for name in found)
+    is_plain = cls.__dictoffset__ and not (
+        caches_hash or any(map(inspect.isdatadescriptor, members))
+    )
+    return RecordClass("class", found, restore, construct, is_frozen, is_in_dict=bool(is_plain))
 
 
 def cached_names(cls: type) -> set[str]:

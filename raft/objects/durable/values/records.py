@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
@@ -33,7 +33,7 @@ from raft.objects.durable.values.nodes import (
 )
 from raft.objects.durable.values.pydantic_support import BOOKKEEPING
 from raft.objects.durable.values.record_classes import Attribute, RecordClass, cached_names
-from raft.objects.durable.values.scalars import NATIVE, TEXTS, Native, Text
+from raft.objects.durable.values.scalars import NATIVE, TEXTS
 
 _BOOKKEEPING: Final = ("__orig_class__", "_attrs_cached_hash", *BOOKKEEPING)
 """Attributes that libraries put into a record."""
@@ -58,6 +58,7 @@ class Record(Node):
         cls: its class, and `tag` the first name of that class.
         foreign: the recorded fields that this code lacks.
         newer: the names of those that a later release has added.
+        first_defaults: the encoded values of the fields that a stored row lacks.
     """
 
     kind, is_hashable = "record", False
@@ -74,7 +75,7 @@ class Record(Node):
         """The same as plain tuples, which CPython unpacks faster."""
         self.foreign: dict[str, Part] = {}
         self.newer: set[str] = set()
-        self._first_defaults: dict[str, bytes] = {}
+        self.first_defaults: dict[str, bytes] = {}
         self._stored_names: set[str] = set()
         self._present_names: dict[str, str] = {}
         self._other_names: dict[str, str] = {}
@@ -111,7 +112,7 @@ class Record(Node):
             value, how.is_doubtful = self._converted(value), True
         if self._is_doubtful or how.is_argument:
             how.is_doubtful = True
-        if self._attributes is not None and not vars(value).keys() <= self._attributes:
+        if self._attributes is not None and not self._attributes.issuperset(value.__dict__):
             raise self._no_field(vars(value).keys() - self._attributes)
         if old is not None and (type(old) is not dict or not self._is_own(old)):
             old = None
@@ -308,7 +309,7 @@ class Record(Node):
             return
         if slot.may_be_absent:
             values[slot.name] = UNSET
-        elif not how.is_input and (content := self._first_defaults.get(slot.stored_name)):
+        elif not how.is_input and (content := self.first_defaults.get(slot.stored_name)):
             values[slot.name] = slot.node.load(unpack(content), how)
         elif attribute.default is not None:
             values[slot.name] = attribute.default()
@@ -400,44 +401,6 @@ class Record(Node):
                 self._fill_in(values, slot, READING)
         return self.described.restore(values)
 
-    def _flat_maker(self) -> tuple[list[str], Callable[[tuple[Any, ...]], Any]]:
-        """Return the usual marks, and what makes a record from its fields followed by those."""
-        names, restore = [each.name for each in self.slots], self.described.restore
-        return [], lambda values: restore(dict(zip(names, values, strict=True)))
-
-    def flat_decoder(self) -> Callable[[bytes], Any] | None:
-        """Return a faster way to read a row whose fields are all scalars, or None.
-
-        It returns None for a row that needs `load`, such as one that another release has written.
-        """
-        hints = [_scalar_hint(each.node) for each in self.slots]
-        if None in hints or self.foreign or any(each.may_be_absent for each in self.slots):
-            return None
-        fields: list[Any] = [
-            (f"f{at}", hint, msgspec.field(name=each.stored_name))
-            for at, (each, hint) in enumerate(zip(self.slots, hints, strict=True))
-        ]
-        usual, make = self._flat_maker()
-        fields += [
-            (f"m{at}", bytes, msgspec.field(name=it, default=b"")) for at, it in enumerate(usual)
-        ]
-        row_class = msgspec.defstruct("Row", fields, gc=False, forbid_unknown_fields=True)
-        decode = msgspec.msgpack.Decoder(row_class).decode
-        has_floats = any("float" in each.node.head().plain_types for each in self.slots)
-        astuple = msgspec.structs.astuple
-
-        def decoded(content: bytes) -> Any:
-            try:
-                values = astuple(decode(content))
-            except msgspec.ValidationError:
-                return None
-            if has_floats and any(type(it) is float and abs(it) >= 2**53 for it in values):
-                # This may have been an int with more digits.
-                return None
-            return make(values)
-
-        return decoded
-
     # Recorded types.
 
     def head(self) -> Shape:
@@ -463,7 +426,7 @@ class Record(Node):
         if recorded.back:
             return
         fields, self.recorded_tag = recorded.fields, recorded.tag
-        self._first_defaults = {name: each.default for name, each in fields.items()}
+        self.first_defaults = {name: each.default for name, each in fields.items()}
         self.foreign = {name: it for name, it in fields.items() if name not in self._stored_names}
         classes = self.head().classes
         self.newer = {
@@ -494,17 +457,6 @@ def duplicate(path: str, name: str) -> Misfit:
 
 def _item(value: dict[str, Any], name: str, default: object) -> Any:
     return value.get(name, default)
-
-
-def _scalar_hint(node: Node) -> Any:
-    """Return the annotation of a scalar or an optional scalar, or else None."""
-    members = node.items if node.kind == "union" else (node,)
-    kinds = [each.classes[0] for each in members if isinstance(each, Native | Text)]
-    if any(each.reserved - {"NoneType"} for each in members if each.kind != "None"):
-        return None
-    if len(kinds) < len(members) or len(kinds) - (type(None) in kinds) > 1:
-        return None
-    return kinds[0] | kinds[-1]
 
 
 def _is_constant(attribute: Attribute) -> bool:
