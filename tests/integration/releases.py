@@ -39,7 +39,8 @@ def _unpack(commit: str, target: Path) -> None:
         ["git", "-C", checkout, "archive", commit, "raft", "twisted"], capture_output=True
     )
     if archive.returncode:
-        pytest.skip(f"needs git, and the commit {commit}: {archive.stderr.decode()[:200]}")
+        end = pytest.fail if os.environ.get("RAFT_NEEDS_HISTORY") == "1" else pytest.skip
+        end(f"needs git, and the commit {commit}: {archive.stderr.decode()[:200]}")
     target.mkdir()
     subprocess.run(["tar", "x", "-C", target], input=archive.stdout, check=True)
     # Otherwise each of the nodes that start together would compile it.

@@ -1,0 +1,29 @@
+# Each job only calls tox. This file passes actionlint, but has not yet run on a hosted service.
+name: weekly
+
+on:
+  schedule:
+    - cron: "17 3 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  tox:
+    strategy:
+      fail-fast: false
+      matrix:
+        environment: [deep, audit]
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: python -m pip install tox
+      - run: tox -e ${{ matrix.environment }}
