@@ -76,7 +76,7 @@ class Channel:
         self.server = self.remark = ""
         self.command_bytes = 0
         self.handshake_seconds = 0.0
-        self.serves = self.leads = self.relays = self.is_retired = False
+        self.serves = self.leads = self.relays = self.is_retired = self.lacks_cluster_id = False
         self._socket = connected
         self._parser = BoxParser(ANSWER_BYTES, 64 + ANSWER_BYTES // CHUNK_BYTES)
         self._tags = count(1)

@@ -145,6 +145,7 @@ class Channels:
             raise
         channel.server = said.get("server_id", "")
         channel.command_bytes = said.get("command_bytes") or COMMAND_LIMIT_BYTES
+        channel.lacks_cluster_id = not theirs
         channel.relays = said.get("relays") == b"True"
         channel.handshake_seconds = dialled.handshake_seconds
         # Only a lookup, which blocks, can take longer than the wait.

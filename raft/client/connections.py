@@ -71,6 +71,12 @@ class NodeLink:
         return handshake.server_id if handshake else ""
 
     @property
+    def lacks_cluster_id(self) -> bool:
+        """See `Link`."""
+        handshake = self.connection.handshake
+        return handshake is not None and not handshake.cluster_id
+
+    @property
     def relays(self) -> bool:
         """See `Link`."""
         handshake = self.connection.handshake

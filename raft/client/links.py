@@ -30,6 +30,10 @@ class Link(Protocol):
         """The node's id, or empty before the handshake."""
 
     @property
+    def lacks_cluster_id(self) -> bool:
+        """Whether the handshake named no cluster, because the node had not committed an entry."""
+
+    @property
     def relays(self) -> bool:
         """Whether the node passes requests on to other members, also those with the key `to`."""
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar, cast
+from weakref import WeakSet
 
 from raft.client.links import L, Link, Links, Remaining
 from raft.client.route import RetryPauses, Route
@@ -98,7 +99,9 @@ class NodeSearch(Generic[L]):
         self.pauses = RetryPauses(rng)
         self.last_error: RaftError | None = None
         self._rng = rng
-        self._has_forwarder = False
+        self._has_forwarder = self._has_met_cluster = False
+        self._early_links: WeakSet[Link] = WeakSet()
+        """The links whose nodes knew no leader, and may have got a cluster id since."""
         self._out_of_reach = "", 0.0
         """The leader's address if it could not be reached, and until when that is assumed."""
         self._redial_at: dict[str, float] = {}
@@ -250,8 +253,14 @@ class NodeSearch(Generic[L]):
             or is_same(address, link.address)
             or (bool(answer.get("forwards")) and self._is_out_of_reach(address))
         )
+        self._has_met_cluster |= not link.lacks_cluster_id
         if not leader:
+            self._early_links.add(link)
             raise NotLeader(None, address) if address else ElectionInProgress()
+        if link.lacks_cluster_id and (self._has_met_cluster or link in self._early_links):
+            # Only another handshake shows to which cluster this leader belongs.
+            self.links.retire(cast("L", link))
+            raise ElectionInProgress
         return leader, address
 
     def _is_out_of_reach(self, address: str) -> bool:
