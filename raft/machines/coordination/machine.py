@@ -93,6 +93,10 @@ COMMANDS_1: Final = checks.Verbs(
     {verb: function for verb, function in COMMANDS.functions.items() if verb != "cron"}
     | {"take": version_1.take, "schedule": version_1.schedule, "tick": version_1.tick}
 )
+# A new verb would change which entries of a class's old log are commands of coordination.
+COMMANDS_3: Final = checks.Verbs(
+    {**COMMANDS.functions, "back": queues.back_with_error, "drop": queues.drop_or_purge}
+)
 QUERIES: Final = checks.Verbs(
     {
         "get": keys.get,
@@ -215,7 +219,7 @@ class CoordinationMachine:
     def _apply(self, command: Value, context: Context) -> Value:
         if not self._state.head.is_ready and _verb(command) != "tick":
             raise _not_ready()
-        commands = COMMANDS if self._state.version > 1 else COMMANDS_1
+        commands = (COMMANDS_1, COMMANDS, COMMANDS_3)[min(self._state.version, 3) - 1]
         return self._change(commands.call, command, context)
 
     def _change(
@@ -251,6 +255,9 @@ class CoordinationMachine:
 
     def role_of(self, command: Value) -> str:
         """Return the role that a client with a certificate needs for `command`."""
+        match command:
+            case ["drop", _, dict()]:
+                return "admin"
         return "admin" if _verb(command) in ("revoke", "limits", "tick") else "writer"
 
     def query(self, query: Value) -> Value:

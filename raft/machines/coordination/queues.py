@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from itertools import takewhile
+from collections.abc import Callable, Iterable
+from hashlib import sha256
+from itertools import islice, takewhile
 from typing import Any, Final
 
 from msgspec import Raw
 from msgspec.structs import asdict, replace
 
+from raft.errors import CommandError
 from raft.machines.coordination import checks, values
 from raft.machines.coordination.rows import ItemRow, NoteRow, TakerRow
 from raft.machines.coordination.state import Owned, Queued, Tables
 
 ATTEMPTS: Final = 5
+ERROR_BYTES: Final = 500
+PURGED_ITEMS: Final = 500
+"""The most items that one entry removes from a queue."""
 
 DECODED_BYTES: Final = 16 << 10
 """A larger container stays encoded in the result of `take`, or the digest would sort its dicts."""
@@ -82,9 +87,32 @@ def take_back(state: Tables, id: int) -> None:
         offer_again(state, id)
     elif _may_have_begun(state, row):
         state.takers.put(row.taker, None)
-        _offer(state, id, replace(row, lost=row.token), 0.0)
+        _offer(state, id, replace(row, lost=row.token), _delay_after_loss(state, id, row))
+        cause = "ran out of time" if row.due < state.time else "stopped, died or lost its lease"
+        _record_error(state, id, f"its worker {cause}")
     else:
         offer_again(state, id, counts=False)
+
+
+def _delay_after_loss(state: Tables, id: int, row: ItemRow) -> float:
+    """Return the backoff of a job whose worker gave no answer, with up to half as much jitter.
+
+    Without jitter, the other jobs of a killed worker would meet the one that killed it each time.
+    """
+    if state.version < 3 or row.queue not in state.job_queues:
+        return 0.0
+    jitter = sha256(b"%d %d" % (id, row.attempt)).digest()[0] / 512
+    return backoff_seconds(row.attempt) * (1 + jitter)
+
+
+def _record_error(state: Tables, item: int, error: str) -> None:
+    """Keep an item's last error. It is shortened so that no limit refuses the command."""
+    if state.version > 2:
+        free = max(0, state.head.limits["bytes"] - state.used["bytes"])
+        error = error.encode()[: min(free, ERROR_BYTES)].decode(errors="ignore")
+        note = state.notes.get(item) or NoteRow()
+        if note.error != error:
+            state.notes.put(item, replace(note, error=error))
 
 
 def _may_have_begun(state: Tables, row: ItemRow) -> bool:
@@ -207,6 +235,17 @@ def back(state: Tables, queue: str, item: int, token: int, delay: float = 0) -> 
     return True
 
 
+def back_with_error(
+    state: Tables, queue: str, item: int, token: int, delay: float = 0, error: object = ""
+) -> bool:
+    """Do what `back` does, and keep `error` as the item's last error."""
+    if type(error) is not str:
+        raise CommandError("bad-value", "error must be a str")
+    if was_given := back(state, queue, item, token, delay):
+        _record_error(state, item, error)
+    return was_given
+
+
 def extend(state: Tables, queue: str, item: int, token: int, seconds: float) -> bool:
     """Extend the delivery `token` to `seconds` from now; return False if it has already ended."""
     if not is_given(state, queue, item, token):
@@ -230,6 +269,23 @@ def drop(state: Tables, queue: str, item: int) -> bool:
         return False
     _remove(state, item)
     return True
+
+
+def drop_or_purge(state: Tables, queue: str, item: Any) -> bool | list[int]:
+    """Do what `drop` does; or for `{"up_to": id}`, remove some items that no worker has.
+
+    That returns their number and `up_to`, which is by default the id of the newest item.
+    """
+    if type(item) is not dict:
+        return drop(state, queue, item)
+    up_to = checks.whole("up_to", checks.options(item, "up_to").get("up_to", state.head.last_item))
+    first, last, found = Queued(checks.name(queue), 0), Queued(queue, up_to), list[Queued]()
+    for index in state.ready_items, state.delayed_items, state.failed_items:
+        candidates = takewhile(lambda each: each <= last, index.since(first))
+        found += islice(candidates, PURGED_ITEMS - len(found))
+    for each in found:
+        _remove(state, each.id)
+    return [len(found), up_to]
 
 
 def delivery(state: Tables, queue: str, place: bytes) -> Any:
@@ -266,11 +322,19 @@ def counted(state: Tables, queue: str) -> dict[str, int]:
     return asdict(state.counts_of(checks.name(queue)))
 
 
-def failed(state: Tables, queue: str, limit: int, after: int = 0) -> list[list[Any]]:
-    """Return a page of `[item, value]` for the items that have no attempts left."""
+def failed(
+    state: Tables, queue: str, limit: int, after: int = 0, errors: bool = False
+) -> list[list[Any]]:
+    """Return a page of `[item, value]` for the items that have no attempts left.
+
+    With `errors`, each row ends with the item's last error, or with None.
+    """
     later = state.failed_items.after(Queued(checks.name(queue), checks.whole("after", after)))
     ids = (each.id for each in takewhile(lambda each: each.queue == queue, later))
-    return values.page(limit, ([id, state.items[id].value] for id in ids), 1)
+    rows: Iterable[list[Any]] = ([id, state.items[id].value] for id in ids)
+    if errors is True:
+        rows = ([*row, (state.notes.get(row[0]) or NoteRow()).error or None] for row in rows)
+    return values.page(limit, rows, 1)
 
 
 def listed(state: Tables, limit: int, after: str = "") -> list[list[Any]]:

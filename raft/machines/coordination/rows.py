@@ -90,9 +90,10 @@ class ItemRow(TableRow, frozen=True):
 
 
 class NoteRow(TableRow, frozen=True):
-    """What is kept beside an item, under its id: the marks of the models in its value."""
+    """What is kept beside an item, under its id: the marks of its models, and its last error."""
 
     marks: bytes = b""
+    error: str = ""
 
 
 class TimerRow(TableRow, frozen=True):

@@ -8,7 +8,7 @@ does not track.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from typing import Any, Final, TypeVar
 
 from msgspec import Struct
@@ -78,7 +78,7 @@ class Owned(IndexEntry, frozen=True):
 
 
 class Queued(IndexEntry, frozen=True):
-    """An entry of the indexes of ready and of failed items, which sort by queue and then by id."""
+    """An entry of the indexes of ready, delayed and failed items, which sort by queue and id."""
 
     queue: str
     id: int
@@ -154,6 +154,7 @@ class Tables:
         stirred_queues: the same for the deliveries of queues.
         compared_bytes: the size of the lists and dicts that its conditions have decoded.
         timer_date: the planned date, while a timer's operation runs.
+        job_queues: the queues into which a `Durable` class has put a job.
     """
 
     recovery_gap = 0
@@ -188,6 +189,7 @@ class Tables:
         self._queues: list[dict[str, QueueCounts]] = [{} for _ in range(QUEUE_SHARDS)]
         self.queue_names: Blocks[str] = Blocks()
         self.ready_items: Blocks[Queued] = Blocks()
+        self.delayed_items: Blocks[Queued] = Blocks()
         self.failed_items: Blocks[Queued] = Blocks()
         self.idle_takers: Blocks[tuple[str, int, str]] = Blocks()
         self.pending_locks: Blocks[str] = Blocks()
@@ -203,6 +205,7 @@ class Tables:
         self.stirred_queues: set[str] = set()
         self.compared_bytes = 0
         self.timer_date: float | None = None
+        self.job_queues: Container[str] = ()
 
     @property
     def all(self) -> list[RowTable[Any, Any]]:
@@ -331,13 +334,15 @@ class Tables:
         self.used["bytes"] += sign * len(row.value)
         if row.due:
             update_index(self.agenda, Due(row.due, "item", id), sign)
+            if row.stage == "delayed":
+                update_index(self.delayed_items, Queued(row.queue, id), sign)
         else:
             items = self.ready_items if row.stage == "ready" else self.failed_items
             update_index(items, Queued(row.queue, id), sign)
         self._count(row.queue, row.stage, sign)
 
     def _index_note(self, _id: int, row: rows.NoteRow, sign: int) -> None:
-        self.used["bytes"] += sign * len(row.marks)
+        self.used["bytes"] += sign * (len(row.marks) + len(row.error.encode()))
 
     def _count(self, queue: str, what: str, sign: int) -> None:
         shard = self._queues[hash(queue) % QUEUE_SHARDS]

@@ -96,10 +96,11 @@ class Jobs(ClassCoordination):
         if operations:
             self._change(_operate, operations, context)
 
-    def with_backoff(self, command: Value, names: Container[str]) -> Value:
-        """Return `command` with a growing delay, if it gives back a job of one of these queues."""
+    def apply_with_backoff(self, command: Value, context: Context, names: Container[str]) -> Value:
+        """Apply `command`, with a growing delay after a failed attempt in one of these queues."""
+        self._state.job_queues = names
         match command:
             case ["back", str(queue), int(item), token] | ["back", str(queue), int(item), token, 0]:
                 if queue in names and (row := self._state.items.get(item)) is not None:
-                    return ["back", queue, item, token, queues.backoff_seconds(row.attempt)]
-        return command
+                    command = ["back", queue, item, token, queues.backoff_seconds(row.attempt)]
+        return self.apply(command, context)

@@ -178,7 +178,7 @@ class DurableMachine:
             case [verb, dict(), *_] if verb != "limits":
                 raise CommandError("out-of-order", "a later number of the session was applied")
         names = self.served.hidden._raft_queues
-        return self.coordination.apply(self.coordination.with_backoff(command, names), context)
+        return self.coordination.apply_with_backoff(command, context, names)
 
     def role_of(self, command: Any) -> str:
         """Return the role that a client with a certificate needs for `command`."""
