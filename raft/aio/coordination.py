@@ -604,6 +604,9 @@ class AsyncItem(Generic[V]):
     def _settle(self) -> None:
         self._item.value._settle()
 
+    def _time_limit_hint(self) -> str:
+        return self._item.value._time_limit_hint()
+
     async def done(self) -> bool:
         """Remove the item from the queue; return False if this delivery had already ended."""
         return await self._item.release(Item.done).wait_async()

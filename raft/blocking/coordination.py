@@ -657,6 +657,9 @@ class BlockingItem(Generic[V]):
     def _settle(self) -> None:
         self._item.value._settle()
 
+    def _time_limit_hint(self) -> str:
+        return self._item.value._time_limit_hint()
+
     def done(self) -> bool:
         """Remove the item from the queue; return False if this delivery had already ended."""
         return self._item.release(Item.done).wait()

@@ -10,6 +10,7 @@ from zoneinfo import ZoneInfo
 
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.interfaces import IReactorTime
+from twisted.python.failure import Failure
 
 from raft.client import RaftClient
 from raft.coordination import timers
@@ -21,7 +22,7 @@ from raft.coordination.leases import Lease, checked_ttl
 from raft.coordination.locks import READERS, Lock
 from raft.coordination.queues import Item, V, WorkQueue, job_type
 from raft.coordination.watches import Watch
-from raft.errors import BadConfiguration
+from raft.errors import BadConfiguration, LeaseLost
 from raft.runtime.monotonic_reactor import monotonic_reactor
 
 Clauses = Sequence[Any]
@@ -228,7 +229,15 @@ class Coordination:
                     item.is_settled = True
             return is_true, results
 
-        return self._access.write("commit", conditions, then, otherwise).addCallback(committed)
+        def refused(failure: Failure) -> Failure:
+            if isinstance(error := failure.value, LeaseLost):
+                for item in self._given.values():
+                    if item.finish in (*then, *otherwise):
+                        raise LeaseLost(f"{error.args[0]}{item._time_limit_hint()}")
+            return failure
+
+        written = self._access.write("commit", conditions, then, otherwise)
+        return written.addCallbacks(committed, refused)
 
     def watch(self, key: str, *, after: int | None = None, reload: bool = False) -> Watch:
         """Return a `Watch` of the changes of a key, or of the keys in a directory such as `a/`.

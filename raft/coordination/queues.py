@@ -19,6 +19,7 @@ from raft.coordination.leases import Lease
 from raft.coordination.waiters import AT_QUEUE, WaitingRequest
 from raft.errors import BadCommand, CommandError, LeaseLost
 from raft.interfaces import Value
+from raft.machines.coordination.checks import LONGEST_SECONDS
 from raft.machines.coordination.queues import ATTEMPTS, backoff_seconds
 
 if TYPE_CHECKING:
@@ -72,6 +73,7 @@ class Item(Generic[V]):
     _place: WaitingRequest = field(repr=False)
     is_settled: bool = False
     _delay: float = field(default=0, repr=False)
+    _seconds: float = field(default=LONGEST_SECONDS, repr=False)
 
     @property
     def proof(self) -> list[Value]:
@@ -105,7 +107,33 @@ class Item(Generic[V]):
 
         Fires with False if the delivery has already ended.
         """
-        return self._write("extend", seconds)
+        return self._write("extend", seconds).addCallback(self._extended, seconds)
+
+    def _extended(self, answer: bool, seconds: float) -> bool:
+        if answer:
+            self._seconds = seconds
+        return answer
+
+    def _fail(self, error: str) -> Deferred[bool]:
+        """Do what `back` does, and have the cluster keep `error` if its version can."""
+
+        def refused(failure: Failure) -> Deferred[bool]:
+            failure.trap(CommandError)
+            return self._write("back", self._delay)
+
+        def write() -> Deferred[bool]:
+            return self._write("back", self._delay, error).addErrback(refused)
+
+        return self._place.release_with(write).addCallback(self._settled)
+
+    def _time_limit_hint(self) -> str:
+        """Return the end of the message of `LeaseLost`, if the time limit may be its cause."""
+        if self.is_settled or self._place.lease.is_lost or self._seconds == LONGEST_SECONDS:
+            return ""
+        return (
+            f". The item's time limit was {self._seconds:g} s; for longer work, give get() more "
+            "`seconds`, call extend(), or use raft.worker.Worker, which has no limit"
+        )
 
     def _end(self, verb: str, *words: object) -> Deferred[bool]:
         """End this delivery with the command `verb`; fire with whether it was still in progress.
@@ -119,7 +147,7 @@ class Item(Generic[V]):
 
     def _write(self, verb: str, *words: object) -> Deferred[bool]:
         access, seconds = self._place.access, self._place.lease.seconds
-        return access.write(verb, self.queue, self.id, self.token, *words, timeout=seconds)
+        return access.write_in_line([verb, self.queue, self.id, self.token, *words], seconds)
 
     def _settle(self) -> None:
         """Record that a command of a replicated class has removed the item."""
@@ -135,13 +163,25 @@ class Item(Generic[V]):
     async def __aexit__(self, kind: ErrorType, error: BaseException | None, where: object) -> None:
         if self.is_settled:
             return
+        hint = self._time_limit_hint()
         if kind is not None:
             await self._place.access.clean_up(self.back, kind)
         elif not await shielded(self.done()):
             raise LeaseLost(
                 f"item {self.id} of {self.queue} was taken back before it was done; another "
-                "worker may receive it"
+                f"worker may receive it{hint}"
             )
+
+
+class _PendingItem(Deferred[Item[V]]):
+    """The result of `WorkQueue.get`: a Deferred that `async with` accepts without `await`."""
+
+    async def __aenter__(self) -> Item[V]:
+        self._item: Item[V] = await self
+        return self._item
+
+    async def __aexit__(self, kind: ErrorType, error: BaseException | None, where: object) -> None:
+        await self._item.__aexit__(kind, error, where)
 
 
 @define(eq=False)
@@ -192,15 +232,19 @@ class WorkQueue(Generic[V]):
             access.jobs.keeps_marks().addCallback(write) if self._type.has_models else write(False)
         )
 
-    def get(self, *, seconds: float = 300, timeout: float | None = None) -> Deferred[Item[V]]:
+    def get(self, *, seconds: float = 300, timeout: float | None = None) -> _PendingItem[V]:
         """Wait for an `Item`, which the worker keeps for `seconds` or until the lease ends.
 
         An item that is not finished by then is taken back. `timeout` limits the wait for an item.
+        The result is a Deferred, and `async with queue.get() as item` works too.
 
         Cancelling the call does not use up any item's attempt. It raises the errors of
         `Lock.acquire`.
         """
-        return self._access.run(self._get(seconds), timeout)
+        task = self._access.run(self._get(seconds), timeout)
+        pending: _PendingItem[V] = _PendingItem(lambda _: task.cancel())
+        task.chainDeferred(pending)
+        return pending
 
     async def _get(self, seconds: float) -> Item[V]:
         while True:
@@ -237,7 +281,7 @@ class WorkQueue(Generic[V]):
         id, value, token, attempt, date = given
         due = None if date is None else datetime.fromtimestamp(date, UTC)
         delay = backoff_seconds(attempt) if self._has_backoff else 0
-        item = Item(self.name, id, value, token, attempt, due, place, delay=delay)
+        item = Item(self.name, id, value, token, attempt, due, place, delay=delay, seconds=seconds)
         self._given[id, token] = item
         return item
 

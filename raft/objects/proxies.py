@@ -254,7 +254,8 @@ class _Proxy(Remote):
         if self._is_coordinated and error.reason not in self._plan.refusals:
             # A command may raise a `CommandError` of its own with one of these reasons.
             if error.reason == "no-lease" and self._is_conditional:
-                raise LeaseLost(error.detail) from None
+                hint = getattr(self._using_item, "_time_limit_hint", str)()
+                raise LeaseLost(error.detail + hint) from None
             if error.reason == "full" and _is_limit(error.detail):
                 raise LimitReached(error.detail) from None
         raise self._plan.typed(error) from None
