@@ -112,12 +112,13 @@ testing             interfaces internal_interfaces machines node.bounds node.con
 testing             node.integrity node.log node.requests node.service node.settings node.snapshots
 testing             node.turn node.upgrades node.watchdog numbering replica runtime security storage
 testing             transport
+worker              aio blocking bridge client coordination errors machines objects testing
 tools.chaos         aio blocking client codec config errors interfaces replica testing transport
 tools.bench         client codec config errors node.service ops runtime security storage tap testing
 tools.bench         transport
 cli                 blocking client codec config coordination errors formats interfaces
 cli                 internal_interfaces machines node.log ops release replica runtime security
-cli                 storage testing tools.bench tools.chaos tools.replay transport
+cli                 storage testing tools.bench tools.chaos tools.replay transport worker
 """
 
 FORBIDDEN_MODULES = frozenset({"pickle", "cPickle", "marshal", "shelve", "dill", "cloudpickle"})

@@ -10,6 +10,7 @@ import click
 
 from raft.blocking import BlockingClient
 from raft.cli.cluster_options import Cluster, cluster_options, interruptible
+from raft.cli.consent import ask, consent_options
 from raft.cli.json_output import moment, print_result, to_json
 from raft.cli.pipes import while_output_is_read
 from raft.cli.tables import print_table, printable
@@ -90,12 +91,16 @@ def _list(
     columns: str,
     shaped: Callable[[list[Any]], list[Any]] = list,
 ) -> None:
-    heads, rows = columns.split(), list[Any]()
+    rows = list[Any]()
     with connect(cluster) as client:
         page: Any = client.read([*query, PAGE])
         while page:
             rows += map(shaped, page)
             page = client.read([*query, PAGE, rows[-1][0]])
+    _print_rows(as_json, columns.split(), rows)
+
+
+def _print_rows(as_json: bool, heads: list[str], rows: list[Any]) -> None:
     if as_json:
         click.echo(to_json([dict(zip(heads, row, strict=False)) for row in rows], indent=2))
     else:
@@ -137,8 +142,21 @@ def queues(cluster: Cluster, as_json: bool) -> None:
 @click.argument("queue")
 @cluster_options
 def failed(cluster: Cluster, as_json: bool, queue: str) -> None:
-    """List the items of QUEUE that have used up all their attempts."""
-    _list(cluster, as_json, ["failed", queue], "item value")
+    """List the items of QUEUE that have used up all their attempts, with their last errors."""
+    rows = list[Any]()
+    with connect(cluster) as client:
+        while page := _failed_page(client, queue, rows[-1][0] if rows else 0):
+            rows += page
+    _print_rows(as_json, ["item", "value", "error"], rows)
+
+
+def _failed_page(client: BlockingClient, queue: str, after: int) -> Any:
+    try:
+        return client.read(["failed", queue, PAGE, after, True])
+    except CommandError:
+        # A node of txraft 0.3.0 knows no errors.
+        page: Any = client.read(["failed", queue, PAGE, after])
+        return [[*row, None] for row in page]
 
 
 @coordination.command()
@@ -218,3 +236,42 @@ def drop(cluster: Cluster, as_json: bool, queue: str, item: int) -> None:
     """Remove a failed ITEM of QUEUE."""
     _write(cluster, ["drop", queue, item], f"{queue} has no failed item {item}")
     print_result(as_json, "", queue=queue, item=item)
+
+
+@coordination.command()
+@click.argument("queue")
+@consent_options
+@cluster_options
+def purge(cluster: Cluster, as_json: bool, queue: str, yes: bool, name: str | None) -> None:
+    """Remove all ready, delayed and failed jobs of QUEUE.
+
+    Running jobs stay, and so do those that are put meanwhile. The cluster needs a Durable class.
+    With TLS, this requires the admin role.
+    """
+    with connect(cluster) as client:
+        counts: Any = client.read(["queue", queue])
+    found = "{ready:,} ready, {delayed:,} delayed and {failed:,} failed".format_map(counts)
+    ask(cluster, yes, name, printable(f"remove the {found} job(s) of {queue}?"))
+    with connect(cluster, sessions=True) as client:
+        count = _purge(client, queue)
+        counts = client.read(["queue", queue])
+    text = printable(f"Removed {count:,} job(s) of {queue}; {counts['given']:,} still running.")
+    print_result(as_json, text, queue=queue, items=count, given=counts["given"])
+
+
+def _purge(client: BlockingClient, queue: str) -> int:
+    """Remove the items in small entries, so that other writes go on; return their number."""
+    total, options = 0, dict[str, int]()
+    while True:
+        try:
+            count, options["up_to"] = cast("list[int]", client.write(["drop", queue, options]))
+        except CommandError as error:
+            if error.reason != "bad-value":
+                raise
+            raise click.ClickException(
+                "this needs a Durable class with machine version 2; during an upgrade, "
+                "`raft status` says what the switch waits for"
+            ) from error
+        if not count:
+            return total
+        total += count

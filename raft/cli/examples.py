@@ -50,6 +50,9 @@ raft coordination revoke 1234
 raft coordination retry mail 1234
 raft coordination retry mail --all
 raft coordination drop mail 1234
+raft coordination purge mail
+raft worker mailer:worker
+raft worker shop.jobs:worker --context prod
 raft transfer
 raft transfer node2
 raft snapshot

@@ -674,15 +674,22 @@ class RaftClient:
         The new client's requests do not queue behind those of this one, and it abandons an
         unresponsive node quickly. It is closed together with this client.
         """
+        return self._twin(timeout_seconds, AdaptiveDial(self._links.dial, self._seconds), False)
+
+    def _second_session(self) -> RaftClient:
+        """Return a twin with a session of its own, and the timeouts of this client."""
+        return self._twin(self._timeout_seconds, self._links.dial, True)
+
+    def _twin(self, timeout_seconds: float, dial: Dial, sessions: bool) -> RaftClient:
         twin = RaftClient(
             self._search.addresses,
             reactor=self._reactor,
             timeout_seconds=timeout_seconds,
             connect_timeout_seconds=self._connect_seconds,
             allow_plaintext=self._links.allow_plaintext,
-            sessions=False,
+            sessions=sessions,
             chance=self._rng,
-            dial=AdaptiveDial(self._links.dial, self._seconds),
+            dial=dial,
         )
         twin._search.share_members(self._search)
         self._twins = [*(each for each in self._twins if not each.is_closed), twin]

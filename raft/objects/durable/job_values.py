@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any, NamedTuple, get_args
@@ -27,6 +27,12 @@ def _subclasses(cls: Any) -> Iterator[Any]:
     for each in cls.__subclasses__():
         yield each
         yield from _subclasses(each)
+
+
+def _subclass_named(cls: type, names: Container[Any]) -> type | None:
+    found: list[type] = [each for each in _subclasses(cls) if name_of(each) in names]
+    # A decorator that adds slots makes a class a second time.
+    return found[-1] if found else None
 
 
 def _renamed_for(hint: Any) -> dict[str, str]:
@@ -116,6 +122,16 @@ class JobType:
         self._hint = hint
         self.has_models = _has_models(self._node)
 
+    @property
+    def record(self) -> Record | None:
+        """The converter, if the type is one class whose jobs carry its name."""
+        node = self._node
+        return node if isinstance(node, Record) and node.described.style != "dict" else None
+
+    def subclass_named(self, names: Container[str]) -> type | None:
+        """Return a subclass of the type that has one of these names, or None."""
+        return _subclass_named(self.record.cls, names) if self.record else None
+
     def plain(self, value: object) -> PlainJob:
         """Return what the queue stores for `value`; raise `BadCommand` if it has another type."""
         try:
@@ -169,10 +185,8 @@ class JobType:
 
 def _class_for(expected: Record, tag: object, facts: JobFacts) -> type | None:
     """Return the subclass that a job names, or None; raise ValueError for a distinct class."""
-    found: list[type] = [each for each in _subclasses(expected.cls) if name_of(each) == tag]
-    if found:
-        # A decorator that adds slots makes a class a second time.
-        return found[-1]
+    if found := _subclass_named(expected.cls, [tag]):
+        return found
     if any(list(each) in ([tag, expected.tag], [expected.tag, tag]) for each in facts.distinct):
         raise ValueError(
             f"it is a {tag}, and this worker expects a {expected.tag}. "

@@ -1,0 +1,89 @@
+"""raft worker: run the handlers of jobs."""
+
+from __future__ import annotations
+
+import importlib
+import logging
+import os
+import sys
+import traceback
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from raft.cli.cluster_options import Cluster, cluster_options
+from raft.cli.reactor import END_SECONDS, perform
+from raft.errors import BadConfiguration, cause_of
+
+if TYPE_CHECKING:
+    from raft.worker import Worker
+
+CALL_SECONDS: Final = 60.0
+"""The default timeout of a handler's calls. One that times out makes its job run again."""
+
+
+@click.command()
+@click.argument("name", metavar="MODULE:NAME")
+@cluster_options
+def worker(cluster: Cluster, as_json: bool, name: str) -> None:
+    """Run the handlers of the raft.worker.Worker called NAME in MODULE.
+
+    The module may be in the current directory. The worker waits for a cluster that is down. After
+    SIGTERM or Ctrl-C it lets the running jobs end, and exits with 0. Here --timeout limits each
+    call of a handler to the cluster, and is 60 by default.
+    """
+    from twisted.internet.defer import CancelledError, Deferred
+
+    del as_json
+    found = _load(name)
+    given = click.get_current_context().params["timeout_seconds"]
+    seconds = given or max(cluster.timeout_seconds, CALL_SECONDS)
+    _start_logging()
+
+    async def work(reactor: Any) -> None:
+        client = cluster.client(reactor, sessions=True, timeout_seconds=seconds)
+        service = found.service(client)
+        service.startService()
+        logging.getLogger("raft.worker").info("Waiting for jobs in: %s", ", ".join(found._queues))
+        with suppress(CancelledError):
+            await Deferred()
+        await service.stopService()
+        await client.close()
+
+    with suppress(click.Abort):
+        perform(work, found._stop_seconds + END_SECONDS)
+
+
+def _load(name: str) -> Worker:
+    from raft.worker import Worker
+
+    path, _, variable = name.partition(":")
+    if not all(map(str.isidentifier, [*path.split("."), variable])):
+        raise click.UsageError(f"{name!r} is not MODULE:NAME; for mailer.py, give mailer:worker")
+    sys.path.insert(0, os.getcwd())
+    try:
+        module = importlib.import_module(path)
+    except BadConfiguration as error:
+        raise click.ClickException(f"cannot import {path}: {cause_of(error)}") from error
+    except Exception as error:
+        frames = [it for it in traceback.extract_tb(error.__traceback__) if it.name == "<module>"]
+        where = f" at {frames[-1].filename}:{frames[-1].lineno}" if frames else ""
+        is_missing = isinstance(error, ModuleNotFoundError)
+        remedy = "install it, or run this in its directory" if is_missing else "correct the module"
+        raise click.ClickException(
+            f"cannot import {path} ({type(error).__name__}{where}: {error}); {remedy}"
+        ) from error
+    if not isinstance(found := getattr(module, variable, None), Worker):
+        raise click.ClickException(
+            f"{name} is no Worker; name a variable such as `worker = raft.worker.Worker()`"
+        )
+    return found
+
+
+def _start_logging() -> None:
+    """Log to standard error, unless the application has configured `logging` itself."""
+    from twisted.logger import STDLibLogObserver, globalLogBeginner
+
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
+    globalLogBeginner.beginLoggingTo([STDLibLogObserver()], redirectStandardIO=False)

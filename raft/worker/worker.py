@@ -1,0 +1,104 @@
+"""`Worker`: the handlers of an application's jobs, and the ways to run them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, TypeVar
+
+from twisted.application.service import Service
+
+from raft.client import RaftClient
+from raft.coordination.waiters import MOST_WAITING
+from raft.errors import BadConfiguration, CommandError
+from raft.machines.coordination.checks import LONGEST_SECONDS
+from raft.objects.coordination import checked_name
+from raft.worker.dispatch import Dispatcher
+from raft.worker.draining import drain
+from raft.worker.handlers import Handler
+from raft.worker.service import WorkerService
+
+if TYPE_CHECKING:
+    from raft.testing import InProcessCluster
+
+F = TypeVar("F", bound=Callable[..., object])
+
+
+class Worker:
+    """The handlers of jobs, by queue and by type. `raft worker module:name` runs them."""
+
+    def __init__(self, *, concurrency: int = 8, stop_seconds: float = 25) -> None:
+        """Create a worker without handlers.
+
+        Args:
+            concurrency: how many jobs of each queue run at once.
+            stop_seconds: how long a stop waits for the running jobs.
+
+        Raises:
+            BadConfiguration: a number is out of range.
+        """
+        if type(concurrency) is not int or not 1 <= concurrency <= MOST_WAITING:
+            raise BadConfiguration(
+                f"concurrency is {concurrency!r}; give an int from 1 to {MOST_WAITING}"
+            )
+        if type(stop_seconds) not in (int, float) or not 0 <= stop_seconds <= LONGEST_SECONDS:
+            raise BadConfiguration(
+                f"stop_seconds is {stop_seconds!r}; give seconds from 0 to {LONGEST_SECONDS}"
+            )
+        self._concurrency, self._stop_seconds = concurrency, stop_seconds
+        self._queues: dict[str, Dispatcher] = {}
+
+    def handler(self, queue: str) -> Callable[[F], F]:
+        """Return a decorator that registers a function for the jobs of one type in `queue`.
+
+        The first parameter's annotation names that type, and says where the function runs:
+        `BlockingItem[T]` in a thread, `AsyncItem[T]` in asyncio, and `Item[T]` in the reactor. A
+        second parameter gets a proxy of its annotated class. Returning finishes the job, and an
+        exception retries it with backoff.
+
+        Raises:
+            BadConfiguration: the function has other parameters, or its type has a handler already.
+        """
+        try:
+            name = checked_name(queue)
+        except CommandError as error:
+            raise BadConfiguration(
+                f'the queue is {queue!r}, but {error.detail}; write @worker.handler("mail")'
+            ) from None
+
+        def register(function: F) -> F:
+            dispatcher = self._queues.get(name) or Dispatcher(name)
+            dispatcher.add(Handler.of(function))
+            self._queues[name] = dispatcher
+            return function
+
+        return register
+
+    def service(self, client: RaftClient) -> Service:
+        """Return a Twisted service that runs the handlers. Close `client` after it has stopped.
+
+        Raises:
+            BadConfiguration: there is no handler, or the client has no sessions.
+        """
+        if not isinstance(client, RaftClient) or not client.has_sessions:
+            raise BadConfiguration("client: give a RaftClient with sessions, as it has by default")
+        return WorkerService(client, self._dispatchers(), self._concurrency, self._stop_seconds)
+
+    def drain(self, cluster: InProcessCluster) -> int:
+        """In a test, run one job after another until none is ready, and return their number.
+
+        If a handler raises an exception, its job has used an attempt, and this raises it too.
+        """
+        if not hasattr(cluster, "blocking_coordination"):
+            raise BadConfiguration(
+                f"cluster is a {type(cluster).__name__}; give an InProcessCluster, such as the "
+                "fixture raft_cluster"
+            )
+        return drain(cluster, self._dispatchers())
+
+    def _dispatchers(self) -> list[Dispatcher]:
+        if not self._queues:
+            raise BadConfiguration(
+                'the worker has no handler; write @worker.handler("queue") above a function, and '
+                "import its module"
+            )
+        return list(self._queues.values())
