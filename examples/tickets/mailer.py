@@ -1,16 +1,17 @@
-from collections.abc import Callable
-
 from tickets import Tickets
 
-from raft.blocking import BlockingCoordination
+from raft.blocking import BlockingItem
 from raft.objects import BlockingProxy
+from raft.worker import Worker
+
+worker = Worker()
 
 
 class RemoteTickets(BlockingProxy, Tickets): ...
 
 
-def mail_one(tickets: RemoteTickets, c: BlockingCoordination, send: Callable[..., object]) -> None:
-    with c.queue("mail").get() as job:  # an exception gives it back
-        order, email, text = job.value
-        send(email, text, idempotency_key=order)
-        tickets.using(finishing=job).mailed(order)
+@worker.handler("mail")
+def mail(job: BlockingItem[list[str]], tickets: RemoteTickets) -> None:
+    order, email, text = job.value
+    print(f"To: {email}\nMessage-ID: <{order}@shop.example>\n\n{text}", flush=True)  # send it here
+    tickets.using(finishing=job).mailed(order)

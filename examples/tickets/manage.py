@@ -1,7 +1,7 @@
 """A Django project that sells seats. With the nodes of `raft init --machine tickets:Tickets`, run:
 
 gunicorn --preload -w 4 shop.wsgi
-python manage.py send_mails
+raft worker mailer:worker
 """
 
 import os

@@ -1,10 +1,9 @@
 """Tests of the ticket service, in each calling style: `pytest examples/tickets`."""
 
 import asyncio
-from unittest.mock import Mock
 
 import pytest
-from mailer import RemoteTickets, mail_one
+from mailer import RemoteTickets, worker
 from tickets import Tickets, Unavailable
 
 from raft.aio import AsyncCoordination
@@ -21,25 +20,22 @@ class DeferredTickets(DeferredProxy, Tickets): ...
 
 @pytest.mark.raft_cluster(machine=Tickets)
 def test_a_reservation_expires_with_one_mail(raft_cluster: InProcessCluster) -> None:
-    tickets, send = RemoteTickets(raft_cluster), Mock()
+    tickets = RemoteTickets(raft_cluster)
     order = tickets.reserve("A1", "ada@example.com")
     raft_cluster.advance(601)
-    mail_one(tickets, raft_cluster.blocking_coordination(), send)
+    assert worker.drain(raft_cluster) == 1
     assert tickets.history(order) == ("reserved", "expired", "mailed")
-    assert send.call_count == 1
 
 
 @pytest.mark.raft_cluster(machine=Tickets)
 def test_the_job_of_a_dead_worker_goes_to_another(raft_cluster: InProcessCluster) -> None:
     async def main() -> None:
-        dead, client = raft_cluster.async_client(), raft_cluster.async_client()
-        tickets = AsyncTickets(client)
+        dead, tickets = raft_cluster.async_client(), AsyncTickets(raft_cluster)
         await tickets.pay(order := await tickets.reserve("A1", "ada@example.com"))
         await AsyncCoordination(dead).queue("mail").get()
         raft_cluster.crash(dead)
-        await raft_cluster.advance_async(11)
-        async with await AsyncCoordination(client).queue("mail").get() as job:
-            await tickets.using(finishing=job).mailed(order)
+        await raft_cluster.advance_async(30)
+        worker.drain(raft_cluster)
         assert await tickets.history(order) == ("reserved", "paid", "mailed")
 
     asyncio.run(main())

@@ -54,7 +54,8 @@ class Service:
             "-B",
         ]
         web = ["-m", "uvicorn", "--app-dir", EXAMPLE, "--port", str(self.port), "web:app"]
-        worker = [EXAMPLE / "charger.py"], self.charges
+        main = f"from raft.cli.main import main; import os; os.chdir({str(EXAMPLE)!r}); main()"
+        worker = ["-c", main, "worker", "charger:worker"], self.charges
         for words, log in ((web, directory / "web.log"), worker, worker):
             process = start_process([*python, *words], log)
             stack.callback(process.wait)
@@ -135,7 +136,8 @@ def test_each_renewal_is_charged_once_through_a_deploy_a_rollback_and_a_kill(tmp
 
         expected = {customer: ["9.90"] * count for customer, count in service.months.items()}
         assert until(lambda: service.payments() == expected, SECONDS), service.payments()
-        assert Counter(service.charges.read_text().splitlines()) == {
+        lines = service.charges.read_text().splitlines()
+        assert Counter(it for it in lines if " INFO " not in it and " WARNING " not in it) == {
             f"Charged 9.90 for {customer}/{month + 1}": 1
             for customer, count in service.months.items()
             for month in range(count)

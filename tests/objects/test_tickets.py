@@ -58,9 +58,11 @@ def shop(tmp_path):
         cluster.start_processes()
         listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         output, fd = stack.enter_context(log.open("a")), listener.fileno()
-        for line in (f"-m gunicorn --preload -w 2 -b fd://{fd} shop.wsgi", "manage.py send_mails"):
+        web = f"-m gunicorn --preload -w 2 -b fd://{fd} shop.wsgi".split()
+        worker = ["-c", "from raft.cli.main import main; main()", "worker", "mailer:worker"]
+        for words in web, worker:
             process = subprocess.Popen(
-                [sys.executable, *line.split()],
+                [sys.executable, *words],
                 cwd=TICKETS,
                 env=os.environ | variables | {"HOME": str(tmp_path)},
                 pass_fds=[fd],

@@ -57,7 +57,7 @@ def work(service, addresses):
     coordination = BlockingCoordination(addresses, lease_seconds=LEASE_SECONDS)
     while True:
         with suppress(RaftError):
-            service.mail_one(tickets, coordination, send)
+            coordinated_tickets.mail_one(tickets, coordination, send)
 
 
 class Drill:

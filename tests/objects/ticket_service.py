@@ -6,10 +6,10 @@ from pathlib import Path
 TICKETS = Path(__file__).parents[2] / "examples" / "tickets"
 sys.path.append(str(TICKETS))
 
-from mailer import RemoteTickets, mail_one  # noqa: E402
+from mailer import RemoteTickets  # noqa: E402
 from tickets import Unavailable  # noqa: E402
 
-__all__ = ["TICKETS", "RemoteTickets", "Unavailable", "mail_one", "releases"]
+__all__ = ["TICKETS", "RemoteTickets", "Unavailable", "releases"]
 
 EDITS = {
     "    events: list[str]\n": '    receipt: str = ""\n',
@@ -60,6 +60,10 @@ BAD_CALLS = """
             time.sleep(1e6 if hangs else 0.001)
 
 import threading, time
+
+# Workers are killed so often that the real backoff would outlast the drill.
+import raft.machines.coordination.queues
+raft.machines.coordination.queues.backoff_seconds = lambda attempt: 0.2 * attempt
 """
 """What both releases add at their ends: calls that never end, and accounts with a constant sum."""
 ACCOUNTS = 2000
