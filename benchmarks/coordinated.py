@@ -8,7 +8,8 @@ due      100,000 timers fall due together, while a client writes one command aft
 late     The time from a timer's due moment until a client has heard of its effect.
 migrate  A migration rewrites a million rows, while a client writes one command after the other.
 
-Each cluster has three real nodes with the default settings.
+Each cluster has three real nodes with the default settings. The class with the timers is a `Durable`
+one, and that of `writes` and `migrate` a `Coordinated` one.
 """
 
 from __future__ import annotations
@@ -84,6 +85,7 @@ class App(Coordinated):
     def fill(self, first: int, end: int) -> None:
         self.guests.update((each, Guest(f"Guest {each}", 36)) for each in range(first, end))
 """
+DURABLE = CODE.replace("Coordinated", "Durable")
 MIGRATION = """
 @frozen
 class Person:
@@ -193,7 +195,7 @@ def start(directory):
         write_all(side[1], (["$cancel-timer", key] for key in keys))
         return 1e6 * cpu / NODES / STARTS
 
-    write_code(directory)
+    write_code(directory, DURABLE)
     with running(directory) as empty, running(directory) as full:
         in_batches(full[1], "scatter", PENDING)
         for name, least_seconds in (("equal", DAY), ("random", HOUR)):
@@ -240,12 +242,12 @@ def watching_writes(cluster, client):
 
 
 def due(directory):
-    write_code(directory)
+    write_code(directory, DURABLE)
     with running(directory) as (cluster, client):
         began = time.perf_counter()
         in_batches(client, "fill", DUE)
-        # Starting a timer takes about three times as long as storing a row.
-        seconds = 2 + 8 * (time.perf_counter() - began)
+        # Starting a timer takes several times as long as storing a row.
+        seconds = 2 + 16 * (time.perf_counter() - began)
         moment = client.leader_status()["cluster_time"] + seconds
         began = time.perf_counter() + seconds
         in_batches(client, "plan", DUE, due=moment)
@@ -258,7 +260,7 @@ def due(directory):
 
 def late(directory):
     rng, delays = random.Random(0), []
-    remote = type("Remote", (BlockingProxy, write_code(directory)), {})
+    remote = type("Remote", (BlockingProxy, write_code(directory, DURABLE)), {})
     with running(directory) as (_, client):
         app = remote(client)
         for number in range(LATE):

@@ -136,6 +136,21 @@ def test_the_calls_of_a_class_are_measured(script: str, line: str) -> None:
     assert output.count(line) == 9
 
 
+@pytest.mark.integration
+def test_indexes_and_passes_are_measured(tmp_path: Path) -> None:
+    output = output_of([str(ROOT / "benchmarks/declared.py"), "--rows=100", "--kills=1"], tmp_path)
+    assert re.search(r"(?s)count of 5 and a page.*rows, pass", output)
+
+
+@pytest.mark.integration
+def test_the_order_service_gives_the_answers_of_postgresql() -> None:
+    pytest.importorskip("psycopg")
+    with tempfile.TemporaryDirectory() as directory:
+        os.chmod(directory, 0o711)
+        words = [str(ROOT / "benchmarks/peers/orders.py"), "--rounds=1", "--orders=100"]
+        assert output_of(words, Path(directory)).count("ratio") == 6
+
+
 def test_no_benchmark_is_without_a_test() -> None:
     tests = "".join(path.read_text("utf-8") for path in (ROOT / "tests").rglob("*.py"))
     for name in {path.stem for path in (ROOT / "benchmarks").glob("*.py")} - RUNS.keys():
