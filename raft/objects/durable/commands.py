@@ -423,7 +423,9 @@ class Commands:
                 f"one command can put {MOST_JOBS:,} jobs with {JOB_BYTES >> 20} MiB in all; let it "
                 "put a part, and start a timer for the rest",
             )
-        if self._operations:
+        # The end of a job cannot fail, since its delivery was checked as a condition.
+        checked = [["done", *it[1:]] for it in self._conditions or () if it[0] == "given"]
+        if self._operations and self._operations != checked[:1]:
             self._coordination.try_out(
                 self._operations, self.run_context.entry, self.run_context.time
             )

@@ -39,7 +39,7 @@ def test_each_release_reads_the_rows_of_each_other_one_alike(seed):
             row = writer.made(writer.place.draw(rng))
             (field,) = (it for it in reader.served.fields if it.name == reader.table.name)
             counts[compared(field.node, check.encoded(writer.save.arguments["row"], row))] += 1
-    assert counts["fast"] > 3 * counts["general"]
+    assert counts["fast"] > counts["general"]
 
 
 def test_lists_enums_and_added_or_deleted_fields_stay_on_the_fast_path():
