@@ -8,7 +8,7 @@ due      100,000 timers fall due together, while a client writes one command aft
 late     The time from a timer's due moment until a client has heard of its effect.
 migrate  A migration rewrites a million rows, while a client writes one command after the other.
 
-Each cluster has three real nodes with the default settings. The class with the timers is a `Durable`
+Each cluster has three real nodes with the default settings. The class with timers is a `Durable`
 one, and that of `writes` and `migrate` a `Coordinated` one.
 """
 

@@ -309,6 +309,10 @@ class IndexBuilder(Protocol):
     def is_built(self) -> bool:
         """Whether the backlog has only rows that have changed since they were indexed."""
 
+    @property
+    def fault(self) -> str:
+        """Why the look-ups of some index fail, or ""."""
+
     def step(self, is_over: Callable[[], bool]) -> None:
         """Index rows until `is_over`. This runs the application's code."""
 

@@ -454,7 +454,11 @@ def _build_transfers(node: Components, outages: Outages) -> None:
             node.replica.revived_index, node.replica.migrated_index, 1
         )
         return bool(
-            report and is_current and not report.condition.unindexed_rows and outages.can_lead(id)
+            report
+            and is_current
+            and report.is_fit
+            and not report.condition.unindexed_rows
+            and outages.can_lead(id)
         )
 
     if node.indexing is not None:

@@ -35,7 +35,7 @@ class Indexing:
     _began_at: float | None = None
 
     def unready(self) -> str:
-        """Return `BUILDING` or "". Call it only on a node that is otherwise ready.
+        """Return the `fault`. Call it only on a node that is otherwise ready.
 
         A large command leaves a backlog on all nodes at once, for which they stay ready.
         """
@@ -43,9 +43,13 @@ class Indexing:
         return self.fault()
 
     def fault(self) -> str:
-        """Return `BUILDING` if another node would serve clients sooner, or else ""."""
+        """Return why another node may serve clients better, or ""."""
         builder = self.builder
-        return "" if builder.is_warm or (self._has_served and builder.is_built) else BUILDING
+        return (
+            builder.fault
+            if builder.is_warm or (self._has_served and builder.is_built)
+            else BUILDING
+        )
 
     def update(self) -> None:
         """Schedule a step if one is needed. Call this at the end of a turn."""

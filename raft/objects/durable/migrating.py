@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from raft.errors import CommandError
-from raft.internal_interfaces import TIMERS, RowCount
+from raft.internal_interfaces import PASS, TIMERS, RowCount
 from raft.objects.durable import keys, plain_rows
 from raft.objects.durable.evolution import recorded_in
 from raft.objects.durable.fields import Field
@@ -175,6 +175,23 @@ class Migration:
             text = f"{'. '.join(problems)}. Or let the migration cancel or replace such timers"
             raise CommandError("stored-types", text)
 
+    def _check_passes(self) -> None:
+        """Raise `CommandError` if the cursor of a pass is a key of a type that has changed."""
+        shapes = {it: self._first.fields[it.stored_name].shape for it in self._unfit if it.is_table}
+        tables = {
+            field.table
+            for field, shape in shapes.items()
+            if shape.kind == "table" and shape.items[0].outline() != field.key_shape.outline()
+        }
+        for key, row in self._first.store[TIMERS].forwards(MISSING) if tables else ():
+            cursor = unpack(unpack(row)[1])[1].get(PASS, {})
+            if cursor.get("table") in tables and self._fork[TIMERS].get(key) == row:
+                raise CommandError(
+                    "stored-types",
+                    f"the keys of {cursor['table']} change their type, so the pass "
+                    f"{keys.decode(key)!r} would miss its rows; let it end first, or cancel it",
+                )
+
     def end(self, has_written: bool) -> list[Write]:
         """Raise `CommandError` if rows or timers would be lost; return the last writes."""
         if self._edited and not has_written:
@@ -183,6 +200,7 @@ class Migration:
                 f"it has changed copies of the rows of {self._edited}, and stored none; use "
                 f"convert_rows(self.{self._edited}, function), or assign them",
             )
+        self._check_passes()
         self._check_timers()
         writes: list[Write] = []
         for field, problem in self._unfit.items():

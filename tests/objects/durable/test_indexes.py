@@ -237,6 +237,22 @@ def test_a_node_without_its_indexes_is_not_ready_and_gives_up_the_leadership(mon
         assert node.status()["unready"] == ""
 
 
+def test_a_function_that_works_for_no_row_halts_the_deploy(logged_texts):
+    with Deployment(module_of(INDEXED).App) as cluster:
+        cluster.write(["do", {"code": fill(3)}])
+        cluster.install(
+            id := cluster.follower, module_of(INDEXED.replace("it.email", "it.mail")).App
+        )
+        cluster.advance(2)
+        assert "by_email works for no row" in cluster.nodes[id].status()["unready"]
+        assert any("AttributeError for `mail`" in each for each in logged_texts)
+        with pytest.raises(CommandError, match="by_email works for no row"):
+            cluster.nodes[id].replica.machine.query(["find", {"email": "u1"}])
+        cluster.run(cluster.nodes[cluster.leader].transfer_leadership(id))
+        cluster.advance(1)
+        assert cluster.read(["find", {"email": "u1"}]) == [1]
+
+
 def test_indexes_count_for_the_quota():
     plain = Release(PLAIN).do(fill(100))
     indexed = plain.then(INDEXED)

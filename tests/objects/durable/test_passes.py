@@ -6,6 +6,7 @@ import pytest
 
 from raft.cli.timers import _shortened
 from raft.errors import BadConfiguration
+from raft.internal_interfaces import MigrationFailed
 from raft.objects.durable import passes
 from raft.objects.timers import CANCEL, LIST
 from tests.node.deployment import Deployment
@@ -153,3 +154,15 @@ def test_a_refusal_that_ends_a_timer_is_logged(logged_texts):
         cluster.advance(1)
         assert cluster.timers() == {}
     assert any("'once' has raised Closed" in each for each in logged_texts)
+
+
+def test_a_migration_may_change_the_rows_of_a_pass_but_not_its_keys():
+    first = Release(SOURCE).do("self.owed[1] = []; self.begin(1)")
+    source = f"""{with_keywords(SOURCE, version=2)}
+    @migration(2)
+    def convert(self):
+        self.owed.update((KEY(key), "") for key, _ in self.former("owed"))
+    """.replace("Table[int, list[int]]", "Table[KEY, str]")
+    first.then(source.replace("KEY", "int")).migrate()
+    with pytest.raises(MigrationFailed, match="the pass 'billing' would miss its rows"):
+        first.then(source.replace("KEY", "str")).migrate()

@@ -23,6 +23,8 @@ _log = Logger()
 
 WARM_ROWS: Final = 500
 """A look-up can index so many rows itself. With a larger backlog, calls wait for the node."""
+BROKEN_ROWS: Final = 10
+"""If a function fails for so many rows or for all, and gives no value, it is itself wrong."""
 STEP_ROWS: Final = 4000
 _IMPURE_NAMES: Final = frozenset({"now", "utcnow", "today", "random", "uuid4"})
 
@@ -71,6 +73,26 @@ class Builder:
     def is_built(self) -> bool:
         """See `IndexBuilder`."""
         return all(self._indexes_of(each).cursor is None for each in self._usable())
+
+    @property
+    def fault(self) -> str:
+        """See `IndexBuilder`."""
+        return next(
+            filter(None, (self.fault_of(it) for at in self._usable() for it in self.tables[at])), ""
+        )
+
+    def fault_of(self, definition: Definition) -> str:
+        """Return why the look-ups of an index would all be wrong, or ""."""
+        field = definition.field
+        content = (indexes := self._indexes_of(field)).contents[definition.name]
+        if content.has_worked or not content.failed_count or indexes.cursor is not None:
+            return ""
+        if content.failed_count < min(BROKEN_ROWS, self._unit.store[field.table].count):
+            return ""
+        return (
+            f"the function of the index {definition.name} works for no row of {field.name}; "
+            "correct it, as the node's log says"
+        )
 
     def current(self, field: Field) -> TableIndexes:
         """Return a table's indexes, complete up to the beginning of the running command."""

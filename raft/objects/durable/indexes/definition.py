@@ -114,11 +114,12 @@ class Definition:
             return error
         except (Exception, SystemExit) as error:
             line = line_of(error, getattr(self.function, "__module__", None) or "")
-            cause = f"raises {class_name(error)} at {line}"
+            name = error.name if isinstance(error, AttributeError | NameError) else None
+            cause = f"raises {class_name(error)}{f' for `{name}`' if name else ''} at {line}"
         return CommandError(
             "bad-value",
-            f"for a row of {self.field.name}, the function of the index {self.name} {cause}; let "
-            "it return None for the rows that it should leave out",
+            f"for a row of {self.field.name}, the function of the index {self.name} {cause}; "
+            "correct it, or let it return None for the rows that it should leave out",
         )
 
 

@@ -197,6 +197,11 @@ class _Found(Sequence[Any]):
     def __eq__(self, other: object) -> bool:
         return list(self) == list(other) if isinstance(other, list | _Found) else NotImplemented
 
+    def __contains__(self, pair: object) -> bool:
+        if type(pair) is not tuple:
+            raise TypeError("a look-up has pairs of a key and a row; write `key in dict(found)`")
+        return super().__contains__(pair)
+
     def __len__(self) -> int:
         return self._open().entries().count(*self._range)
 

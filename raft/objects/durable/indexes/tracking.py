@@ -116,9 +116,13 @@ class Indexes:
     # Look-ups.
 
     def content(self, definition: Definition) -> IndexContent:
-        """Return an index as the running command or query must see it."""
-        if self._unit.rows is None:
-            return self.builder.current(definition.field).contents[definition.name]
+        """Return an index as the running command or query must see it, or raise `CommandError`."""
+        if definition not in self._edits or not self._edits[definition].before:
+            content = self.builder.current(definition.field).contents[definition.name]
+            if content.failed_count and (fault := self.builder.fault_of(definition)):
+                raise CommandError("bad-value", fault)
+            if self._unit.rows is None:
+                return content
         if self._unit.stores_early and definition not in self._edits:
             # The other indexes of the table are built now too, and must not miss those rows.
             for each in self.builder.tables[definition.field]:
