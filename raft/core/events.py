@@ -150,6 +150,15 @@ class Unfit:
 
 
 @value
+class Overtook:
+    """The heartbeat `sequence` of `term` has left for `peer` before entries that preceded it."""
+
+    peer: str
+    term: int
+    sequence: int
+
+
+@value
 class Unreachable:
     """Recent messages to `peer` may be lost, so probe it before sending more [RULES L7]."""
 
@@ -206,6 +215,7 @@ Event = (
     | ChangeConfiguration
     | PinIncarnations
     | Unfit
+    | Overtook
     | Unreachable
     | PeerDown
     | Resumed

@@ -41,7 +41,7 @@ class Progress:
     match_sequence: int = 0
     """The leader's sequence when `match_index` last rose. Later messages must find that match."""
     append_sequence: int = 0
-    """The sequence of the last message that carried entries."""
+    """The sequence of the last message that carried entries, or that overtook them."""
     first_sequence: int = 0
     """Answers with a lower sequence are ignored: they may be from a predecessor with this id."""
     promise_seconds: float = 0.0

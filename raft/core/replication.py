@@ -11,7 +11,7 @@ import math
 from typing import TYPE_CHECKING
 
 from raft.core import elections, keepalives, membership, reads, snapshots
-from raft.core.events import Propose
+from raft.core.events import Overtook, Propose
 from raft.core.messages import AppendEntries, AppendEntriesResult, Entries
 from raft.core.outputs import (
     Accepted,
@@ -351,6 +351,13 @@ def _advance_match(
     elif result.sequence > progress.append_sequence and received < progress.next_index - 1:
         # The follower answered a later message without having seen the entries, so they were lost.
         progress.probe(received + 1)
+
+
+def overtook(server: Server, event: Overtook) -> None:
+    """Do not take entries for lost because the answer to this heartbeat will lack them."""
+    progress = server.state.progress.get(event.peer) if isinstance(server.state, Leader) else None
+    if progress is not None and event.term == server.current_term:
+        progress.append_sequence = max(progress.append_sequence, event.sequence)
 
 
 def unreachable(server: Server, peer: str) -> None:

@@ -401,6 +401,8 @@ class Server:
                 membership.pin(self, event)
             case ev.Unfit():
                 membership.unfit(self, event)
+            case ev.Overtook():
+                replication.overtook(self, event)
             case ev.Unreachable():
                 replication.unreachable(self, event.peer)
             case ev.PeerDown():

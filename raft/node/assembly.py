@@ -570,6 +570,10 @@ class PeerEvents:
         """See `IPeerEvents`."""
         self._turns.post(ev.Unreachable(peer))
 
+    def overtook(self, peer: str, term: int, sequence: int) -> None:
+        """See `IPeerEvents`."""
+        self._turns.post(ev.Overtook(peer, term, sequence))
+
     def down(self, peer: str) -> None:
         """See `IPeerEvents`."""
         self._turns.post(ev.PeerDown(peer))

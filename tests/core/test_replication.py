@@ -7,7 +7,7 @@ import math
 import pytest
 from attrs import evolve
 
-from raft.core.events import Propose, Received, Saved, SnapshotSaved, Unreachable
+from raft.core.events import Overtook, Propose, Received, Saved, SnapshotSaved, Unreachable
 from raft.core.messages import (
     AppendEntries,
     AppendEntriesResult,
@@ -528,6 +528,17 @@ def test_what_was_received_and_is_not_saved_is_not_sent_again() -> None:
     propose(server, request=2)
     elapse(server, HEARTBEAT)
     assert spans(hear(server, "b", yes(server, 2, 3))) == [(4, 5)]
+
+
+def test_entries_that_a_heartbeat_has_overtaken_are_not_sent_again() -> None:
+    """L7: only a heartbeat that was sent behind them shows that they are lost."""
+    server = replicating()
+    propose(server)
+    (beat,) = only(elapse(server, HEARTBEAT), AppendEntries, "b")
+    step(server, Overtook("b", beat.term, beat.sequence))
+    assert hear(server, "b", evolve(yes(server, 2), sequence=beat.sequence)).send == ()
+    elapse(server, HEARTBEAT)
+    assert spans(hear(server, "b", yes(server, 2))) == [(3, 4)]
 
 
 def test_an_unreachable_follower_is_probed() -> None:

@@ -589,6 +589,14 @@ def test_a_heartbeat_waits_for_one_fragment_at_most() -> None:
     assert [box[b"_command"] for box in written(transport)] == [b"AppendEntries", b"AppendFragment"]
 
 
+def test_a_heartbeat_that_overtakes_records_is_reported() -> None:
+    connection, reported = outgoing(Wide()), list[m.AppendEntries]()
+    connection.overtook = reported.append
+    for sequence, records in enumerate([b"", bytes(4 << 20), b""], 1):
+        assert connection.send(append(sequence), records, None)
+    assert reported == [append(3)]
+
+
 def test_a_heartbeat_waits_for_one_chunk_of_a_snapshot_at_most() -> None:
     """sc-N18: a snapshot in flight must not starve heartbeats."""
     transport = Wide()

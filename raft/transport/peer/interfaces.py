@@ -60,6 +60,9 @@ class IPeerEvents(Interface):
     def disconnected(peer: str) -> None:
         """Handle the loss of the connection to `peer`. The last messages sent may be lost."""
 
+    def overtook(peer: str, term: int, sequence: int) -> None:
+        """A heartbeat is sent to `peer` ahead of large records. It is called within `send`."""
+
     def down(peer: str) -> None:
         """Handle a peer that is down: it has no connection left, and its host refuses new ones."""
 

@@ -335,6 +335,7 @@ class PeerNetwork:
             self.limits.queue_bytes,
             lambda: self._events.outlived(link.peer),
         )
+        connection.overtook = lambda it: self._events.overtook(link.peer, it.term, it.sequence)
         connection.closed.addCallback(self._outgoing_lost, link, connection)
         return connection
 

@@ -72,6 +72,7 @@ class Outgoing(BoxConnection):
     Attributes:
         answer: the peer's handshake response, once both sides have accepted.
         refusal: why either side has rejected the other's handshake, or None.
+        overtook: called with each heartbeat that is sent ahead of queued records.
     """
 
     def __init__(
@@ -93,6 +94,7 @@ class Outgoing(BoxConnection):
         super().__init__(BoxParser(HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS), counters)
         self.answer: Handshake | None = None
         self.refusal: PeerRefusal | None = None
+        self.overtook: Callable[[AppendEntries], object] = lambda _heartbeat: None
         self.speaker = self._peer = peer
         self._identity = identity
         self._check_peer = check_handshake
@@ -193,6 +195,7 @@ class Outgoing(BoxConnection):
             self._bulk_bytes += len(records)
         else:
             self.post(wire.encode_append(self._clipped(message), b""))
+            self.overtook(message)
 
     def _clipped(self, heartbeat: AppendEntries) -> AppendEntries:
         first = self._ordered[0].message
