@@ -47,6 +47,8 @@ class ClonedDirectories:
     network: PeerNetwork
     _shown: dict[str, tuple[str, int]] = Factory(dict)
     """By node id: its incarnation, and the highest term that it has shown to be durable."""
+    _starts: dict[str, StartHistory] = Factory(dict)
+    """By node id: the start history of the process that was accepted last."""
     _redialled: dict[str, tuple[Handshake, float, str]] = Factory(dict)
     """By node id, its last redial: (connected handshake, time, start of the second process)."""
 
@@ -62,6 +64,7 @@ class ClonedDirectories:
         if incarnation != handshake.incarnation:
             term = 0
         self._shown[handshake.server_id] = handshake.incarnation, max(term, handshake.term)
+        self._starts[handshake.server_id] = handshake.start_history
 
     def rejection_reason(self, handshake: Handshake, remedy: str) -> Rejection | None:
         """Return the reason to refuse a peer, ending in `remedy`, or None [RULES M9].
@@ -73,6 +76,14 @@ class ClonedDirectories:
         id = handshake.server_id
         incarnation, term = self._shown.get(id, ("", 0))
         if incarnation == handshake.incarnation and 0 < handshake.term < term:
+            if handshake.start_history.names and handshake.start_history == self._starts.get(id):
+                # A directory that was put back would have been started again.
+                return Rejection(
+                    RejectionKind.OTHER,
+                    f"this handshake of node {id!r} is of term {handshake.term}, and its process "
+                    f"has since reached term {term}; that is harmless after a stall, but if it "
+                    "goes on, the node's virtual machine was reverted, so restart the node",
+                )
             return Rejection(
                 RejectionKind.STALE_DIRECTORY,
                 f"node {id!r} had made term {term} durable, but is now at term {handshake.term}: "

@@ -450,3 +450,12 @@ async def test_a_member_that_cannot_be_reached_is_dialled_at_both_addresses_in_t
     assert dialled[3:] == [right]
     monkeypatch.undo()
     await nodes.stop()
+
+
+def test_a_delayed_handshake_is_refused_without_blaming_the_directory() -> None:
+    with InProcessCluster() as cluster:
+        node, peer = cluster.nodes["n1"], cluster.nodes["n2"]
+        node.clones.heard(peer.id, RequestVoteResult(9, vote_granted=True))
+        reason = node.members.check_handshake(handshake_of(peer, term=8))
+        assert reason is not None
+        assert (reason.kind.value, "remove" in reason.text) == ("other", False)
