@@ -1,6 +1,6 @@
 """Attempts of a `BlockingClient` to connect, side by side; see `raft.transport.attempts`.
 
-The client has no thread of its own. So each attempt is a generator that yields what it waits for,
+The client has no thread for this. So each attempt is a generator that yields what it waits for,
 and a caller that waits for one address also advances the attempts for the others.
 """
 
@@ -123,7 +123,6 @@ class Attempts:
         own = [each for each in taken if each.address == address]
         if not any(each.outcome or now - each.began < self.interval_seconds for each in own):
             own.append(self._start(taken, address, seconds, is_first=not own))
-        # A name lookup blocks and cannot be limited, so the wait begins after it.
         deadline = elapsed_seconds() + seconds
         while not any(each.outcome for each in own) and (left := deadline - elapsed_seconds()) > 0:
             _advance(taken, left)

@@ -63,7 +63,6 @@ class Channel:
 
     Attributes:
         command_bytes: the size limit of the commands that the node accepts.
-        remark: is appended to the message of a timeout.
         serves: whether the node has named a leader on this connection.
         is_retired: whether the connection accepts no new requests. It closes when the last one has
             ended.
@@ -73,7 +72,7 @@ class Channel:
         """Take ownership of the connected socket."""
         connected.setblocking(False)
         self.address = address
-        self.server = self.remark = ""
+        self.server = ""
         self.command_bytes = 0
         self.handshake_seconds = 0.0
         self.serves = self.leads = self.relays = self.is_retired = self.lacks_cluster_id = False
@@ -166,7 +165,7 @@ class Channel:
         box, unknown = pending.box, OutcomeUnknown if changes else NotAppended
         if box is None:
             if elapsed_seconds() >= sent_at + seconds:
-                raise Timeout(changes, f"{plain_address(self.address)} did not answer{self.remark}")
+                raise Timeout(changes, f"{plain_address(self.address)} did not answer")
             lost = self._lost or "the node does not answer"
             cause = lost if isinstance(lost, OSError) else None
             raise unknown(connection_lost(lost)) from cause

@@ -81,7 +81,7 @@ class BlockingClient:
     """A cluster client whose calls block. Results and errors are those of `raft.RaftClient`.
 
     It finds the leader and follows it. It writes within a session, so it can retry an unanswered
-    write, which is still applied exactly once. It starts no thread and sends no keep-alives: if the
+    write, which is still applied exactly once. It keeps no thread and sends no keep-alives: if the
     session of an idle client expires, the next write opens a new one.
 
     Threads and greenlets may share a client. Their calls overlap, and they share requests.

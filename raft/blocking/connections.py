@@ -127,9 +127,15 @@ class Channels:
         return channel
 
     async def _dial(self, address: str, seconds: float) -> Channel:
-        began = elapsed_seconds()
-        with passing_interrupts():
-            dialled = self._attempts.connect(address, seconds)
+        try:
+            with passing_interrupts():
+                dialled = self._attempts.connect(address, seconds)
+        except NotAppended:
+            parsed = parse_dial(address)
+            if parsed.has_host_name and self._sockets.lookups.is_pending(parsed.host, parsed.port):
+                text = "looking up its name took too long, so check the name servers"
+                raise unreachable(address, OSError(text)) from None
+            raise
         channel, said = Channel(address, dialled.connected), dialled.response
         try:
             theirs = said.get("cluster_id", "")
@@ -148,10 +154,6 @@ class Channels:
         channel.lacks_cluster_id = not theirs
         channel.relays = said.get("relays") == b"True"
         channel.handshake_seconds = dialled.handshake_seconds
-        # Only a lookup, which blocks, can take longer than the wait.
-        took = elapsed_seconds() - began - dialled.handshake_seconds
-        if took > max(seconds, self.search.connect_seconds) and parse_dial(address).has_host_name:
-            channel.remark = f"; looking up its name took {took:.1f} s, so check the name servers"
         return channel
 
     def _attempt(self, address: str) -> Steps[Dialled]:

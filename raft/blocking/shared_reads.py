@@ -184,7 +184,7 @@ class SharedReads:
 
 
 def _unanswered(channel: Channel) -> Timeout:
-    return Timeout(False, f"{plain_address(channel.address)} did not answer{channel.remark}")
+    return Timeout(False, f"{plain_address(channel.address)} did not answer")
 
 
 _FINAL: Final = (CommandError, CommandFailed)

@@ -4,23 +4,19 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from raft.blocking.attempts import Steps
 from raft.blocking.interrupts import pass_on
+from raft.blocking.lookups import Lookups
 from raft.errors import BadConfiguration, PeerRefused, RaftError
 from raft.runtime.address_rotation import AddressRotation
-from raft.runtime.clock import elapsed_seconds
 from raft.transport.client.failures import cannot_connect, plain_address
 from raft.transport.endpoints import parse_dial, require_private
 
 if TYPE_CHECKING:
     from raft.security.credentials import Credentials
-
-SLOW_LOOKUP_SECONDS: Final = 1.0
-REUSE_SECONDS: Final = 30.0
 
 
 class Sockets:
@@ -30,7 +26,7 @@ class Sockets:
         """Load the files in `tls`; raise `BadConfiguration` if they are invalid."""
         self._allow_plaintext = allow_plaintext
         self._rotation = AddressRotation()
-        self._slow_answers: dict[tuple[str, int], tuple[Sequence[Any], float]] = {}
+        self.lookups = Lookups()
         self._tls = None
         if tls is not None:
             # Imported here so that clients without TLS start faster.
@@ -70,18 +66,9 @@ class Sockets:
             pass_on(error)
             raise unreachable(address, error) from error
 
-    def _look_up(self, host: str, port: int) -> Sequence[Any]:
-        """Return the addresses of `host`. A slow answer is reused, because a lookup blocks."""
-        began = elapsed_seconds()
-        found, until = self._slow_answers.get((host, port), ((), 0.0))
-        if began >= until:
-            found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-            if (now := elapsed_seconds()) - began >= SLOW_LOOKUP_SECONDS:
-                self._slow_answers[host, port] = found, now + REUSE_SECONDS
-        return found
-
     def _tcp(self, host: str, port: int) -> Steps[socket.socket]:
-        found, failure = self._look_up(host, port), OSError("the name has no address")
+        found = yield from self.lookups.addresses(host, port)
+        failure = OSError("the name has no address")
         for family, kind, _, _, address in self._rotation.ordered(host, found, _ip_of):
             try:
                 made = yield from _connected(family, kind, address)

@@ -16,7 +16,6 @@ from pathlib import Path
 import pytest
 
 from raft.blocking import BlockingClient
-from raft.blocking.channel import Channel
 from raft.cli import data, main
 from raft.errors import NotAppended, Timeout, Unauthorized
 
@@ -227,19 +226,22 @@ def test_a_blocking_client_keeps_a_connection_that_arrives_late(shared, silent_p
             assert client.status(timeout=30)["id"] == "node1"
 
 
-def test_a_timeout_names_the_slow_lookup_that_has_used_its_time(shared, monkeypatch):
-    resolve = socket.getaddrinfo
+def test_a_slow_lookup_is_named_and_holds_up_no_other_address(shared, monkeypatch):
+    resolve, answers = socket.getaddrinfo, threading.Event()
 
-    def slowly(_, *more, **named):
-        time.sleep(2.2)
+    def slowly(host, *more, **named):
+        assert host != "localhost" or answers.wait(30)
         return resolve("127.0.0.1", *more, **named)
 
     monkeypatch.setattr(socket, "getaddrinfo", slowly)
-    # On the loopback, an answer could arrive although no time is left.
-    monkeypatch.setattr(Channel, "_write", lambda _: None)
-    client = BlockingClient(f"localhost:{port_of(shared.addresses[0])}", connect_timeout_seconds=2)
-    with client, pytest.raises(Timeout, match="looking up its name took"):
-        client.leader(2)
+    slow = f"localhost:{port_of(shared.addresses[0])}"
+    with BlockingClient([slow, *shared.addresses], connect_timeout_seconds=0.2) as client:
+        assert client.leader(20)
+    with BlockingClient(slow) as client:
+        with pytest.raises(Timeout, match="looking up its name took"):
+            client.leader(0.3)
+        answers.set()
+        assert client.leader(20)
 
 
 def test_a_longer_timeout_waits_for_a_distant_node(shared, capsys):
