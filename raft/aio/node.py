@@ -36,7 +36,8 @@ class _LoopReactor(AsyncioSelectorReactor):
 
 @provider(ILogObserver)
 def _to_logging(event: LogEvent) -> None:
-    if (namespace := event.get("log_namespace", "")).startswith("raft."):
+    namespace = event.get("log_namespace", "")
+    if namespace.startswith("raft.") and not event.get("is_in_logging"):
         STDLibLogObserver(namespace)(event)
 
 

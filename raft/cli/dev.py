@@ -8,12 +8,13 @@ import signal
 import socket
 import subprocess
 import sys
+import termios
 import time
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import click
 from attrs import define
@@ -21,10 +22,11 @@ from attrs import define
 from raft.cli.tables import printable
 from raft.config.machines import MACHINES, as_machine
 from raft.config.node_files import CLIENTS_ABOVE_PEERS, HTTP_ABOVE_PEERS, content, places
-from raft.testing.processes import _die_with, twistd
+from raft.testing.processes import _die_with
 
 POLL_SECONDS: Final = 0.2
 STOP_SECONDS: Final = 10.0
+_TWISTD: Final = (sys.executable, "-P", "-m", "raft.cli.dev_node")
 _NOT_SOURCE: Final = frozenset({"__pycache__", "node_modules", "site-packages"})
 
 
@@ -49,6 +51,7 @@ def dev(machine: str, directory: Path, base_port: int) -> None:
 
     The node listens on the loopback interface, and keeps its data from one run to the next. It is
     restarted when a Python file in or below the current directory changes. Ctrl-C stops it.
+    It shows `logging` from the level INFO on, and `breakpoint()` uses the terminal.
     """
     file, _, name = machine.partition(":")
     if file.endswith(".py") and os.path.isfile(file):
@@ -108,7 +111,13 @@ def _source_directories(machine: str) -> list[Path]:
 
 
 def _python_files(directory: Path) -> Iterator[str]:
-    for parent, directories, files in os.walk(directory):
+    seen = set()
+    for parent, directories, files in os.walk(directory, followlinks=True):
+        # Links may form a cycle.
+        if (real := os.path.realpath(parent)) in seen:
+            directories.clear()
+            continue
+        seen.add(real)
         is_environment = "pyvenv.cfg" in files
         directories[:] = [
             each
@@ -128,18 +137,17 @@ class _Supervisor:
     def run(self) -> None:
         sources = self._sources()
         while True:
-            node = self._start()
+            modes, node = _terminal_modes(), self._start()
             try:
                 sources = self._await_change(node, sources)
             finally:
-                _stop(node)
+                _stop(node, modes)
 
     def _start(self) -> subprocess.Popen[bytes]:
         return subprocess.Popen(  # noqa: S603
-            [*twistd(), "--nodaemon", "--pidfile=", "raft", "--config", self.config],
+            [*_TWISTD, "--nodaemon", "--pidfile=", "raft", "--config", self.config],
             # Python would take a cached module for current after two edits in one second.
             env={**os.environ, "PYTHONDONTWRITEBYTECODE": "1", "PYTHONUNBUFFERED": "1"},
-            stdin=subprocess.DEVNULL,
             start_new_session=True,
             preexec_fn=partial(_die_with, os.getpid()),
         )
@@ -173,13 +181,23 @@ class _Supervisor:
             time.sleep(max(POLL_SECONDS, 5 * (time.monotonic() - began)))
 
 
-def _stop(node: subprocess.Popen[bytes]) -> None:
+def _terminal_modes() -> list[Any] | None:
+    """Return the settings of the terminal, if this process is in its foreground."""
+    with suppress(OSError, termios.error):
+        if os.tcgetpgrp(0) == os.getpgrp():
+            return termios.tcgetattr(0)
+    return None
+
+
+def _stop(node: subprocess.Popen[bytes], modes: list[Any] | None) -> None:
     node.terminate()
     try:
         node.wait(STOP_SECONDS)
     except (subprocess.TimeoutExpired, KeyboardInterrupt) as error:
-        # A command may be in an endless loop.
+        # A command may be in an endless loop, or in a debugger that has turned the echo off.
         node.kill()
         node.wait()
+        if modes and _terminal_modes():
+            termios.tcsetattr(0, termios.TCSANOW, modes)
         if isinstance(error, KeyboardInterrupt):
             raise

@@ -15,9 +15,11 @@ A result that cannot be encoded becomes `ResultDropped`, because the command was
 
 from __future__ import annotations
 
+import logging
 import os
 import traceback
 from collections.abc import Callable
+from contextlib import suppress
 from math import isnan
 from typing import Final, cast
 
@@ -55,6 +57,9 @@ _UNFIT_DIGEST: Final = CommandFailed.code.encode()
 """The digest's input for a result that cannot be encoded. It is the same in every release."""
 
 _log = Logger()
+_application_log = logging.getLogger("raft.calls")
+# Without any handler, `logging` would print what the node's own log has already.
+_application_log.addHandler(logging.NullHandler())
 
 
 class Outcomes:
@@ -192,7 +197,11 @@ class Outcomes:
         place = where(error, OWN_FILES)
         if self.tracebacks is not None:
             text = "A call has failed, because the state machine raised an exception:\n{traceback}"
-            self.tracebacks.warn(text, place, traceback=_Traceback(error))
+            if self.tracebacks.allows(text, place):
+                # A handler of the application must not stop the node.
+                with suppress(Exception):
+                    _application_log.error("A call has failed in %s", place, exc_info=error)
+            self.tracebacks.warn(text, place, traceback=_Traceback(error), is_in_logging=True)
             return
         self._log_once(place)(
             "The state machine raised {exception} at entry {index}, in {where}; the command failed",

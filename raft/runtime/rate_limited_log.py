@@ -55,6 +55,10 @@ class RateLimitedLog:
         """Log `format` with `fields` as a warning, unless the rate limit suppresses it."""
         self._emit(LogLevel.warn, format, about, fields)
 
+    def allows(self, format: str, about: str = "") -> bool:
+        """Return whether the next line of this kind would be logged."""
+        return self._kind(format, about).allowed >= 1.0
+
     def info(self, format: str, about: str = "", **fields: object) -> None:
         """Log `format` with `fields` at the info level, unless the rate limit suppresses it."""
         self._emit(LogLevel.info, format, about, fields)

@@ -72,3 +72,29 @@ def test_a_file_name_in_place_of_the_module_is_refused(tmp_path, monkeypatch, ca
     # With this port, no node starts if the name is accepted.
     assert cli.run(["dev", "hall.py:Hall", "--base-port", "65535"])
     assert "write hall:Hall" in capsys.readouterr().err
+
+
+def test_the_debugger_logging_and_linked_packages_work(tmp_path):
+    project, shared, output = tmp_path / "project", tmp_path / "shared", tmp_path / "output"
+    project.mkdir()
+    shared.mkdir()
+    (project / "shared").symlink_to(shared)
+    (shared / "cycle").symlink_to(project)
+    body = "import logging; logging.getLogger('hall').info('adding %d', 1); breakpoint()"
+    (project / "hall.py").write_text(SOURCE.replace("self.total += 1", body))
+    port = free_base_port(1, (0, 1000, 2000))
+    words = [Path(sys.executable).with_name("raft"), "dev", "hall:Hall", "--base-port", str(port)]
+    with output.open("w") as log:
+        process = subprocess.Popen(
+            words, 0, cwd=project, stdin=subprocess.PIPE, stdout=log, stderr=log
+        )
+    with process, BlockingClient(f"127.0.0.1:{port + 1001}", timeout_seconds=30) as client:
+        try:
+            process.stdin.write(b"p 6 * 7\ncontinue\n")
+            assert client.write(["add"]) == 0
+            (shared / "prices.py").touch()
+            assert until(lambda: "prices.py has changed" in output.read_text(), 30)
+        finally:
+            process.terminate()
+    assert "\n(Pdb) 42" in output.read_text()
+    assert "[hall#INFO] adding 1" in output.read_text()

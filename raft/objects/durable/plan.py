@@ -39,6 +39,7 @@ class Plan:
         """Raise `BadConfiguration`, with the remedy, if the class cannot be replicated."""
         self.name, self.kind = kind.__name__, kind
         _check_keywords(kind)
+        _check_decorators(kind)
         self.fields, self.operations = self.new_fields(), dict[str, Operation]()
         methods = dict(inspect.getmembers_static(kind, lambda it: issubclass(type(it), Method)))
         for name, method in methods.items():
@@ -126,6 +127,18 @@ def _check_keywords(kind: Any) -> None:
             f"{kind.__name__}: `renamed` and `retired` take names, as in "
             "renamed={'User.email': 'mail'} and retired=['old']"
         )
+
+
+def _check_decorators(kind: Any) -> None:
+    for name, member in inspect.getmembers_static(kind, callable):
+        if inspect.getattr_static(member, "__wrapped__", None) is not None:
+            inner = inspect.unwrap(member, stop=lambda it: isinstance(it, Method))
+            if inner is not member and isinstance(inner, Method) and not inner.name:
+                mark = "@command" if inner.is_command else "@query"
+                raise BadConfiguration(
+                    f"{kind.__name__}.{name}(): no proxy can call it, because another decorator is "
+                    f"above {mark}; write {mark} first"
+                )
 
 
 def _is_local(kind: type, name: str) -> bool:

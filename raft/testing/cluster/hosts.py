@@ -38,6 +38,7 @@ class SimulatedNetwork:
     calling_thread: int | None = None
     on_call: Callable[[SimulatedHost, DelayedCall, float], None] | None = None
     """Called with each new delayed call and its delay."""
+    before_run: Callable[[], None] | None = None
     _calls: list[tuple[float, int, SimulatedHost, DelayedCall]] = Factory(list)
     _numbers: count[int] = Factory(count)
 
@@ -53,6 +54,8 @@ class SimulatedNetwork:
         if not hasattr(seconds, "__float__") or math.isnan(seconds):
             raise BadConfiguration(f"cannot let {seconds!r} pass; give a number of seconds")
         with self.mutex:
+            if self.before_run is not None:
+                self.before_run()
             outer = self.calling_thread
             try:
                 return self._run(self.now + seconds, until)

@@ -23,10 +23,11 @@ from raft.core.configuration import Member
 from raft.errors import BadConfiguration, RaftError, cause_of
 from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
+from raft.objects import Durable
 from raft.runtime.scratch import make_scratch, remove_scratch
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.memory import MemoryStorage
-from raft.testing.cluster.dates import simulate_date, trust_date
+from raft.testing.cluster.dates import Travels, refuse_freezegun, simulate_date, trust_date
 from raft.testing.cluster.hosts import SimulatedHost, SimulatedNetwork
 from raft.testing.cluster.idle_time import IdleTime
 from raft.testing.cluster.proxy_clients import BlockingCalls
@@ -86,6 +87,7 @@ class InProcessCluster:
         self._machine, self._codec, self._settings = machine, codec_of(machine, codec), settings
         self._network, self._test_thread = SimulatedNetwork(), threading.get_ident()
         self._epoch = datetime.now(UTC).timestamp()
+        self._travels = Travels()
         self._idle = IdleTime(self._network, self._reachable_leader)
         self._members = tuple(
             Member(f"n{n}", "", f"tcp:127.0.0.1:700{n}", f"tcp:127.0.0.1:710{n}")
@@ -189,13 +191,23 @@ class InProcessCluster:
         """The nodes' wall-clock time.
 
         Setting it affects `schedule`, `context.date` and timers at a date, but no lease or delay.
-        In a `Durable` class, `datetime.now()` gives it too.
+        In a `Durable` class, `datetime.now()` gives it too, and time-machine sets it.
         """
+        self._follow_travels()
         return datetime.fromtimestamp(self._epoch + self.seconds, UTC)
 
     @date.setter
     def date(self, date: datetime) -> None:
+        self._follow_travels()
         self._epoch = date.timestamp() - self.seconds
+
+    def _follow_travels(self) -> None:
+        with (network := self._network).mutex:
+            # Within a call, the cluster itself may have patched the clock.
+            if network.before_run is not None and network.calling_thread is None:
+                refuse_freezegun()
+                if (date := self._travels.new_date()) is not None:
+                    self._epoch = date - self.seconds
 
     def run(self, work: Awaitable[T], timeout: float = WAIT_SECONDS) -> T:
         """Advance time until a Deferred or coroutine finishes, and return or raise its result."""
@@ -315,6 +327,8 @@ class InProcessCluster:
         endpoints = (f"tcp:{port}{id[1:]}:interface=127.0.0.1" for port in (700, 710))
         given: Any = {"first_members": self._members, "cluster_id": "test", **self._settings}
         host, machine = SimulatedHost(self._network), self._machine()
+        if isinstance(machine, Durable):
+            refuse_freezegun()
         node = RaftService(
             NodeSettings(
                 id, os.path.join(self._path, id), next(endpoints), next(endpoints), **given
@@ -329,6 +343,7 @@ class InProcessCluster:
         node.date = lambda: self._epoch + self.seconds
         if node.replica.chain is not None:
             self._network.on_call = self._idle.note
+            self._network.before_run = self._follow_travels
             simulate_date(machine)
         try:
             with self._network.mutex:

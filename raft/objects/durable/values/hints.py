@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import builtins
 import inspect
 import sys
 import types
@@ -29,8 +30,23 @@ class Member(NamedTuple):
 def written_annotations(cls: type) -> dict[str, Any]:
     """Return the annotations of a class without its bases. Unknown names stay unevaluated."""
     if (lazy := sys.modules.get("annotationlib")) is not None and sys.version_info[:2] >= (3, 14):
+        _unhide_types(getattr(cls, "__annotate__", None))
         return dict(lazy.get_annotations(cls, format=lazy.Format.FORWARDREF))
     return dict(inspect.get_annotations(cls))
+
+
+def _unhide_types(annotate: Any) -> None:
+    """Let `list` in the annotations of a class mean the type, although a method has that name.
+
+    CPython 3.14 evaluates annotations late, and looks into the complete class body first.
+    """
+    if not inspect.isfunction(annotate):
+        return
+    cells = dict(zip(annotate.__code__.co_freevars, annotate.__closure__ or (), strict=True))
+    if (cell := cells.get("__classdict__")) is not None:
+        body, outer = cell.cell_contents, {*vars(builtins), *annotate.__globals__, *cells}
+        if hiding := {at for at in outer & body.keys() if hasattr(type(body[at]), "__get__")}:
+            cell.cell_contents = {at: each for at, each in body.items() if at not in hiding}
 
 
 def hint_of(generic: Any, name: str) -> Any:
@@ -59,6 +75,7 @@ def hints_of_method(cls: type, name: str, function: Any) -> dict[str, Any]:
     generics = (*getattr(owner, "__type_params__", ()), *getattr(function, "__type_params__", ()))
     nested = {at: each for at, each in vars(owner).items() if isinstance(each, type)}
     names = nested | {each.__name__: each for each in (*generics, owner)}
+    _unhide_types(getattr(inspect.unwrap(function), "__annotate__", None))
     try:
         hints = get_type_hints(function, localns=names, include_extras=True)
     except _ERRORS as error:
