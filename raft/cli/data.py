@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import functools
 import io
 import json
 import os
 import sys
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
 from itertools import islice
 from pathlib import Path
@@ -18,13 +19,17 @@ from attrs import frozen
 from rich.filesize import decimal
 
 from raft.blocking import BlockingClient
-from raft.cli.cluster_options import Cluster, cluster_options
-from raft.cli.json_lines import escaped, numbered_lines, output_file, row_of
+from raft.cli.cluster_options import Cluster, cluster_options, take_options
+from raft.cli.data_backup import BackupData
+from raft.cli.json_lines import escaped, numbered_lines, object_of, output_file, row_of
 from raft.cli.json_output import print_result, to_json, without_doubles
+from raft.cli.key_options import key_options
 from raft.cli.progress import progress
 from raft.cli.tables import print_table, printable
+from raft.cli.write_read import text_of
 from raft.errors import CommandError, CommandTooLarge, RaftError, Unauthorized, cause_of
 from raft.internal_interfaces import DATA, NO_CALL
+from raft.security.keys import Keyring
 
 LINES: Final = 500
 LINES_BYTES: Final = 256 << 10
@@ -74,6 +79,26 @@ class _Requests:
             text = str(error.args[0]).replace("Write needs the role writer", _NEEDS_ADMIN)
             raise Unauthorized(text) from error
 
+    def tables(self) -> Any:
+        return self.ask("tables")
+
+    def get(self, name: str, key: str | None) -> Any:
+        return self.ask("get", name, key)
+
+    def pages(
+        self, name: str, prefix: str | None, is_exact: bool
+    ) -> Iterator[tuple[list[bytes], int]]:
+        """Yield the lines of the table as it was at the first request, and its number of rows."""
+        verb = "export" if is_exact else "rows"
+        lines, after, count = self.ask(verb, name, prefix, None, self.id)
+        yield lines, count
+        while after is not None:
+            lines, after, count = self.ask(verb, name, prefix, after, self.id)
+            yield lines, count
+
+
+_Source = _Requests | BackupData
+
 
 @contextmanager
 def _connect(cluster: Cluster, sessions: bool) -> Iterator[_Requests]:
@@ -99,12 +124,42 @@ def _transfer(cluster: Cluster, sessions: bool) -> Iterator[_Requests]:
                 requests.client.write([DATA, "end", requests.id], 1.0)
 
 
+def _source_options(function: Callable[..., None]) -> Callable[..., None]:
+    """Add the options of a command that only reads, and pass it a cluster's or a backup's rows."""
+
+    @cluster_options
+    def from_cluster(cluster: Cluster, **given: Any) -> None:
+        with _transfer(cluster, False) as requests:
+            function(requests, **given)
+
+    @click.option(
+        "--backup",
+        type=click.Path(dir_okay=False, exists=True, allow_dash=True),
+        help="Read this backup instead of a cluster.",
+    )
+    @key_options
+    def from_backup(backup: str, keys: Keyring, **given: Any) -> None:
+        take_options(given)
+        function(BackupData(backup, keys), **given)
+
+    @functools.wraps(function)
+    def called(**given: Any) -> None:
+        if given["backup"] is not None:
+            from_backup(**given)
+        else:
+            unused = {each.name for each in for_backup}
+            from_cluster(**{at: each for at, each in given.items() if at not in unused})
+
+    for_backup = vars(from_backup)["__click_params__"]
+    vars(called)["__click_params__"] = vars(from_cluster)["__click_params__"] + for_backup
+    return called
+
+
 @data.command()
-@cluster_options
-def tables(cluster: Cluster, as_json: bool) -> None:
+@_source_options
+def tables(source: _Source, as_json: bool) -> None:
     """List the tables and the other fields, with their types and sizes."""
-    with _connect(cluster, False) as requests:
-        rows = requests.ask("tables")
+    rows = source.tables()
     if as_json:
         heads = ("name", "type", "rows", "bytes")
         click.echo(to_json([dict(zip(heads, row, strict=True)) for row in rows], indent=2))
@@ -116,11 +171,10 @@ def tables(cluster: Cluster, as_json: bool) -> None:
 @data.command(context_settings={"ignore_unknown_options": True})
 @click.argument("name")
 @click.argument("key", required=False)
-@cluster_options
-def get(cluster: Cluster, as_json: bool, name: str, key: str | None) -> None:
+@_source_options
+def get(source: _Source, as_json: bool, name: str, key: str | None) -> None:
     """Print the row KEY of the table NAME, or the field NAME."""
-    with _connect(cluster, False) as requests:
-        text = requests.ask("get", name, key).decode()
+    text = source.get(name, key).decode()
     click.echo(escaped(msgspec.json.format(text, indent=2 if as_json else 0)))
 
 
@@ -136,7 +190,7 @@ def set_(cluster: Cluster, as_json: bool, name: str, words: tuple[str, ...]) -> 
     if len(words) > 2:
         raise click.UsageError("give a key and a value; put JSON in single quotes")
     key, value = words[0] if len(words) == 2 else None, words[-1]
-    value = sys.stdin.read().strip() if value == "-" else value
+    value = text_of(value).strip() if value == "-" else value.removeprefix("\ufeff")
     try:
         if value.startswith(("{", "[")):
             _check_json(value)
@@ -163,17 +217,6 @@ _prefix: Final = click.option(
 )
 
 
-def _pages(
-    requests: _Requests, name: str, prefix: str | None, verb: str = "rows"
-) -> Iterator[tuple[list[bytes], int]]:
-    """Yield the lines of the table as it was at the first request, and its number of rows."""
-    lines, after, count = requests.ask(verb, name, prefix, None, requests.id)
-    yield lines, count
-    while after is not None:
-        lines, after, count = requests.ask(verb, name, prefix, after, requests.id)
-        yield lines, count
-
-
 @data.command()
 @click.argument("name")
 @_prefix
@@ -184,31 +227,30 @@ def _pages(
     show_default=True,
     help="Print at most this many rows.",
 )
-@cluster_options
-def scan(cluster: Cluster, as_json: bool, name: str, prefix: str | None, limit: int) -> None:
+@_source_options
+def scan(source: _Source, as_json: bool, name: str, prefix: str | None, limit: int) -> None:
     """Print the first rows of the table NAME, one on each line."""
-    with _transfer(cluster, False) as requests:
-        lines = (line for page, _ in _pages(requests, name, prefix) for line in page)
-        shown = (escaped(msgspec.json.format(it, indent=0).decode()) for it in islice(lines, limit))
-        for text in [msgspec.json.format(f"[{','.join(shown)}]")] if as_json else shown:
-            click.echo(text)
-        if next(lines, None) is not None:
-            click.echo("There are more: give --prefix or --limit.", err=True)
+    lines = (line for page, _ in source.pages(name, prefix, False) for line in page)
+    shown = (escaped(msgspec.json.format(it, indent=0).decode()) for it in islice(lines, limit))
+    for text in [msgspec.json.format(f"[{','.join(shown)}]")] if as_json else shown:
+        click.echo(text)
+    if next(lines, None) is not None:
+        click.echo("There are more: give --prefix or --limit.", err=True)
 
 
 @data.command()
 @click.argument("name")
 @click.argument("file", type=click.Path(dir_okay=False, allow_dash=True), default="-")
 @_prefix
-@cluster_options
-def export(cluster: Cluster, as_json: bool, name: str, file: str, prefix: str | None) -> None:
+@_source_options
+def export(source: _Source, as_json: bool, name: str, file: str, prefix: str | None) -> None:
     """Export the table NAME as JSON Lines to the new file FILE, or to standard output.
 
     The rows are those of one moment, while the cluster goes on serving.
     """
     rows, is_shown = 0, file != "-" or not sys.stdout.isatty()
-    with _transfer(cluster, False) as requests, output_file(file) as output:
-        pages = _pages(requests, name, prefix, "export")
+    with output_file(file) as output:
+        pages = source.pages(name, prefix, True)
         lines, count = next(pages)
         with progress("Exporting", None if prefix else count, is_shown, "rows") as done:
             while lines:
@@ -225,8 +267,25 @@ def export(cluster: Cluster, as_json: bool, name: str, file: str, prefix: str | 
 @click.argument(
     "file", type=click.Path(path_type=Path, dir_okay=False, exists=True, allow_dash=True)
 )
+@click.option(
+    "--key-field",
+    "key_fields",
+    metavar="FIELD",
+    multiple=True,
+    help="Each line is a flat object whose key is in this field. Repeat it for a tuple.",
+)
+@click.option(
+    "--keep-existing", is_flag=True, help="Store only the rows whose keys the table lacks."
+)
 @cluster_options
-def import_(cluster: Cluster, as_json: bool, name: str, file: Path) -> None:
+def import_(
+    cluster: Cluster,
+    as_json: bool,
+    name: str,
+    file: Path,
+    key_fields: tuple[str, ...],
+    keep_existing: bool,
+) -> None:
     """Store the rows of FILE in the table NAME: all of them at once, or none.
 
     Each line is {"key": KEY, "value": VALUE}. Rows that are not in FILE are kept. If FILE is -, the
@@ -235,29 +294,33 @@ def import_(cluster: Cluster, as_json: bool, name: str, file: Path) -> None:
     """
     shown = "standard input" if str(file) == "-" else str(file)
     with _transfer(cluster, True) as requests:
-        requests.ask("stage", name, requests.id, True, [])
+        requests.ask("stage", name, requests.id, True, [], *key_fields)
         try:
             with nullcontext(sys.stdin.buffer) if str(file) == "-" else file.open("rb") as source:
-                rows = _stage(requests, name, cast("io.BufferedReader", source))
+                rows = _stage(requests, name, cast("io.BufferedReader", source), key_fields)
         except (click.ClickException, ValueError, RaftError) as error:
             reason = error.message if isinstance(error, click.ClickException) else cause_of(error)
             raise click.ClickException(f"{shown}: {reason}; nothing was imported") from error
         seconds = max(cluster.timeout_seconds, IMPORT_SECONDS + ROW_SECONDS * rows)
+        verb = "import-missing" if keep_existing else "import"
         with progress("Storing"):
-            requests.ask("import", name, requests.id, rows, timeout=seconds)
-    line = printable(f"Imported {_counted(rows)} from {shown}.")
-    print_result(as_json, line, file=str(file), rows=rows)
+            kept = requests.ask(verb, name, requests.id, rows, timeout=seconds) or 0
+    line = printable(f"Imported {_counted(rows - kept)} from {shown}.")
+    line += f" Kept {_counted(kept)} that the table already had." if kept else ""
+    print_result(as_json, line, file=str(file), rows=rows - kept, kept=kept)
 
 
-def _stage(requests: _Requests, name: str, source: io.BufferedReader) -> int:
+def _stage(
+    requests: _Requests, name: str, source: io.BufferedReader, key_fields: tuple[str, ...]
+) -> int:
     """Let the leader check and keep all rows; return their number."""
     rows, is_file = 0, source.seekable()
     total = os.fstat(source.fileno()).st_size if is_file else None
     bar = progress("Checking", total, unit="" if is_file else "rows")
-    with bar as done, closing(_batches(source)) as batches:
+    with bar as done, closing(_batches(source, key_fields)) as batches:
         for lines in batches:
             try:
-                requests.ask("stage", name, requests.id, False, lines)
+                requests.ask("stage", name, requests.id, False, lines, *key_fields)
             except CommandTooLarge as error:
                 raise ValueError(f"line {lines[0][0]}: {cause_of(error)}") from error
             rows += len(lines)
@@ -265,12 +328,25 @@ def _stage(requests: _Requests, name: str, source: io.BufferedReader) -> int:
     return rows
 
 
-def _batches(source: io.BufferedReader) -> Generator[list[tuple[int, str]], None, None]:
+def _check_line(line: str, key_fields: tuple[str, ...]) -> None:
+    if not key_fields:
+        row_of(line, _check_json, ", or name the key with --key-field")
+        return
+    found = object_of(line, _check_json, "write each row as an object")
+    for name in key_fields:
+        if name not in found:
+            names = ", ".join(repr(each)[:40] for each in islice(found, 10)) or "nothing"
+            raise ValueError(f"the object has {names}, but not the --key-field {name!r}")
+
+
+def _batches(
+    source: io.BufferedReader, key_fields: tuple[str, ...]
+) -> Generator[list[tuple[int, str]], None, None]:
     lines: list[tuple[int, str]] = []
     size_bytes = 0
     for number, line in numbered_lines(source):
         try:
-            row_of(line, _check_json)
+            _check_line(line, key_fields)
         except ValueError as error:
             raise ValueError(f"line {number}: {error}") from None
         if lines and (len(lines) == LINES or size_bytes + len(line) > LINES_BYTES):

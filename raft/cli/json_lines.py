@@ -45,8 +45,8 @@ def numbered_lines(file: io.BufferedReader) -> Iterator[tuple[int, str]]:
             text.detach()
 
 
-def row_of(line: str, decode: Callable[[str], Any]) -> dict[str, Any]:
-    """Decode a line; raise ValueError, which says why, unless it has a key and a value."""
+def object_of(line: str, decode: Callable[[str], Any], form: str) -> dict[str, Any]:
+    """Decode a line; unless it is an object, raise ValueError with the reason and `form`."""
     if not line.isascii() and _NOT_TEXT.search(line):
         raise ValueError("the line is not UTF-8; convert the file")
     try:
@@ -54,15 +54,20 @@ def row_of(line: str, decode: Callable[[str], Any]) -> dict[str, Any]:
     except json.JSONDecodeError as error:
         what = error.msg.removesuffix(" at")
         raise ValueError(
-            f"invalid JSON: {what} at column {error.colno}; {FORM} on one line"
+            f"invalid JSON: {what} at column {error.colno}; {form} on one line"
         ) from None
     except RecursionError:
         raise ValueError("the value is nested too deeply") from None
     if type(found) is not dict:
-        raise ValueError(f"the line is not a JSON object; {FORM}")
-    if found.keys() != {"key", "value"}:
+        raise ValueError(f"the line is not a JSON object; {form}")
+    return found
+
+
+def row_of(line: str, decode: Callable[[str], Any], advice: str = "") -> dict[str, Any]:
+    """Decode a line; raise ValueError, which says why, unless it has a key and a value."""
+    if (found := object_of(line, decode, FORM)).keys() != {"key", "value"}:
         names = ", ".join(repr(name)[:40] for name in list(found)[:5]) or "nothing"
-        raise ValueError(f"the object has {names}; {FORM}")
+        raise ValueError(f"the object has {names}; {FORM}{advice}")
     return found
 
 

@@ -14,14 +14,13 @@ from attrs import asdict
 from raft.cli.cluster_options import NODE_FILE, json_option
 from raft.cli.json_output import print_result, to_json
 from raft.cli.key_options import key_options
+from raft.cli.log_entries import described_entries
 from raft.cli.progress import progress
 from raft.cli.tables import print_table, say
-from raft.codec import PLAIN
 from raft.config import read_tables
 from raft.config.node_config import MACHINE_DIRECTORY
 from raft.errors import NotFound
-from raft.formats.records import Kind, Record, decode_configuration
-from raft.node.log.entries import entry_of
+from raft.formats.records import Kind
 from raft.security.keys import Keyring
 from raft.storage.repair.inspection import damages, stopped_log
 from raft.storage.repair.salvage import Damage
@@ -74,6 +73,7 @@ def _command(function: Callable[..., None]) -> click.Command:
 def show(directory: str, keys: Keyring, as_json: bool, start: int | None, limit: int) -> None:
     """Print log entries, by default the last ones, which may not be committed.
 
+    For a Durable class, it counts the rows that each entry changes, by the tables' first names.
     With --json, each entry is printed on one line with its complete command.
     """
     with stopped_log(directory, keys) as found:
@@ -81,24 +81,25 @@ def show(directory: str, keys: Keyring, as_json: bool, start: int | None, limit:
         if start is not None and not first <= start < end:
             raise NotFound(f"the log has the entries {first} to {end - 1}, and not {start}")
         start = start or max(first, end - limit)
-        entries = map(_entry, found.records(start, min(end, start + limit)))
+        entries = described_entries(found, start, min(end, start + limit))
         if as_json:
             for entry in entries:
                 click.echo(to_json(entry))
         else:
-            print_table(("index", "term", "kind", "bytes", "command"), [*map(_cells, entries)])
+            print_table(
+                ("index", "term", "date", "kind", "bytes", "command"), [*map(_cells, entries)]
+            )
 
 
-def _entry(record: Record) -> dict[str, object]:
-    entry = entry_of(record, PLAIN)
-    if record.kind == Kind.CONFIGURATION:
-        entry["command"] = [each.id for each in decode_configuration(record.payload).members]
-    return entry
-
-
-def _cells(entry: dict[str, object]) -> list[object]:
-    text = "" if entry["command"] is None else to_json(entry["command"])
-    cells = [entry[key] for key in ("index", "term", "kind", "size_bytes")]
+def _cells(entry: dict[str, Any]) -> list[object]:
+    changes = (
+        f"{name}: " + ", ".join(f"{count} {verb}" for verb, count in counts.items() if count)
+        for name, counts in entry["tables"].items()
+    )
+    cells = [entry["index"], entry["term"], entry["date"] or "", entry["kind"], entry["size_bytes"]]
+    if entry["command"] is None:
+        return [*cells, "; ".join(changes)]
+    text = to_json(entry["command"])
     return [*cells, text if len(text) <= SHOWN else f"{text[:SHOWN]}..."]
 
 

@@ -27,6 +27,7 @@ from raft.objects.durable.unit import Changed
 from raft.objects.durable.values import check
 from raft.objects.durable.values.json_forms import JsonInput, to_json
 from raft.objects.durable.values.nodes import MACHINE_VERSION, Node
+from raft.objects.durable.values.records import Record
 from raft.objects.table import MISSING, SortedRows
 
 T = TypeVar("T")
@@ -91,10 +92,12 @@ class Data:
             case ["delete", str(name), str(key)]:
                 self._stored(field := self._table(name), at := _place(field, key), key)
                 return self.served.unit.write(field, at, MISSING)
-            case ["stage", str(name), bytes(id), bool(is_first), list(lines)]:
-                return self._stage(self._transfer(self._table(name), id, is_first), lines)
-            case ["import", str(name), bytes(id), int(count)]:
-                return self._import(self._transfer(self._table(name), id, False), count, writes)
+            case ["stage", str(name), bytes(id), bool(is_first), list(lines), *key_fields]:
+                transfer = self._transfer(self._table(name), id, is_first)
+                return self._stage(transfer, lines, key_fields)
+            case ["import" | "import-missing" as verb, str(name), bytes(id), int(count)]:
+                transfer = self._transfer(self._table(name), id, False)
+                return self._import(transfer, count, writes, verb == "import")
             case ["end", bytes(id)]:
                 return self.transfers.pop(id, None) is not None
         raise CommandError("bad-command", "this release does not know the request; upgrade it")
@@ -194,12 +197,13 @@ class Data:
             size_bytes, last = size_bytes + len(lines[-1]), key
         return [lines, None, transfer.rows.count]
 
-    def _stage(self, transfer: Transfer, lines: list[Any]) -> None:
+    def _stage(self, transfer: Transfer, lines: list[Any], key_fields: list[str]) -> None:
         field, reader = transfer.field, JsonInput()
         for number, text in lines:
             part = "key"
             try:
                 row = reader.decode_json(text)
+                row = _key_and_value(field.node, row, key_fields) if key_fields else row
                 key = field.checked_key(reader.value(field.key_node, row["key"]))
                 if (first := transfer.lines.setdefault(key, number)) != number:
                     raise Misfit(f"line {first} has the same one", "keep one of the two")
@@ -214,17 +218,36 @@ class Data:
                 raise CommandError("bad-value", f"line {number}: {error}") from None
             transfer.writes[key] = content
 
-    def _import(self, transfer: Transfer, count: int, writes: list[Write]) -> None:
+    def _import(self, transfer: Transfer, count: int, writes: list[Write], replaces: bool) -> int:
+        """Store the staged rows, and return how many were left out because their keys exist."""
         field, unit = transfer.field, self.served.unit
         if len(transfer.writes) != count:
             # Another leader has read some of the lines.
             raise _interrupted()
+        rows, stored = transfer.writes, unit.store[field.table]
+        if not replaces:
+            rows = {key: row for key, row in rows.items() if stored.get(key) is MISSING}
         if field.lacks_fields:
             # The unit of work keeps the stored fields that this release does not know.
-            for key, content in transfer.writes.items():
+            for key, content in rows.items():
                 unit.write(field, key, field.decode(content))
         else:
-            writes += [(field.table, key, content) for key, content in transfer.writes.items()]
+            writes += [(field.table, key, content) for key, content in rows.items()]
+        return count - len(rows)
+
+
+def _key_and_value(node: Node, flat: dict[str, Any], key_fields: list[str]) -> dict[str, Any]:
+    """Split a flat line. A field of the key stays in the row if the row's type has it."""
+    parts = [flat[name] for name in key_fields]
+    members = node.items if node.kind == "union" else (node,)
+    value: Any = flat
+    if not any(each.kind in ("any", "dict") for each in members):
+        records = [each for each in members if isinstance(each, Record)]
+        dropped = [at for at in key_fields if not any(it.has_field(at) for it in records)]
+        value = {at: each for at, each in flat.items() if at not in dropped}
+        if not records and len(value) == 1:
+            (value,) = value.values()
+    return {"key": parts if len(parts) > 1 else parts[0], "value": value}
 
 
 def change_in(words: list[Any]) -> str:
@@ -236,6 +259,8 @@ def change_in(words: list[Any]) -> str:
             return f"{verb} the row {key[:200]!r} of {name[:100]!r}"
         case ["import", str(name), _, int(count)]:
             return f"import {count} {'row' if count == 1 else 'rows'} into {name[:100]!r}"
+        case ["import-missing", str(name), _, int(count)]:
+            return f"import those of {count} rows that {name[:100]!r} lacks"
     return ""
 
 

@@ -150,7 +150,7 @@ class _Rewriting:
 
     def of(self, shape: Shape, around: Around) -> Rewrite:
         if shape.back:
-            definition = id(_definition(shape, around))
+            definition = id(definition_of(shape, around))
             return lambda plain: self._made[definition](plain)
         if shape.kind == "record":
             inner = {at: self.of(it.shape, (*around, shape)) for at, it in shape.fields.items()}
@@ -169,7 +169,7 @@ class _Rewriting:
             if type(plain) not in (list, dict):
                 return plain
             if not is_wrapper(plain):
-                return members[id(_owner(shape, plain))](plain)
+                return members[id(owner_of(shape, plain))](plain)
             member = next(each for each in shape.items if each.tag == plain[TAG])
             found = members[id(member)](plain[VALUE])
             return {**plain, VALUE: found} if self._keeps_tags else found
@@ -194,7 +194,7 @@ class _Rewriting:
         return lambda plain: list(map(item, plain))
 
 
-def _owner(union: Shape, plain: Any) -> Shape:
+def owner_of(union: Shape, plain: Any) -> Shape:
     """Return the member of a union that has stored a list or a map which is no wrapper."""
     untagged = (each for each in union.items if each.bare or not each.tagged)
     owner = next((each for each in untagged if type(plain).__name__ in each.plain_types), None)
@@ -203,7 +203,7 @@ def _owner(union: Shape, plain: Any) -> Shape:
     return next(each for each in union.items if each.tag == plain[TAG])
 
 
-def _definition(reference: Shape, around: Around) -> Shape:
+def definition_of(reference: Shape, around: Around) -> Shape:
     """Return the shape to which `reference` points back."""
     level, found = 1, 0
     for at, each in enumerate(around):

@@ -8,6 +8,7 @@ import pytest
 from twisted.logger import capturedLogs
 
 from raft.errors import BadCommand, CommandError
+from raft.objects.durable.plain_json import json_of
 from raft.objects.durable.values.json_forms import JsonInput, to_json
 from tests.objects.durable.releases import Release, refusal
 
@@ -167,7 +168,10 @@ def test_a_value_comes_back_the_same_as_argument_row_result_and_json(hint):
         value = release.value(code)
         as_json = json.loads(json.dumps(to_json(node, value), allow_nan=False))
         found = [release.proxy.put(value), release.proxy.get(), JsonInput().value(node, as_json)]
-        assert [repr(each) for each in found] == [repr(value)] * 3
+        ((_, row),) = release.machine.store["rows"].forwards(b"")
+        without_class = json.dumps(json_of(node.shape(), row, False), allow_nan=False)
+        found.append(JsonInput().value(node, json.loads(without_class)))
+        assert [repr(each) for each in found] == [repr(value)] * 4
         assert release.do("self.rows[1]").last_writes == []
 
 

@@ -55,22 +55,23 @@ def to_json(node: Node, value: Any, is_exact: bool = False) -> Any:
     """
     (how := Dumping()).is_json = True
     how.has_marks = False
-    found = _spelled_out(dumped(node, value, how))
+    found = spelled_out(dumped(node, value, how))
     if is_exact and how.has_any:
         compare(value, node.load(found, Loading(is_json=True)))
     return found
 
 
-def _spelled_out(plain: Any) -> Any:
+def spelled_out(plain: Any) -> Any:
+    """Return a plain value with strings in place of all that JSON lacks."""
     if isinstance(plain, dict):
-        return {_key(key): _spelled_out(each) for key, each in plain.items()}
+        return {_key(key): spelled_out(each) for key, each in plain.items()}
     if isinstance(plain, list | tuple):
-        return [_spelled_out(each) for each in plain]
+        return [spelled_out(each) for each in plain]
     if isinstance(plain, float) and not math.isfinite(plain):
         return str(plain)
     return msgspec.to_builtins(plain)
 
 
 def _key(plain: Any) -> str:
-    found = _spelled_out(plain)
+    found = spelled_out(plain)
     return found if type(found) is str else msgspec.json.encode(found).decode()

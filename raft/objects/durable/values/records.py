@@ -104,6 +104,10 @@ class Record(Node):
         if len(self._stored_names) < len(slots):
             raise Misfit(f"two fields of {self.tag} had the same name", "correct `renamed`")
 
+    def has_field(self, name: str) -> bool:
+        """Return whether JSON may give one of the declared fields under `name`."""
+        return name in self._stored_names or name in self._other_names
+
     # To plain values.
 
     def dump(self, value: Any, how: Dumping, old: Any) -> Any:

@@ -84,6 +84,8 @@ class Native(Node):
         if cls is int and found is float and plain.is_integer() and not how.is_input:
             # A release that has widened this type rewrites the ints that it reads as floats.
             return int(plain)
+        if cls is int and found is float and _is_written_whole(plain, how):
+            return int(plain)
         if how.is_json and found is str:
             if cls is float and plain in _NOT_FINITE:
                 return float(plain)
@@ -93,6 +95,14 @@ class Native(Node):
                 except msgspec.ValidationError:
                     raise Misfit("expected bytes in base64") from None
         return self.load_other(plain, how)
+
+
+def _is_written_whole(number: float, how: Loading) -> bool:
+    """Return whether JSON has a number like 3.0, of which its writer's float has lost no digit."""
+    text = how.text_of(number)
+    with suppress(InvalidOperation):
+        return text is not None and abs(number) < 1 << 53 and Decimal(text) == int(number)
+    return False
 
 
 class Text(Node):

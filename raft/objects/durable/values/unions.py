@@ -115,7 +115,9 @@ class Union(Node):
         if how.refuses_ambiguity and type(plain) in (str, int):
             self._check_unambiguous(plain, how)
         found = []
-        for each in sorted(self.items, key=lambda it: it.exact is None):
+        # The JSON number 3.0 is an int only if no other member takes it.
+        last = "int" if how.is_json and type(plain) is float else ""
+        for each in sorted(self.items, key=lambda it: (it.kind == last, it.exact is None)):
             with suppress(Misfit):
                 found.append(each.load(plain, how))
                 if each.kind != "record" and type(plain) is not dict:
