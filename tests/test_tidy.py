@@ -119,6 +119,7 @@ tools.bench         transport
 cli                 blocking client codec config coordination errors formats interfaces
 cli                 internal_interfaces machines node.log ops release replica runtime security
 cli                 storage testing tools.bench tools.chaos tools.replay transport worker
+cli                 objects
 """
 
 FORBIDDEN_MODULES = frozenset({"pickle", "cPickle", "marshal", "shelve", "dill", "cloudpickle"})

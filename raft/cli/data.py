@@ -11,7 +11,7 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
 from itertools import islice
 from pathlib import Path
-from typing import Any, Final, NoReturn, cast
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeAlias, cast
 
 import click
 import msgspec
@@ -20,7 +20,6 @@ from rich.filesize import decimal
 
 from raft.blocking import BlockingClient
 from raft.cli.cluster_options import Cluster, cluster_options, take_options
-from raft.cli.data_backup import BackupData
 from raft.cli.json_lines import escaped, numbered_lines, object_of, output_file, row_of
 from raft.cli.json_output import print_result, to_json, without_doubles
 from raft.cli.key_options import key_options
@@ -30,6 +29,9 @@ from raft.cli.write_read import text_of
 from raft.errors import CommandError, CommandTooLarge, RaftError, Unauthorized, cause_of
 from raft.internal_interfaces import DATA, NO_CALL
 from raft.security.keys import Keyring
+
+if TYPE_CHECKING:
+    from raft.cli.data_backup import BackupData
 
 LINES: Final = 500
 LINES_BYTES: Final = 256 << 10
@@ -97,7 +99,7 @@ class _Requests:
             yield lines, count
 
 
-_Source = _Requests | BackupData
+_Source: TypeAlias = "_Requests | BackupData"
 
 
 @contextmanager
@@ -139,6 +141,9 @@ def _source_options(function: Callable[..., None]) -> Callable[..., None]:
     )
     @key_options
     def from_backup(backup: str, keys: Keyring, **given: Any) -> None:
+        # Imported here so that the commands for a cluster start faster.
+        from raft.cli.data_backup import BackupData
+
         take_options(given)
         function(BackupData(backup, keys), **given)
 

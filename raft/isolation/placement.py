@@ -28,6 +28,7 @@ MOVED: Final = "to begin again in a thread"
 UNKNOWN_DEADLINE: Final = -math.inf
 QUICK_SECONDS: Final = 0.01
 SLOW_SECONDS: Final = 0.1
+LOGGED_SECONDS: Final = 1.0
 REMEMBERED_REQUESTS: Final = 32
 
 _ERRORS_OF_DATA: Final = (
@@ -80,6 +81,8 @@ class Placement:
     """The methods that were seen to fill a cache."""
     _outside: dict[str, Fingerprints] = Factory(dict)
     """For each method, what it can change outside the fields, from before one of its calls."""
+    _logged_seconds: dict[str, float] = Factory(dict)
+    """For each method, the duration from which it is logged again."""
     _tried: tuple[Call, type] | None = None
 
     def needs_thread(self, call: Call, arguments: object) -> bool:
@@ -135,7 +138,10 @@ class Placement:
             self._blocking[call.name] = int(seconds / QUICK_SECONDS)
 
     def ran_in_thread(self, call: Call, arguments: object) -> None:
-        """Learn from a query that has ended in a thread."""
+        """Learn from a query that has ended in a thread, and log it if it has become slow."""
+        if (seconds := call.seconds) > self._logged_seconds.get(call.name, LOGGED_SECONDS):
+            self._logged_seconds[call.name] = 2 * seconds
+            _log.info("The query {name}() took {seconds:.1f} s", name=call.name, seconds=seconds)
         if call.seconds < QUICK_SECONDS:
             self._long.get(call.name, {}).pop(hash(repr(arguments)), None)
         if call.seconds < SLOW_SECONDS and (count := self._blocking.pop(call.name, 0)) > 1:

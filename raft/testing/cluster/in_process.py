@@ -23,7 +23,6 @@ from raft.core.configuration import Member
 from raft.errors import BadConfiguration, RaftError, cause_of
 from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
-from raft.objects import Durable
 from raft.runtime.scratch import make_scratch, remove_scratch
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.memory import MemoryStorage
@@ -327,7 +326,8 @@ class InProcessCluster:
         endpoints = (f"tcp:{port}{id[1:]}:interface=127.0.0.1" for port in (700, 710))
         given: Any = {"first_members": self._members, "cluster_id": "test", **self._settings}
         host, machine = SimulatedHost(self._network), self._machine()
-        if isinstance(machine, Durable):
+        if hasattr(machine, "_raft_indexes"):
+            # The annotations of a `Durable` class would name the replaced classes.
             refuse_freezegun()
         node = RaftService(
             NodeSettings(

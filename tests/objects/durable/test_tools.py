@@ -2,12 +2,14 @@
 
 import functools
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 
 import freezegun
 import pytest
 import time_machine
 
 from raft.errors import BadConfiguration, CommandFailed
+from raft.isolation.placement import Placement
 from raft.objects import BlockingProxy, Durable, command, query
 from raft.runtime.rate_limited_log import BURST_LINES
 from raft.testing import InProcessCluster
@@ -79,3 +81,10 @@ def test_a_decorator_above_a_command_is_refused_with_the_name_of_the_method():
 
     with pytest.raises(BadConfiguration, match=r"Traced.add\(\).*write @command first"):
         InProcessCluster(Traced)
+
+
+def test_a_slow_query_is_logged_whenever_its_duration_doubles(logged_texts):
+    placement = Placement(float, None, None)
+    for seconds in (0.5, 2, 3, 5):
+        placement.ran_in_thread(SimpleNamespace(name="report", seconds=seconds), {})
+    assert logged_texts == [f"The query report() took {each}.0 s" for each in (2, 5)]
