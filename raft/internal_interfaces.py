@@ -139,6 +139,7 @@ TYPES: Final = "$types"
 TIMERS: Final = "_raft_timers"
 """The table that holds the commands of its timers."""
 JOB_CLASSES: Final = "_raft_job_classes"
+MOST_CLASS_TIMERS: Final = 2_000_000
 PASS: Final = "$pass"  # noqa: S105
 """The argument in which the timer of a pass has its cursor."""
 JOB: Final = "$job"
@@ -367,6 +368,12 @@ class IOutcomeMachine(ITimerMachine):
     def migration(context: RunContext) -> MigrationWork:
         """Prepare the due migrations on a copy of the applied state."""
 
+    def status() -> dict[str, Any]:
+        """Return the status keys of the methods, tables, schedules and passes."""
+
+    def hold_timers() -> None:
+        """Hold the timers and jobs of the backup that this entry has restored."""
+
     def has_only_schedules() -> bool:
         """Return whether the state has schedules, and is otherwise that of a new cluster."""
 
@@ -416,6 +423,13 @@ class IUpgradeService(Interface):
 
     def finalize_upgrade(timeout_seconds: float) -> object:
         """Switch to the new version or schema; return a Deferred of whether one was pending."""
+
+
+class IHoldService(Interface):
+    """The node's handler for `BeginHeldRestore`, which an `IClientService` may also provide."""
+
+    def begin_held_restore(id: bytes, meta: bytes, replace: bool) -> None:
+        """Prepare to receive a backup whose timers and jobs will be held."""
 
 
 class NewerState(BadConfiguration):

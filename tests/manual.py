@@ -35,6 +35,7 @@ from raft.machines.sqlite import rules as sqlite_rules
 from raft.node.bounds import Bounds
 from raft.node.log import entries
 from raft.ops.api.routes import STATUSES
+from raft.ops.application_metrics import DURATIONS, LISTS
 from raft.ops.http import ROUTES
 from raft.ops.metrics import COUNTERS, DERIVED, GAUGES, HISTOGRAMS
 from raft.ops.status_keys import KEYS as STATUS_KEYS
@@ -289,6 +290,9 @@ def metrics() -> str:
     """Return the metrics that are not simply a key of the status."""
     rows = [(f"`raft_{name}`, a histogram", help) for name, help in HISTOGRAMS.items()]
     rows += [(f"`raft_{name}`" + (by and f", by `{by}`"), help) for name, by, help, _ in DERIVED]
+    rows.append((f"`raft_{DURATIONS[0]}`, a histogram, by `method`", DURATIONS[1]))
+    for (_, by), listed in LISTS.items():
+        rows += [(f"`raft_{name}`, by `{by}`", help) for name, _, help in listed]
     return table(("metric", "meaning"), rows)
 
 

@@ -123,6 +123,45 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} timers of {{ $labels.job }} are failing. See raft timers list --failing."
+      # The number of jobs counts only where their age is unknown.
+      - alert: RaftJobBacklog
+        expr: >
+          max by (job, queue) (raft_queue_oldest_seconds >= 600
+          or (raft_queue_waiting_jobs >= 10000 unless raft_queue_oldest_seconds))
+          unless on (job) raft_timers_held == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The jobs of {{ $labels.queue }} wait for workers. Start them, or add more."
+      - alert: RaftLimitNear
+        expr: max by (job, limit) (raft_limit_used / raft_limit_maximum) >= 0.75
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} uses {{ $value | humanizePercentage }} of its limit of {{ $labels.limit }}. Run raft status."
+      - alert: RaftMethodFails
+        expr: sum by (job, method) (increase(raft_method_failures_total[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Calls of {{ $labels.method }}() have failed. Read the nodes' logs."
+      - alert: RaftScheduleLate
+        expr: time() - max by (job, method) (raft_schedule_next_timestamp_seconds) > 600 unless on (job) raft_timers_held == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The scheduled run of {{ $labels.method }}() is overdue. See raft timers list."
+      - alert: RaftIndexRows
+        expr: max by (job) (raft_problems{kind="index-rows"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Some rows of {{ $labels.job }} do not fit an index. Run raft status."
+      - alert: RaftTimersHeld
+        expr: max by (job) (raft_timers_held) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "A restore still holds the timers and jobs of {{ $labels.job }}. Run raft status."
       - alert: RaftCertificateEnds
         expr: raft_tls_expires_seconds < 14 * 86400
         labels: {severity: warning}

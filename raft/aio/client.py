@@ -231,6 +231,7 @@ class AsyncClient:
         timeout: float = RESTORE_SECONDS,
         *,
         replace: bool = False,
+        hold_timers: bool = False,
         progress: Callable[[int], object] = no_progress,
         keys: Keyring = NO_KEYS,
     ) -> int:
@@ -238,7 +239,7 @@ class AsyncClient:
         report = _on_this_loop(progress)
         return await self._remote.call(
             lambda client: client.restore(
-                path, timeout, replace=replace, progress=report, keys=keys
+                path, timeout, replace=replace, hold_timers=hold_timers, progress=report, keys=keys
             )
         ).wait_async()
 

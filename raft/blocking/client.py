@@ -368,13 +368,14 @@ class BlockingClient:
         timeout: float = RESTORE_SECONDS,
         *,
         replace: bool = False,
+        hold_timers: bool = False,
         progress: Callable[[int], object] = no_progress,
         keys: Keyring = NO_KEYS,
     ) -> int:
         """Replace the cluster's state with the backup `path`; see `RaftClient.restore`."""
         from raft.client.backups import BackupTransfer
 
-        transfer = BackupTransfer(self._state.channels.search, path, keys, progress)
+        transfer = BackupTransfer(self._state.channels.search, path, keys, progress, hold_timers)
         with self._time(timeout, "change") as remaining:
             return run(transfer.restore(remaining, replace))
 

@@ -107,6 +107,11 @@ def _verified_file(file: str, keys: Keyring) -> Iterator[tuple[str, Backup]]:
 @wait_option(RESTORE_SECONDS, "Seconds to wait for the restore to finish.")
 @consent.consent_options
 @click.option("--replace", is_flag=True, help="Overwrite the cluster's existing state.")
+@click.option(
+    "--hold-timers",
+    is_flag=True,
+    help="Run no timer, schedule, pass or job of a Durable class until `raft timers release`.",
+)
 @click.option("--check", is_flag=True, help="Only check that FILE is intact; restore nothing.")
 @click.argument("file", type=_FILE)
 @key_options
@@ -116,6 +121,7 @@ def restore(
     as_json: bool,
     wait_seconds: float,
     replace: bool,
+    hold_timers: bool,
     check: bool,
     yes: bool,
     name: str | None,
@@ -135,7 +141,7 @@ def restore(
             consent.ask(cluster, yes, name, f"replace its entire state with {found.path}?", file)
         elif name is not None:
             consent.check_name(cluster, True, name)
-        return _restore(cluster, path, found, keys, wait_seconds, replace, as_json)
+        return _restore(cluster, path, found, keys, wait_seconds, replace, hold_timers, as_json)
 
 
 def _restore(
@@ -145,13 +151,19 @@ def _restore(
     keys: Keyring,
     wait_seconds: float,
     replace: bool,
+    hold_timers: bool,
     as_json: bool,
 ) -> int:
     async def work(client: RaftClient) -> int:
         try:
             with progress("Restoring", found.size_bytes) as done:
                 index = await client.restore(
-                    path, wait_seconds, replace=replace, progress=done, keys=keys
+                    path,
+                    wait_seconds,
+                    replace=replace,
+                    hold_timers=hold_timers,
+                    progress=done,
+                    keys=keys,
                 )
         except WouldReplace as error:
             hint = str(error.args[0]).replace("allow it with replace", "allow it with --replace")
@@ -163,6 +175,8 @@ def _restore(
                 f"{error} Check whether the state was restored, or restore again."
             ) from error
         message = f"Restored {found.path} as entry {index}: {describe_backup(found)}."
+        if hold_timers:
+            message += " Timers and jobs are held until `raft timers release`."
         print_result(as_json, message, restored_index=index, **facts(found))
         return 0
 

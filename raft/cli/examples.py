@@ -76,6 +76,7 @@ raft data import seats seats.jsonl
 raft timers list --failing
 raft timers cancel A1
 raft timers resume A1
+raft timers release
 raft log stat node1-data
 raft log show --config node1.toml --from 57 --limit 1
 raft log verify node1-data

@@ -52,7 +52,7 @@ COMMANDS: Mapping[str, tuple[str, str]] = {
     "watch": ("raft.cli.coordination:watch", "Print each change of a key or directory."),
     "coordination": ("raft.cli.coordination:coordination", "List leases, locks, queues, timers."),
     "data": ("raft.cli.data:data", "See and correct the data of a Durable class."),
-    "timers": ("raft.cli.timers:timers", "List, cancel and resume the timers of a class."),
+    "timers": ("raft.cli.timers:timers", "List, cancel, resume and release a class's timers."),
     "worker": ("raft.cli.worker:worker", "Run the handlers of jobs."),
     "write": ("raft.cli.write_read:write", "Send a JSON command to any state machine."),
     "read": ("raft.cli.write_read:read", "Send a JSON query to any state machine."),

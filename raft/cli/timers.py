@@ -1,4 +1,4 @@
-"""raft timers: list, cancel and resume the timers of a `Coordinated` class."""
+"""raft timers: list, cancel, resume and release the timers of a class."""
 
 from __future__ import annotations
 
@@ -23,21 +23,23 @@ HEADS: Final = ("name", "seconds", "command", "failures", "error")
 
 @click.group()
 def timers() -> None:
-    """List, cancel and resume the timers of a Durable or Coordinated class.
+    """List, cancel, resume and release the timers of a Durable or Coordinated class.
 
     For cron timers and others created with `schedule`, see `raft coordination timers`.
     """
 
 
 @contextmanager
-def _connect(cluster: Cluster) -> Iterator[BlockingClient]:
+def _connect(cluster: Cluster, mentions_hold: bool = True) -> Iterator[BlockingClient]:
     refusal = click.ClickException(
         "this needs a cluster that runs a Coordinated class or a Durable one"
     )
     with cluster.connect() as client:
         # Another state machine may answer any query, and then stop at a command for timers.
-        if client.leader_status().get("timer_count") is None:
+        if (status := client.leader_status()).get("timer_count") is None:
             raise refusal
+        if mentions_hold and status.get("timers_held"):
+            click.echo("All timers are held until `raft timers release`.", err=True)
         try:
             # This asks for the timers after the last name, because one may be too large to send.
             client.read(["$timers", True, 1, chr(sys.maxunicode)])
@@ -125,3 +127,19 @@ def resume(cluster: Cluster, as_json: bool, name: str) -> None:
         if not client.write(["$resume-timer", name]):
             raise click.ClickException(f"there is no failing or paused timer {name}")
     print_result(as_json, f"The timer {name} is due.", timer=name)
+
+
+@timers.command()
+@cluster_options
+def release(cluster: Cluster, as_json: bool) -> None:
+    """End the hold that `raft restore --hold-timers` has begun.
+
+    All timers, schedules, passes and jobs that are due then run at once, so first cancel those that
+    must not. With TLS, this requires the admin role.
+    """
+    with _connect(cluster, mentions_hold=False) as client:
+        # A cluster that cannot hold timers does not know the command.
+        is_held = client.leader_status().get("timers_held")
+        released = bool(is_held and client.write(["$release-timers", []]))
+    text = "Timers and jobs run again." if released else "Timers and jobs are not held."
+    print_result(as_json, text, released=released)

@@ -46,6 +46,7 @@ class BackupTransfer:
     path: str
     keys: Keyring
     progress: Callable[[int], object]
+    hold_timers: bool = False
 
     async def save(self, remaining: Remaining) -> Backup:
         """See `RaftClient.backup`."""
@@ -147,7 +148,8 @@ class BackupTransfer:
     async def _upload(self, link: Link, seconds: float, id: bytes, replace: bool) -> None:
         with BackupReader.open(self.path, self.keys) as reader:
             meta = reader.meta_bytes
-            await link.request("BeginRestore", seconds, id=id, meta=meta, replace=bool(replace))
+            begin = "BeginHeldRestore" if self.hold_timers else "BeginRestore"
+            await link.request(begin, seconds, id=id, meta=meta, replace=bool(replace))
             content, offset = chunks(reader, RESTORE_CHUNK_BYTES), 0
             while chunk := await self.search.links.in_thread(next, content, b""):
                 await timed(link, "RestorePiece", CHUNK_SECONDS, id=id, offset=offset, piece=chunk)

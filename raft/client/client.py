@@ -583,6 +583,7 @@ class RaftClient:
         timeout: float = RESTORE_SECONDS,
         *,
         replace: bool = False,
+        hold_timers: bool = False,
         progress: Callable[[int], object] = no_progress,
         keys: Keyring = NO_KEYS,
     ) -> Deferred[int]:
@@ -597,6 +598,8 @@ class RaftClient:
             timeout: the timeout of the whole restore in seconds. The upload starts again if the
                 leader changes.
             replace: restore even if commands have already changed the cluster's state.
+            hold_timers: hold the timers, schedules, passes and jobs of a `Durable` class until
+                `raft timers release`.
             progress: called after each chunk, with the bytes so far.
             keys: the keys for an encrypted file.
 
@@ -610,7 +613,7 @@ class RaftClient:
         """
         from raft.client.backups import BackupTransfer
 
-        transfer = BackupTransfer(self._search, path, keys, progress)
+        transfer = BackupTransfer(self._search, path, keys, progress, hold_timers)
         return self._start(timeout, transfer.restore, replace, changes=True)
 
     def skip(self, index: int, timeout: float = SKIP_SECONDS) -> Deferred[int]:

@@ -14,7 +14,7 @@ from raft.core.outputs import Role
 from raft.core.roles import Leader
 from raft.errors import Diverged
 from raft.formats.records import RecoveryNote
-from raft.internal_interfaces import ITimerMachine
+from raft.internal_interfaces import MOST_CLASS_TIMERS, ITimerMachine
 from raft.node.components import Components
 from raft.node.context import NodeContext
 from raft.node.health.log_repair import LogRepair
@@ -23,6 +23,7 @@ from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slowness import SlownessWatch
 from raft.node.turn.turn import Turn
 from raft.ops.problems import GONE, problems
+from raft.ops.status_keys import APPLICATION_LISTS
 from raft.release import VERSION
 from raft.replica import Replica
 from raft.replica.damage import StateDamaged
@@ -51,6 +52,9 @@ def status_of(node: Components, usage: Mapping[str, object]) -> dict[str, object
     """
     status = _plain(node, usage)
     status |= _of_health(node, status["members"])
+    quota_bytes = status["quota_bytes"]
+    for each in (*status["tables"], *status["indexes"]):
+        each["quota_share"] = round(each["size_bytes"] / quota_bytes, 4) if quota_bytes else None
     status["problems"] = problems(status)
     return status
 
@@ -281,13 +285,29 @@ def _of_machine(node: Components) -> dict[str, object]:
         "class_version": versions[0],
         "code_version": versions[1],
         "unusable_fields": replica.chain.machine.unusable_fields if replica.chain else None,
-        "indexes": [it._asdict() for it in node.indexing.builder.facts()] if node.indexing else [],
+        **_of_application(node, queues, timer_count),
         "takeover": _takeover(node.context),
         "timer_count": timer_count,
         "failing_timer_count": failing_count,
         "failed_jobs": failed_jobs,
         "failed_job_count": None if failed_jobs is None else sum(failed_jobs.values()),
     }
+
+
+def _of_application(node: Components, queues: Any, timer_count: int | None) -> dict[str, Any]:
+    found: dict[str, Any] = {key: [] for key in APPLICATION_LISTS}
+    found |= {"queues_truncated": False, "timers_held": False}
+    if (chain := node.context.replica.chain) is not None:
+        found |= chain.machine.status()
+    if node.indexing:
+        found["indexes"] = [each._asdict() for each in node.indexing.builder.facts()]
+    if hasattr(queues, "_queue_status"):
+        found |= queues._queue_status(node.turn.log.encoding.date())
+    if timer_count is not None:
+        found["limits"].append(
+            {"name": "class_timers", "used": timer_count, "limit": MOST_CLASS_TIMERS}
+        )
+    return found
 
 
 def _takeover(context: NodeContext) -> str:

@@ -29,6 +29,7 @@ import msgspec
 from attrs import Factory, define
 
 from raft.errors import CommandError
+from raft.internal_interfaces import MOST_CLASS_TIMERS
 from raft.objects.table import Table
 
 TIMER: Final = "$timer"
@@ -38,7 +39,7 @@ LIST: Final = "$timers"
 """`[LIST, only failing ones, limit, after?]` gives a page of `Timers.listed`."""
 
 LIMIT_NAME: Final = "timers of the class"
-MOST_TIMERS: Final = 2_000_000
+MOST_TIMERS: Final = MOST_CLASS_TIMERS
 RETRY_SECONDS: Final = 60.0
 SKIPPED: Final = "Skipped"
 """The error of a timer whose entry was skipped. It is paused until an operator resumes it."""

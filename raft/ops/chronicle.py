@@ -13,6 +13,7 @@ from typing import Any, Final
 from attrs import Factory, define
 
 from raft.ops.problems import Facts, describe_call, problems, summary, verdict
+from raft.ops.status_keys import APPLICATION_LISTS
 
 EVENT_SECONDS: Final = 3600.0
 MOST_EVENTS: Final = 500
@@ -177,6 +178,7 @@ class Chronicle:
             for each in sorted(self._members, key=lambda each: (len(each["id"]), each["id"]))
         ]
         own = {key: value for key, value in status.items() if not isinstance(value, list | dict)}
+        own |= {key: status.get(key, []) for key in APPLICATION_LISTS}
         for each in members:
             if each["id"] == status["id"]:
                 own |= {key: each[key] for key in ("peer_address", "client_address")}

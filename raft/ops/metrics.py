@@ -23,6 +23,7 @@ from prometheus_client.process_collector import ProcessCollector
 from prometheus_client.registry import Collector
 
 from raft.core.outputs import Change, Role, RoleChanged
+from raft.ops.application_metrics import application_metrics
 from raft.ops.problems import KINDS
 from raft.ops.shown import ShownNode
 from raft.ops.status_keys import KEYS
@@ -47,7 +48,7 @@ GAUGES = {
         quota_bytes memory_limit_bytes stall_longest_seconds slow_call_longest_seconds
         slow_save_longest_seconds silence_longest_seconds slow_answer_longest_seconds compared_index
         disputed_index storage_full queued_write_bytes queued_read_bytes voters voters_up
-        voters_needed
+        voters_needed timers_held
         """.split()
     },
 }
@@ -287,6 +288,7 @@ class Metrics(Collector):
                 if status.get(key) is not None:
                     yield kind(f"raft_{name}", KEYS[key], value=float(status[key]))
         yield from _derived(status)
+        yield from application_metrics(status)
         for name, found in self._node.histograms.items():
             bounds = [*(str(float(bound)) for bound in found.bounds), "+Inf"]
             buckets = list(zip(bounds, [*found.counts, found.count], strict=True))

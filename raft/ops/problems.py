@@ -7,6 +7,7 @@ quoted.
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 from collections import Counter
@@ -28,6 +29,9 @@ INDEXING_ROWS: Final = 20_000
 """A node indexes fewer rows within about a second."""
 QUOTA_WARNING_SHARE: Final = 0.75
 QUOTA_FULL_SHARE: Final = 0.95
+BACKLOG_SECONDS: Final = 600
+BACKLOG_JOBS: Final = 10_000
+"""So many waiting jobs are a backlog if their age is unknown."""
 NEW_NODE: Final = "a new node (raft init --join) to replace it:"
 CLIENT_PORT_REMEDY: Final = (
     "Open the leader's client port in the firewall, or correct its address (raft member move)."
@@ -92,6 +96,9 @@ KINDS: Final = {
     "migrating": ("warning", "{id} is running a migration"),
     "indexing": ("warning", "{id} is building its indexes"),
     "index-rows": ("warning", "Some rows do not fit an index"),
+    "timers-held": ("warning", "Timers and jobs are held since a restore"),
+    "limit": ("warning", "A limit is nearly or fully used"),
+    "backlog": ("warning", "Jobs are waiting for workers"),
     "timers": ("warning", "Timers are failing"),
     "jobs": ("warning", "Jobs have failed"),
     "engines": ("warning", "The nodes run different versions of SQLite"),
@@ -119,7 +126,12 @@ def problems(status: Facts) -> list[Problem]:
     if outside := _outside(status):
         return [outside]
     found = [*_of_cluster(status), *_of_certificates(status["id"], status.get("tls") or {})]
-    found += [*_of_code(status), *_of_authorities(status["members"])]
+    found += [
+        *_of_code(status),
+        *_of_jobs(status),
+        *_of_limits(status),
+        *_of_authorities(status["members"]),
+    ]
     if quota := quota_problem(status):
         found.append(quota)
     for member in status["members"]:
@@ -586,6 +598,56 @@ def _migrating(member: Facts) -> Problem:
         return _problem("migrating", id, effect, ("Wait before you restart the next node.", ""))
     cancel = "Wait for it. To cancel it, restart one node with the previous release.", ""
     return _problem("migrating", id, "Commands and timers wait until it ends; reads go on.", cancel)
+
+
+def _of_jobs(status: Facts) -> Iterator[Problem]:
+    if status.get("timers_held"):
+        yield _problem(
+            "timers-held",
+            "",
+            "No timer, schedule or pass runs, and no worker gets a job. Calls work.",
+            ("See what would run, and cancel what must not:", "raft timers list"),
+            ("Then, unless this cluster is only a copy, end the hold:", "raft timers release"),
+        )
+    elif late := [each for each in status.get("queues", ()) if _is_backlog(each)]:
+        late.sort(key=lambda each: -each["waiting"])
+        named = "; ".join(map(_describe_backlog, late[:5]))
+        yield _problem(
+            "backlog",
+            "",
+            f"{named}{'; and more' if late[5:] else ''}.",
+            ("Start the workers, or add more. To follow the queues:", "raft coordination queues"),
+        )
+
+
+def _is_backlog(queue: Facts) -> bool:
+    seconds = queue["oldest_seconds"]
+    return bool(queue["waiting"] >= BACKLOG_JOBS if seconds is None else seconds >= BACKLOG_SECONDS)
+
+
+def _describe_backlog(queue: Facts) -> str:
+    age = f" for up to {seconds // 60:,} min" if (seconds := queue["oldest_seconds"]) else ""
+    return f"{queue['waiting']:,} waiting in {queue['name']}{age}, and {queue['running']:,} running"
+
+
+def _of_limits(status: Facts) -> Iterator[Problem]:
+    limits = status.get("limits", ())
+    near = {it["name"]: it for it in limits if it["used"] >= QUOTA_WARNING_SHARE * it["limit"]}
+    if not near:
+        return
+    used = ", ".join(f"{it['used']:,} of {it['limit']:,} {name}" for name, it in near.items())
+    effect = f"In use: {used}. A command that would exceed a limit is refused."
+    remedy = []
+    if "items" in near and (queues := status.get("queues")):
+        longest = max(queues, key=lambda it: it["waiting"] + it["delayed"] + it["failed"])
+        effect += f" Items are jobs, and the longest queue listed is {longest['name']}."
+        remedy.append(("Check that each queue has workers:", "raft coordination queues"))
+    if near.pop("class_timers", None):
+        remedy.append(("Replace timers for single rows with a schedule:", "raft timers list"))
+    if doubled := {name: 2 * max(it["used"], it["limit"]) for name, it in near.items()}:
+        raised = "raft write " + quote(json.dumps(["limits", doubled]))
+        remedy.append(("Remove what you do not need, or raise the limit if memory allows:", raised))
+    yield _problem("limit", "", effect, *remedy)
 
 
 def _failed_jobs(counts: dict[str, int]) -> Problem:

@@ -79,7 +79,25 @@ KEYS: Final[Mapping[str, str]] = {
     "(rehearsing, rehearsed, running, or empty), `rehearsal_error`, `rehearsal_warning` and "
     "`unindexed_rows` (while calls would wait for its indexes, or else 0).",
     "indexes": "The indexes of a `Durable` class, each with `name`, `table`, `entries`, "
-    "`size_bytes`, `failed_rows` (left out, because its function raises) and `duplicates`.",
+    "`size_bytes`, `quota_share`, `failed_rows` (left out, because its function raises) and "
+    "`duplicates`.",
+    "tables": "Its tables, each with `name`, `rows`, `size_bytes` and `quota_share` (1 for the "
+    "whole quota, or null without one).",
+    "methods": "Its methods, with what this node has run since its start; only a leader runs "
+    "commands. Each has `name`, `kind`, `calls`, `refusals`, `failures`, `total_seconds`, "
+    "`longest_seconds`, and `buckets`: pairs of seconds and the calls that took no longer.",
+    "schedules": "Its schedules, each with `name`, `schedule`, the planned dates `last_at` and "
+    "`next_at` or null, and the class of the last run's `error` or refusal.",
+    "passes": "Up to 20 of its running passes, each with `name`, `method`, `table`, and the rows: "
+    "`total` at its start, `done`, `refused` and `failed`.",
+    "queues": "The 50 longest of the first 1,000 queues by name, each with `name`; the jobs that "
+    "are `waiting`, `delayed`, `running` and `failed`; and `oldest_seconds`, for which the oldest "
+    "has waited for a worker. That is null unless a `Durable` class with machine version 2 has "
+    "offered it. A queue without jobs and workers is absent.",
+    "queues_truncated": "Whether there are more queues than those.",
+    "limits": "The limits on the totals of coordination, and `class_timers`, each with `name`, "
+    "`used` and `limit`.",
+    "timers_held": "Whether a restore holds all timers, schedules, passes and jobs.",
     "machine_held": "Whether the node was started with `--hold`, and applies nothing.",
     "skipped": "The entries that were skipped.",
     "paused": "What the leader has stopped appending after a skip: `switch`, `ticks`, or nothing.",
@@ -186,3 +204,6 @@ KEYS: Final[Mapping[str, str]] = {
     "most_resident_bytes": "The peak resident memory of that process.",
 }
 """Each key of a status, with its documentation."""
+
+APPLICATION_LISTS: Final = "methods", "tables", "indexes", "schedules", "passes", "queues", "limits"
+"""The keys that describe the application. Each is empty for a state machine that has none."""

@@ -625,7 +625,7 @@ class Replica:
 
     # Backups [RULES N8].
 
-    def _taking_backup(self, meta: BackupMeta, chunks: Iterator[bytes]) -> Steps[None]:
+    def _taking_backup(self, meta: BackupMeta, chunks: Iterator[bytes], holds: bool) -> Steps[None]:
         """Restore a backup into the state machine, as every node does at this entry [RULES N8].
 
         All sessions end, because the backup's state may lack their clients' commands. The cluster
@@ -666,6 +666,10 @@ class Replica:
         self.sessions.load(())
         if self.chain is not None:
             self.chain.cut(self.last_applied + 1)
+            if holds:
+                # The backup's older version would admit nodes that ignore the hold.
+                self.versions.switch(active, self.last_applied + 1)
+                self.chain.machine.hold_timers()
         self._backup_time_us = meta.time_us
         self.last_time_us = max(self.last_time_us, meta.time_us)
         self.revived_index = self.last_applied + 1

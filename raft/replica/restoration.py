@@ -16,6 +16,7 @@ and a give-up entry:
     [0, id, offset, chunk]         id: 16 random bytes
     [1, id, size, digest, meta]    SHA-256 of meta and all chunks; meta as in a backup file
     [2, id]                        the restore is cancelled
+    [3, id, size, digest, meta]    an end entry that also holds the timers and jobs of a class
 
 Each node applies them by these rules:
 
@@ -83,7 +84,11 @@ class GiveUp(msgspec.Struct, array_like=True, frozen=True, tag=2):
     id: _Id
 
 
-Step = Piece | End | GiveUp
+class HeldEnd(End, frozen=True, tag=3):
+    """An end that also holds timers and jobs. It needs version 2 of a `Durable` class's machine."""
+
+
+Step = Piece | End | GiveUp | HeldEnd
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Step).decode
@@ -156,12 +161,15 @@ class RestorationState:
             raise RestoreInProgress()
 
     def applying(
-        self, index: int, payload: bytes, take: Callable[[BackupMeta, Iterator[bytes]], Steps[None]]
+        self,
+        index: int,
+        payload: bytes,
+        take: Callable[[BackupMeta, Iterator[bytes], bool], Steps[None]],
     ) -> Steps[Result]:
         """Apply the RESTORE entry at `index`, in steps if it is the end; return its outcome.
 
-        `take` is called with the metadata and content of a complete backup. It raises `BadBackup`
-        if the state machine refuses the backup, in which case nothing has changed.
+        `take` is called with the metadata and content of a complete backup, and whether to hold
+        timers. It raises `BadBackup`, and changes nothing, if the state machine refuses the backup.
         """
         step = _step(payload)
         if step is None:
@@ -175,7 +183,7 @@ class RestorationState:
                 if isinstance(step, GiveUp) or (found := self.current) is None:
                     return NOTHING
                 meta = yield from self._checking(found, index, step)
-                yield from take(meta, self._chunks(found, index))
+                yield from take(meta, self._chunks(found, index), isinstance(step, HeldEnd))
             finally:
                 # Only now may snapshots resume, because the log had to keep the chunks.
                 self.current = None

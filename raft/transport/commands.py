@@ -21,7 +21,7 @@ from twisted.protocols import amp
 from raft import errors
 from raft.errors import RaftError
 from raft.interfaces import IClientService, IRescueService
-from raft.internal_interfaces import IUpgradeService
+from raft.internal_interfaces import IHoldService, IUpgradeService
 from raft.runtime.twisted_internals import set_error_factories
 from raft.transport.arguments import PROTOCOL_VERSION as PROTOCOL_VERSION
 from raft.transport.arguments import (
@@ -121,7 +121,7 @@ class Question(amp.Command):
     Each subclass declares everything that nodes and clients need to know about the request.
 
     Attributes:
-        method: the method of `IClientService`, `IRescueService` or `IUpgradeService` that handles
+        method: the method of `IClientService`, or of another service interface, that handles
             it. Parameters are named after the arguments; `timeout_seconds` comes from `timeout_ms`.
         role: the role that a client needs to send the request. An `admin` is also a `writer`, and a
             `writer` is also a `reader`. Without `[tls]` every client is an admin.
@@ -149,7 +149,7 @@ class Question(amp.Command):
             BadCommand: an argument is malformed.
             Refused: the service does not provide the method.
         """
-        interfaces = IClientService, IRescueService, IUpgradeService
+        interfaces = IClientService, IRescueService, IHoldService, IUpgradeService
         interface = next(each for each in interfaces if cls.method in each)
         provider = interface(service, None)
         if provider is None:
@@ -839,6 +839,23 @@ class BeginRestore(Question):
 
 
 @_declare
+class BeginHeldRestore(Question):
+    """Begin a restore like `BeginRestore`, after which timers and jobs are held.
+
+    The error is `BAD_BACKUP` if the cluster cannot hold them. It is a request of its own, because
+    an older node would ignore a new argument.
+    """
+
+    arguments: ClassVar = BeginRestore.arguments
+    response: ClassVar = []
+    method: ClassVar = "begin_held_restore"
+    role: ClassVar = "admin"
+    needs_leader: ClassVar = True
+    raises: ClassVar = BeginRestore.raises
+    takes: ClassVar = BeginRestore.takes
+
+
+@_declare
 class RestorePiece(Question):
     """Append the chunk of the backup that begins at `offset`, and respond once it is applied.
 
@@ -954,6 +971,7 @@ QUESTIONS: Final[tuple[type[Question], ...]] = (
     BackupPiece,
     EndBackup,
     BeginRestore,
+    BeginHeldRestore,
     RestorePiece,
     EndRestore,
     Skip,

@@ -6,6 +6,7 @@ import json
 import os
 import shutil
 import signal
+import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -207,3 +208,37 @@ def test_every_problem_is_shown_and_names_stay_text(shared: ProcessCluster) -> N
             assert not {"undefined", "NaN", "null"} & set(page.inner_text("body").split())
             if kind == "diverged":
                 examine(page, kind, ("dark",))
+
+
+def test_the_application_is_shown_without_its_rows(make_cluster: Any, tmp_path: Path) -> None:
+    name = "<img src=x onerror=alert(1)>"
+    settings = {"machine_path": str(Path(__file__).parents[1] / "ops"), "election_timeout": 2.0}
+    cluster = make_cluster(size=2, machine="shop:Shop", settings=settings)
+    cluster.start_processes()
+    path, program = str(tmp_path / "backup"), Path(sys.executable).with_name("raft")
+
+    def raft(*words: str) -> None:
+        subprocess.run([program, *words, "-e", cluster.addresses[0]], check=True, timeout=60)
+
+    with BlockingClient(cluster.addresses, timeout_seconds=60) as client:
+        client.write(["fill", {"count": 1234}])
+        client.write(["mail", {"queue": name, "count": 4321}])
+        client.write(["bill_all", {"name": name}])
+        client.backup(path)
+        raft("restore", path, "--replace", "--yes", "--hold-timers")
+        leader, _ = client.leader()
+        (other,) = set(cluster.nodes) - {leader}
+        with browsing(cluster, leader) as page:
+            page.goto("/")
+            sees(page, "#verdict", "Timers and jobs are held")
+            texts = {"tables": "users1,234", "indexes": "by_name1,234", "methods": "fill100"}
+            texts |= {"queues": f"{name}4,321", "passes": name, "schedules": "every 3600 s"}
+            for key, text in texts.items():
+                sees(page, f"#lists > [data-key={key}]", text)
+            assert page.locator("img").count() == 0
+            assert not {"secret", "undefined", "NaN", "null"} & set(page.inner_text("body").split())
+            examine(page, "application", ("light",))
+            raft("timers", "release")
+            sees(page, "#verdict", "Timers are failing")
+            client.transfer_leadership()
+            sees(page, "#lists", f"Only the leader runs commands: see the page of {other}")

@@ -17,6 +17,8 @@ def refused(kind: str, stale_node: str) -> dict[str, str]:
 
 TLS = {"expires_seconds": 86_400, "expires_soon": False, "reload_error": ""}
 OLD_CA, NEW_CA = {"name": "CN=old", "key": "01"}, {"name": "CN=new", "key": "02"}
+INDEX = {"name": "by_age", "table": "users", "entries": 9, "size_bytes": 900, "quota_share": None}
+QUEUE = {"name": "mail", "waiting": 10_000, "delayed": 0, "running": 0, "failed": 0}
 
 PROBLEMS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "no-majority": ({"voters_up": 1, "leader": ""}, {"state": "unreachable"}),
@@ -36,6 +38,11 @@ PROBLEMS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "rehearsal": ({}, {"migration": "rehearsing", "rehearsal_error": "it raised"}),
     "shrinking": ({}, {"migration": "rehearsed", "rehearsal_warning": "a table shrinks"}),
     "migrating": ({}, {"migration": "running"}),
+    "indexing": ({}, {"unindexed_rows": 90_000}),
+    "index-rows": ({"indexes": [INDEX | {"failed_rows": 1, "duplicates": 2}]}, {}),
+    "timers-held": ({"timers_held": True, "queues": [QUEUE | {"oldest_seconds": 900}]}, {}),
+    "limit": ({"limits": [{"name": "items", "used": 75, "limit": 100}]}, {}),
+    "backlog": ({"queues": [QUEUE | {"oldest_seconds": None}]}, {}),
     "timers": ({"failing_timer_count": 2}, {}),
     "jobs": ({"failed_jobs": {"mail": 2}}, {}),
     "engines": ({}, {"engine": "SQLite 3.54.1"}),

@@ -16,15 +16,21 @@ import yaml
 from raft.config import read_config
 from raft.node.components import CLOSE_SECONDS
 from raft.node.service import STOP_SECONDS
+from raft.ops.application_metrics import DURATIONS, LISTS
 from raft.ops.http import ROUTES
 from raft.ops.metrics import COUNTERS, DERIVED, GAUGES, HISTOGRAMS
 
 DEPLOY = Path(__file__).parents[2] / "examples" / "deploy"
 NAMES = {
+    *(f"raft_{row[0]}" for rows in LISTS.values() for row in rows),
     *(f"raft_{name}" for name in GAUGES),
     *(f"raft_{row[0]}" for row in DERIVED),
     *(f"raft_{name}_total" for name in COUNTERS),
-    *(f"raft_{name}_{part}" for name in HISTOGRAMS for part in ("bucket", "sum", "count")),
+    *(
+        f"raft_{name}_{part}"
+        for name in (*HISTOGRAMS, DURATIONS[0])
+        for part in ("bucket", "sum", "count")
+    ),
 }
 
 

@@ -10,7 +10,7 @@ import pytest_twisted
 
 from raft import RaftClient, RaftService, api, errors
 from raft.interfaces import IClientService, IRescueService, IWaitService
-from raft.internal_interfaces import IUpgradeService
+from raft.internal_interfaces import IHoldService, IUpgradeService
 from raft.transport import commands
 from raft.transport.client.dialling import dial
 from raft.transport.commands import Question
@@ -36,7 +36,7 @@ def test_each_question_tells_what_a_node_and_its_clients_must_know(
     """Its role stands in the table itself, so that no new question gets one by mistake."""
     interfaces = [
         each
-        for each in (IClientService, IRescueService, IUpgradeService, IWaitService)
+        for each in (IClientService, IRescueService, IHoldService, IUpgradeService, IWaitService)
         if declaration.method in each
     ]
     assert len(interfaces) == 1
@@ -81,6 +81,7 @@ def test_a_public_method_takes_what_its_question_has(
         (commands.TransferLeadership, {"target": "nobody"}, errors.BadConfiguration),
         (commands.BackupPiece, {"name": "none", "number": 0}, errors.NotFound),
         (commands.BeginRestore, {"id": b"", "meta": b""}, errors.BadCommand),
+        (commands.BeginHeldRestore, {"id": UNKNOWN, "meta": b""}, errors.BadBackup),
         (commands.BeginRestore, {"id": UNKNOWN, "meta": b""}, errors.BadBackup),
         (
             commands.RestorePiece,

@@ -32,6 +32,7 @@ from raft.machines.coordination.checks import encode
 from raft.machines.coordination.rows import KeyRow
 from raft.machines.coordination.snapshots import TablesView, filling
 from raft.machines.coordination.state import LIMITS, Queued, Tables
+from raft.machines.coordination.status import queue_status
 from raft.machines.coordination.wall_clock import WallClockCheck
 from raft.machines.encoded import normalizing
 from raft.machines.overlaid import POUR_KEYS
@@ -179,6 +180,10 @@ class CoordinationMachine:
             found[name := first.queue] = state.counts_of(first.queue).failed
         return found
 
+    def _queue_status(self, date: float) -> dict[str, Any]:
+        """Return the status keys of the queues and the limits."""
+        return queue_status(self._state, date)
+
     def switch(self, version: int) -> None:
         """Do nothing, because every state of version 1 is also valid in version 2."""
 
@@ -228,6 +233,7 @@ class CoordinationMachine:
         """Call `change` atomically for the entry of `context`, and grant what has become free."""
         state, head = self._current, self._state.head
         state.revision, state.time = context.index + head.base, context.time
+        self._note_date(context)
         try:
             result = state.atomically(change, words)
         except Exception:
@@ -318,7 +324,12 @@ class CoordinationMachine:
 
         Commands and queries are refused with `not-ready` until ticks have completed that.
         """
+        self._note_date(context)
         ticking.suspend_after_restore(self._state)
+
+    def _note_date(self, context: Context) -> None:
+        if self._state.version > 2:
+            self._state.date = int(context.date.timestamp())
 
     def snapshot(self) -> Iterator[bytes]:
         """Return a snapshot of the current state. Only one may be open at a time."""

@@ -60,7 +60,7 @@ def _offer(state: Tables, id: int, row: ItemRow, delay: float) -> None:
         stage, due = "failed", 0.0
     else:
         stage, due = ("delayed", state.time + delay) if delay else ("ready", 0.0)
-    state.items.put(id, replace(row, stage=stage, due=due, token=0, taker=""))
+    state.items.put(id, replace(row, stage=stage, due=due, token=0, taker="", ready_at=state.date))
 
 
 def offer_again(state: Tables, id: int, delay: float = 0.0, counts: bool = True) -> None:
@@ -157,7 +157,7 @@ def _in_result(value: bytes) -> Any:
 def may_deliver(state: Tables, queue: str) -> bool:
     """Return whether an item is ready and a taker is waiting."""
     counts = state.counts_of(queue)
-    return bool(counts.ready and counts.waiting)
+    return bool(counts.ready and counts.waiting) and not state.is_held
 
 
 def deliver(state: Tables, queue: str) -> bool:

@@ -75,6 +75,7 @@ class ItemRow(TableRow, frozen=True):
     Attributes:
         date: the date of the timer run that put the item, or None.
         lost: the token of the last delivery that ended without an answer from its worker.
+        ready_at: the date at which it was last offered, or 0 before version 3.
     """
 
     queue: str
@@ -87,6 +88,7 @@ class ItemRow(TableRow, frozen=True):
     token: int = 0
     taker: str = ""
     lost: int = 0
+    ready_at: int = 0
 
 
 class NoteRow(TableRow, frozen=True):

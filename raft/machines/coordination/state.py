@@ -136,6 +136,7 @@ class Tables:
 
     Attributes:
         version: the active state machine version.
+        is_held: whether a `Durable` class holds all deliveries and timers, after a restore.
         agenda: everything that expires by cluster time, in order of expiry.
         calendar: (date, name) of the timers.
         plannings: (date of its planning, name) of the timers that repeat.
@@ -149,6 +150,7 @@ class Tables:
             in the history yet.
         revision: the revision of the command that is being applied.
         time: the cluster time of that command.
+        date: its date in whole seconds, or 0 before version 3.
         written: the keys that it has changed.
         stirred_locks: the locks for which that command may have enabled a grant.
         stirred_queues: the same for the deliveries of queues.
@@ -162,6 +164,7 @@ class Tables:
 
     def __init__(self, version: int) -> None:
         self.version = version
+        self.is_held = False
         self.head = rows.Head({name: default for name, (default, _) in LIMITS.items()})
         self.undo: Undo = []
         self.keys = RowTable(rows.KeyRow, self._index_key, self.undo)
@@ -200,6 +203,7 @@ class Tables:
         self.recent_sets: list[Any] = []
         self.revision = 0
         self.time = 0.0
+        self.date = 0
         self.written: list[tuple[str, bytes | None]] = []
         self.stirred_locks: set[str] = set()
         self.stirred_queues: set[str] = set()

@@ -39,7 +39,7 @@ def timers_want_tick(state: Tables, date: float) -> bool:
     hour old.
     """
     head = state.head
-    if not state.calendar:
+    if not state.calendar or state.is_held:
         return False
     return head.dated_at is None or date > head.date + STEP_SECONDS or timers.are_due(state, date)
 

@@ -178,7 +178,7 @@ def run_due(state: Tables, date: float, plans: dict[str, Plan]) -> int:
     A cron timer is handled only if `plans` has current dates for it. Timers beyond the limits of
     one tick stay pending.
     """
-    if not state.calendar:
+    if not state.calendar or state.is_held:
         return 0
     head = state.head
     head.date = date if head.dated_at is None else max(head.date, date)

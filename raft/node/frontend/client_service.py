@@ -21,7 +21,7 @@ from raft.interfaces import (
     Stated,
     StatedAnswer,
 )
-from raft.internal_interfaces import IRelayService, IUpgradeService
+from raft.internal_interfaces import IHoldService, IRelayService, IUpgradeService
 from raft.node.frontend.client_requests import ClientRequests
 from raft.node.frontend.named_callers import NamedCaller
 from raft.node.frontend.relay import Relay
@@ -77,7 +77,9 @@ class NodeApi(Protocol):
         """Add or update `members`. With `replace`, also remove all other members."""
 
 
-@implementer(IClientService, IRelayService, IRescueService, IUpgradeService, IWaitService)
+@implementer(
+    IClientService, IRelayService, IRescueService, IHoldService, IUpgradeService, IWaitService
+)
 @define(eq=False)
 class ClientService:
     """Implements the service interfaces of the client listener for one node."""
@@ -219,6 +221,10 @@ class ClientService:
     def begin_restore(self, id: bytes, meta: bytes, replace: bool) -> None:
         """Begin a restore, so that the chunks of its backup are accepted."""
         self.restorations.begin(id, meta, replace)
+
+    def begin_held_restore(self, id: bytes, meta: bytes, replace: bool) -> None:
+        """Begin a restore that holds timers and jobs."""
+        self.restorations.begin(id, meta, replace, holds=True)
 
     def restore_piece(
         self, id: bytes, offset: int, chunk: bytes, timeout_seconds: float

@@ -42,7 +42,16 @@ from raft.node.requests.pending import PendingRequests
 from raft.node.requests.refusals import refusal
 from raft.node.upgrades.machine_versions import MachineVersions
 from raft.replica.backups import IBackupCheckingStateMachine, machine_chunks
-from raft.replica.restoration import CHUNK_BYTES, ID_BYTES, End, GiveUp, Piece, Step, encode_step
+from raft.replica.restoration import (
+    CHUNK_BYTES,
+    ID_BYTES,
+    End,
+    GiveUp,
+    HeldEnd,
+    Piece,
+    Step,
+    encode_step,
+)
 
 IDLE_SECONDS: Final = 60.0
 """A restore is aborted if its client sends nothing for this long."""
@@ -52,6 +61,7 @@ CHECK_SECONDS: Final = 0.01
 SCAN_ENTRIES: Final = 10_000
 """A log with more entries than this is assumed to contain commands, without being scanned."""
 SCAN_BYTES: Final = 1 << 20
+HOLD_VERSION: Final = 2
 
 _CHANGING: Final = frozenset({Kind.COMMAND, Kind.SESSION_COMMAND, Kind.OUTCOME, Kind.RESTORE})
 
@@ -67,6 +77,7 @@ class Current:
     meta_bytes: bytes
     term: int
     timer: Any
+    holds: bool
     is_busy: bool = False
 
 
@@ -83,13 +94,13 @@ class Restorations:
     in_thread: Callable[..., Deferred[object]]
     _current: Current | None = None
 
-    def begin(self, id: bytes, meta_bytes: bytes, replace: bool) -> None:
+    def begin(self, id: bytes, meta_bytes: bytes, replace: bool, holds: bool = False) -> None:
         """Begin a restore, or start it over if `id` is that of the current one.
 
         Raises:
             NotLeader, ElectionInProgress: this node does not lead.
             RestoreInProgress: another restore is in progress.
-            BadBackup: this cluster's state machine cannot read the backup.
+            BadBackup: this cluster's state machine cannot read the backup, or hold its timers.
             WouldReplace: a command has already changed the state, and `replace` is not set.
         """
         self.serving.seconds_of(None)
@@ -101,6 +112,8 @@ class Restorations:
         meta = decode_meta(meta_bytes)
         replica.check_backup(meta)
         self.versions.check_backup(meta)
+        if holds:
+            self._check_hold()
         current = self._of_this_term()
         if current is not None and current.id != id:
             raise RestoreInProgress(f"a backup of cluster {current.meta.cluster_id}")
@@ -112,8 +125,22 @@ class Restorations:
                 "every client's session would end; allow it with replace"
             )
         self._forget()
-        self._current = Current(id, meta, meta_bytes, server.current_term, None)
+        self._current = Current(id, meta, meta_bytes, server.current_term, None, holds)
         self._wait(self._current)
+
+    def _check_hold(self) -> None:
+        """Raise `BadBackup` unless every node that applies the restore would hold the timers."""
+        replica = self.context.replica
+        if replica.chain is None:
+            raise BadBackup(
+                "only the timers and jobs of a Durable class can be held; restore without the hold"
+            )
+        if replica.versions.active < HOLD_VERSION:
+            raise BadBackup(
+                f"timers and jobs can be held only from machine version {HOLD_VERSION}; start "
+                "every member with a txraft later than 0.3.0, and finish the upgrade that "
+                "`raft status` shows"
+            )
 
     async def chunk(self, id: bytes, offset: int, chunk: bytes, timeout_seconds: float) -> None:
         """Append a chunk of the backup's content, and return once it is applied.
@@ -143,7 +170,7 @@ class Restorations:
             raise BadCommand(f"the digest has {len(digest)} bytes; a SHA-256 digest has 32")
         current = self._of(id)
         await self._check_members(current, timeout_seconds)
-        step = End(id, size_bytes, digest, current.meta_bytes)
+        step = (HeldEnd if current.holds else End)(id, size_bytes, digest, current.meta_bytes)
         try:
             outcome = await self._propose(current, step, timeout_seconds, self._missing_schema())
         except (BadBackup, RestoreAbandoned):
@@ -177,6 +204,8 @@ class Restorations:
         replica = self.context.replica
         try:
             self.versions.check_backup(current.meta)
+            if current.holds:
+                self._check_hold()
             content = replica.restorations.content(replica.last_applied + 1)
             self.context.calls.run("check_schema", self.versions.check_backup_schema, content)
             await self._check_content(current)

@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from time import perf_counter
 from typing import Any, NamedTuple, TypeVar
 
 from attrs import define
@@ -26,6 +27,7 @@ from raft.internal_interfaces import (
 from raft.isolation.calls import Call, CallAborted
 from raft.isolation.placement import UNKNOWN_DEADLINE
 from raft.objects.coordination import VERBS, checked_name, checked_seconds, is_for_coordination
+from raft.objects.durable import hold
 from raft.objects.durable.data import Data, change_in
 from raft.objects.durable.dated_timers import REACH, DatedTimers
 from raft.objects.durable.due_migrations import Holding, held_fields, unfilled_tables
@@ -34,6 +36,7 @@ from raft.objects.durable.indexes.tracking import StaleLookup
 from raft.objects.durable.job_classes import JobClasses
 from raft.objects.durable.job_values import plain_job
 from raft.objects.durable.jobs import JOB_BYTES, JOB_OVERHEAD_BYTES, MOST_JOBS, Jobs
+from raft.objects.durable.method_counts import MethodCounts
 from raft.objects.durable.migrating import Migration
 from raft.objects.durable.operations import Operation
 from raft.objects.durable.passes import Passes
@@ -119,6 +122,7 @@ class Commands:
         self.served, self._unit, self._coordination = served, served.unit, coordination
         self._calls = by_request_name(served.operations)
         self._methods = {each.name: each for each in served.operations}
+        self.counts = {name: MethodCounts() for name in self._methods}
         self._conditions: list[Any] | None = None
         self._operations: list[Any] = []
         self._migration: Migration | None = None
@@ -212,8 +216,10 @@ class Commands:
                     self._conditions, self._operations = conditions, list(operations)
                 return self._command(name, given, has_marks="marks" in terms)
             case [verb, str(name)] if verb == TIMER:
-                is_ready = self._coordination.is_ready
+                is_ready = self._coordination.is_ready and not self._coordination.is_held
                 return self.timer_runs.fire(name) if is_ready else (NOTHING, [], b"")
+            case [hold.RELEASE, []]:
+                return hold.release(self._unit.store)
             case [verb, []] if verb == PLAN:
                 return self.run_own(self.schedules.plan, self.run_context.date.timestamp())
             case [verb, str(name)] if verb == CANCEL:
@@ -250,7 +256,7 @@ class Commands:
         """Return a runner of the same object on `store`, for a long query or a migration."""
         served = self.served.copy_with(unit or Unit(store))
         other = Commands(served, self._coordination, self._quota, self.active)
-        other.outside = self.outside
+        other.outside, other.counts = self.outside, self.counts
         other.log_exception = self.log_exception
         served.binding.machine = other
         return other
@@ -327,7 +333,14 @@ class Commands:
     def _command(self, name: object, given: object, has_marks: bool = False) -> Ran:
         method = self.operation(name, True, has_marks)
         call = Call(method.name, "command", self.module, self.deadline)
-        return self._atomically(self._run_method, (method, given, ""), call)
+        began = perf_counter()
+        try:
+            ran = self._atomically(self._run_method, (method, given, ""), call)
+        except BaseException as error:
+            self.counts[method.name].add_error(perf_counter() - began, error)
+            raise
+        self.counts[method.name].add(perf_counter() - began)
+        return ran
 
     def _atomically(self, work: Callable[[T], Done], argument: T, call: Call | None = None) -> Ran:
         """Call `work` in a unit of work. Only as a `call` can it be interrupted."""

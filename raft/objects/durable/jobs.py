@@ -46,6 +46,20 @@ class Jobs(ClassCoordination):
         used = self._state.used
         return used["bytes"] + JOB_OVERHEAD_BYTES * (used["items"] + used["keys"])
 
+    @property
+    def is_held(self) -> bool:
+        """Whether no job is delivered and no timer runs; see `raft.objects.durable.hold`."""
+        return self._state.is_held
+
+    @is_held.setter
+    def is_held(self, is_held: bool) -> None:
+        state = self._state
+        if state.is_held and not is_held:
+            # Ticks then serve the workers that have been waiting.
+            for queue in {queue for queue, _, _ in state.idle_takers}:
+                state.pending_queues.add(queue)
+        state.is_held = is_held
+
     def marks_of(self, item: int) -> bytes | None:
         """Return the marks of a job, or None while this version keeps none."""
         note = self._state.notes.get(item)

@@ -32,7 +32,7 @@ from raft.machines.coordination import checks
 from raft.objects import changes
 from raft.objects.changes import Change, ChangeLog
 from raft.objects.coordination import VERBS, BothViews
-from raft.objects.durable import keys
+from raft.objects.durable import hold, keys
 from raft.objects.durable.buffered_rows import BufferedStore
 from raft.objects.durable.commands import Commands, Version
 from raft.objects.durable.date_guard import DateGuard
@@ -148,6 +148,7 @@ class DurableMachine:
         if isinstance(staged, Staging):
             self.store.update(staged.store)
             self.store.size_bytes = staged.store.size_bytes
+            self.store.table_bytes = staged.store.table_bytes
             self.store.indexes = staged.store.indexes
             is_plain &= self._announce(staged.summary(), context.index)
         for writes in parts:
@@ -155,6 +156,8 @@ class DurableMachine:
             self.served.unit.progress += 1
             is_plain &= self._announce(writes, context.index)
         self.plain_entries += is_plain
+        if not is_plain and self.coordination.is_held:
+            self.coordination.is_held = hold.is_held(self.store)
 
     def _announce(self, writes: list[Write], index: int) -> bool:
         """Tell timers, types and observers of stored writes; return whether all are visible."""
@@ -182,7 +185,13 @@ class DurableMachine:
 
     def role_of(self, command: Any) -> str:
         """Return the role that a client with a certificate needs for `command`."""
-        if type(command) is list and command[:1] in ([CLAIM], [REACH], [DATA], [PLAN]):
+        if type(command) is list and command[:1] in (
+            [CLAIM],
+            [REACH],
+            [DATA],
+            [PLAN],
+            [hold.RELEASE],
+        ):
             return "admin"
         return self.coordination.role_in_class(command, self._role_of_call)
 
@@ -221,6 +230,8 @@ class DurableMachine:
     def timer_commands(self, time: float, most: int) -> tuple[list[Value], float | None]:
         """See `ITimerMachine`."""
         runner, is_ready = self.commands, self.coordination.is_ready
+        if self.coordination.is_held:
+            return [], None
         if (unfinished := runner.claims.unfinished(time)) is not None:
             return unfinished
         if runner.awaits_migration or not most:
@@ -240,7 +251,7 @@ class DurableMachine:
     def has_only_schedules(self) -> bool:
         """See `IOutcomeMachine`."""
         initial = {it for each in self.served.fields for it in each.initial_writes()}
-        tables = ((at, it) for at, it in self.store.items() if not is_own(at, b""))
+        tables = [(at, it) for at, it in self.store.items() if not is_own(at, b"")]
         rows = ((at, *pair) for at, it in tables for pair in it.forwards(MISSING))
         found = islice((each for each in rows if not is_own(*each[:2])), len(initial) + 1)
         has_them = 0 < len(self.served.schedules) == self.timers.counts[0]
@@ -255,6 +266,11 @@ class DurableMachine:
         offset = pack(self.served.hidden._raft_offset + seconds)
         self.store.apply([(FIELDS, b"_raft_offset", offset)])
         self.coordination.continue_revisions()
+
+    def hold_timers(self) -> None:
+        """See `IOutcomeMachine`."""
+        hold.begin(self.store)
+        self.coordination.is_held = True
 
     def skipped(self, command: Value, context: Context) -> bool:
         """See `ITimerMachine`. No timer is in an entry that every node runs."""
@@ -403,5 +419,6 @@ class DurableMachine:
             # The backup of a `Replicated` class has none.
             chunks = chain([first], rest) if (first := next(rest, b"")) else Jobs().snapshot()
             yield from self.coordination.restoring(chunks)
+        self.coordination.is_held = hold.is_held(store)
         yield from store.measuring()
         yield from former.dropping()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextvars
 import time
 from functools import partial
+from time import perf_counter
 from typing import Any, Final
 
 from zope.interface import implementer
@@ -49,19 +50,23 @@ class Queries:
         call = Call(query.name, "query", commands.module, commands.deadline)
         if may_move and placement is not None and placement.needs_thread(call, given):
             raise LongQuery
+        counts, began = commands.counts[query.name], perf_counter()
         try:
             found: Value = commands.answer(call, query, given)
         except CallAborted as aborted:
             if call.reason != MOVED:
                 aborted.log()
             if placement is None or call.pace is None or call.lacks_memory:
+                counts.add_error(perf_counter() - began, aborted)
                 raise _error_of(aborted) from None
             placement.moved(call, given)
             raise LongQuery from None
         except Exception as error:
             if placement is not None:
                 placement.raised_in_reactor(call, error)
+            counts.add_error(perf_counter() - began, error)
             raise
+        counts.add(perf_counter() - began)
         return found
 
     def view(self, store: Store) -> View | None:
@@ -107,9 +112,11 @@ class View:
 
         answer = partial(copy.answer, call, operation, given)
         work = partial(self._context.run, copy.served.bound, answer)
+        counts, began = copy.counts[operation.name], perf_counter()
         try:
             found: Value = self._threads.run(call, work, must_end)
         except CallAborted as aborted:
+            counts.add_error(perf_counter() - began, aborted)
             self._is_reusable = False
             # A thread that hangs within a loop over a table would keep all its rows in memory.
             for _ in copy.served.unit.store.dropping():
@@ -119,7 +126,9 @@ class View:
         except Exception as error:
             if self._placement.confines(call, given, error):
                 raise NeedsReactor from None
+            counts.add_error(perf_counter() - began, error)
             raise
+        counts.add(perf_counter() - began)
         self._placement.ran_in_thread(call, given)
         return found
 

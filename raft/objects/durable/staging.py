@@ -27,6 +27,7 @@ class Staging:
     def __init__(self, applied: Store) -> None:
         self.store = applied.fork()
         self.store.size_bytes = applied.size_bytes
+        self.store.table_bytes = applied.table_bytes.copy()
         self.part_count = 0
         self._visible: deque[Write] = deque(maxlen=KEPT_KEYS)
         self._own: dict[str, Write] = {}

@@ -18,8 +18,9 @@ The state is a set of tables, each of which maps encoded keys to encoded rows:
                     _raft_schedules command -> its schedule or "", its next date, its last dates,
                                     and its last refusal; its timer is "$schedule:COMMAND"
                     _raft_queues    name -> None, for each queue into which the class has put a job
-                    and two rows of $fields, which may be absent:
+                    and three rows of $fields, which may be absent:
                     _raft_attempts  how many leaders have begun a migration and not seen its end
+                    _raft_held      true, from a restore that holds timers until their release
                     _raft_inherited the size of the state when a release with quotas first led
 
 A snapshot is a series of MessagePack arrays, followed by a snapshot of the coordination machine:
@@ -33,6 +34,7 @@ The second element of each array is itself encoded, as bytes.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Any, Final, NamedTuple
@@ -104,6 +106,8 @@ class Store(dict[str, SortedRows]):
         super().__init__(tables or {})
         self.indexes: dict[str, TableIndexes] = {}
         """What this node has derived from the tables. Any of it may be dropped."""
+        self.table_bytes: defaultdict[str, int] = defaultdict(int)
+        """Each table's part of `size_bytes`. Only `apply` and `measuring` keep it."""
 
     def __missing__(self, name: str) -> SortedRows:
         return self.setdefault(name, SortedRows())
@@ -143,15 +147,17 @@ class Store(dict[str, SortedRows]):
 
     def apply(self, writes: Iterable[Write]) -> None:
         """Store and delete rows, and count their size."""
-        size_bytes, indexes = self.size_bytes, self.indexes
+        size_bytes, indexes, table_bytes = self.size_bytes, self.indexes, self.table_bytes
         for name, key, row in writes:
             if name in indexes:
                 indexes[name].note(key)
-            if row is not None:
-                size_bytes += len(key) + len(row) + ROW_OVERHEAD_BYTES
+            growth = 0 if row is None else len(key) + len(row) + ROW_OVERHEAD_BYTES
             before = self[name].exchange(key, MISSING if row is None else row)[1]
             if before is not MISSING:
-                size_bytes -= len(key) + len(before) + ROW_OVERHEAD_BYTES
+                growth -= len(key) + len(before) + ROW_OVERHEAD_BYTES
+            if growth:
+                size_bytes += growth
+                table_bytes[name] += growth
         self.size_bytes = size_bytes
 
     def growth_by(self, writes: Iterable[Write]) -> int:
@@ -161,12 +167,13 @@ class Store(dict[str, SortedRows]):
         )
 
     def measuring(self) -> Iterator[None]:
-        """Set `size_bytes`, in steps."""
-        self.size_bytes = ROW_OVERHEAD_BYTES * sum(rows.count for rows in self.values())
-        for leaves in [part for rows in self.values() for part in rows.frozen()]:
+        """Set `size_bytes` and `table_bytes`, in steps."""
+        sizes = {name: ROW_OVERHEAD_BYTES * rows.count for name, rows in self.items()}
+        for name, leaves in [(name, it) for name, rows in self.items() for it in rows.frozen()]:
             for at in range(0, len(leaves), SLICE_ROWS):
-                self.size_bytes += sum(map(len, chain.from_iterable(leaves[at : at + SLICE_ROWS])))
+                sizes[name] += sum(map(len, chain.from_iterable(leaves[at : at + SLICE_ROWS])))
                 yield
+        self.size_bytes, self.table_bytes = sum(sizes.values()), defaultdict(int, sizes)
 
     def deleted(self, name: str, key: bytes) -> None:
         """Note that a command has deleted a row, or that its new row was undone."""

@@ -23,6 +23,7 @@ from raft.machines.slices import packed
 from raft.objects.base import ClusterObject
 from raft.objects.durable.conversion import converting
 from raft.objects.durable.machine import FORMAT, DurableMachine, schema_of, version_in
+from raft.objects.durable.status import class_status
 from raft.objects.durable.store import END, TYPES, Head, Opened, Store
 from raft.objects.durable.values.nodes import MACHINE_VERSION
 from raft.objects.frozen.coordinated_machine import CoordinatedMachine
@@ -144,6 +145,10 @@ class Takeover:
     def use_clock_vote(self, vote: Callable[[float], bool | None]) -> None:
         """See `IOutcomeMachine`."""
         self.new.date_guard.vote = self.commands.schedules.vote = vote
+
+    def status(self) -> dict[str, Any]:
+        """See `IOutcomeMachine`."""
+        return class_status(self.commands, self.new.store) if self.old is None else {}
 
     # Changing the engine.
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from time import perf_counter
 from typing import Any, Final, Protocol
 
 from twisted.logger import Logger
@@ -15,6 +16,7 @@ from raft.isolation.calls import TOO_LONG, Call, CallAborted
 from raft.isolation.watch import limit_factor_after, pause_after
 from raft.objects.durable.dated_timers import DatedTimers
 from raft.objects.durable.indexes.definition import Duplicate, is_deliberate
+from raft.objects.durable.method_counts import MethodCounts
 from raft.objects.durable.operations import Operation
 from raft.objects.durable.passes import Pass, Passes
 from raft.objects.durable.schedules import SCHEDULE, Schedules
@@ -30,6 +32,9 @@ _log = Logger()
 PAUSE_FACTOR: Final = 2
 """After an interrupted timer, the others of its command wait for this many times its run."""
 
+_RowRun = tuple[float, Exception | None]
+"""How long the command of a pass has run for a row, and its refusal."""
+
 
 class Runner(Protocol):
     """What timers need of `Commands`."""
@@ -40,6 +45,7 @@ class Runner(Protocol):
     timers: DatedTimers
     schedules: Schedules
     passes: Passes
+    counts: dict[str, MethodCounts]
 
     def operation(self, name: Any, is_command: bool) -> Operation:
         """Return a command, or raise `CommandError`."""
@@ -116,7 +122,8 @@ class TimerRuns:
         method = runner.operation(command, True)
         if PASS in given:
             return self._run_pass(runner.passes.opened(name, method, given))
-        return runner.run_timer(method, given, name, self._call(name, method))
+        with runner.counts[method.name].counting():
+            return runner.run_timer(method, given, name, self._call(name, method))
 
     def _run_schedule(self, name: str, command: str) -> Ran:
         runner, date = self._runner, self._runner.run_context.date.timestamp()
@@ -128,7 +135,8 @@ class TimerRuns:
                 runner.invoke(schedule.operation, schedule.arguments(due))
 
         try:
-            return runner.run_own(run, call=self._call(name, schedule.operation))
+            with runner.counts[schedule.operation.name].counting():
+                return runner.run_own(run, call=self._call(name, schedule.operation))
         except Exception as error:
             if not is_deliberate(error):
                 raise
@@ -155,17 +163,30 @@ class TimerRuns:
 
     def _run_slice(self, run: Pass, most: int) -> Ran:
         runner, passes = self._runner, self._runner.passes
-        work = partial(passes.run_slice, run, most, self._run_row, runner.run_context, runner.clock)
+        counts, began, rows = runner.counts[run.operation.name], perf_counter(), list[_RowRun]()
+        run_row = partial(self._run_row, rows)
+        work = partial(passes.run_slice, run, most, run_row, runner.run_context, runner.clock)
         try:
-            return runner.run_own(work, call=self._call(run.name, run.operation))
-        except CallAborted:
+            ran = runner.run_own(work, call=self._call(run.name, run.operation))
+        except CallAborted as aborted:
+            counts.add_error(perf_counter() - began, aborted)
             if run.cursor.total:
                 passes.interrupted[run.name] = passes.running_key
             raise
         except (Exception, SystemExit) as error:
+            # The rows of a longer slice run again, and are counted then.
+            if most == 1:
+                counts.add_error(perf_counter() - began, error)
             raise _SliceFailed(error) from None
+        for seconds, refusal in rows:
+            if refusal is None:
+                counts.add(seconds)
+            else:
+                counts.add_error(seconds, refusal)
+        return ran
 
-    def _run_row(self, method: Operation, given: object) -> bool:
+    def _run_row(self, rows: list[_RowRun], method: Operation, given: object) -> bool:
+        began = perf_counter()
         undo, check = self._runner.begin_nested()
         try:
             self._runner.invoke(method, given)
@@ -173,8 +194,10 @@ class TimerRuns:
             if not is_deliberate(error):
                 raise
             undo()
+            rows.append((perf_counter() - began, error.with_traceback(None)))
             return False
         check()
+        rows.append((perf_counter() - began, None))
         return True
 
     def _set_aside(self, run: Pass, key: bytes, error: BaseException) -> Ran:

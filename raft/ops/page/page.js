@@ -829,6 +829,121 @@
 
   const slow = (times, longest) => (times ? `${count(times)}, longest ${short(longest)}` : "none");
 
+  // The application: a table for each list of the status that has entries.
+
+  const percent = (share) => (share === null ? "–" : (100 * share).toFixed(1) + NBSP + "%");
+  const relative = (at) => (at > state.at ? `in ${long(at - state.at)}` : `${long(state.at - at)} ago`);
+  const FAULT_COLUMNS = ["Failures", "Failed", "Left out", "Duplicates", "Error"];
+  const SIZE_COLUMNS = { Size: (it) => bytes(it.size_bytes), "Of the quota": (it) => percent(it.quota_share) };
+
+  // A follower's zeros for a command would suggest that nobody calls it.
+  const ifRunHere = (key) => (it) =>
+    it.calls || it.kind === "query" || state.role === "leader" ? count(it[key]) : "–";
+
+  function methodsNote() {
+    const own = `Run by ${state.id} since its start.`;
+    if (state.role === "leader") return own;
+    return `${own} Only the leader runs commands${state.leader ? `: see the page of ${state.leader}` : ""}.`;
+  }
+
+  const LISTS = {
+    methods: {
+      title: "Methods",
+      note: methodsNote,
+      largest: "total_seconds",
+      columns: {
+        Calls: ifRunHere("calls"),
+        Refusals: ifRunHere("refusals"),
+        Failures: ifRunHere("failures"),
+        Mean: (it) => short(it.calls ? it.total_seconds / it.calls : null),
+        Longest: (it) => short(it.calls ? it.longest_seconds : null),
+      },
+    },
+    queues: {
+      title: "Queues",
+      note: () => (state.own.queues_truncated ? "There are more; raft coordination queues lists all." : ""),
+      isHeld: true,
+      largest: "waiting",
+      columns: {
+        Waiting: (it) => count(it.waiting),
+        Oldest: (it) => long(it.waiting ? it.oldest_seconds : null),
+        Delayed: (it) => count(it.delayed),
+        Running: (it) => count(it.running),
+        Failed: (it) => count(it.failed),
+      },
+    },
+    tables: { title: "Tables", largest: "size_bytes", columns: { Rows: (it) => count(it.rows), ...SIZE_COLUMNS } },
+    indexes: {
+      title: "Indexes",
+      largest: "size_bytes",
+      columns: {
+        Entries: (it) => count(it.entries),
+        "Left out": (it) => count(it.failed_rows),
+        Duplicates: (it) => count(it.duplicates),
+        ...SIZE_COLUMNS,
+      },
+    },
+    schedules: {
+      title: "Schedules",
+      isHeld: true,
+      columns: {
+        When: (it) => it.schedule,
+        "Last run": (it) => (it.last_at === null ? "never" : relative(it.last_at)),
+        "Next run": (it) => (it.next_at === null ? "–" : `due ${relative(it.next_at)}`),
+        Error: (it) => it.error || "–",
+      },
+    },
+    passes: {
+      title: "Passes",
+      isHeld: true,
+      columns: {
+        Table: (it) => it.table,
+        Rows: (it) => `${count(it.done + it.refused + it.failed)} of ${count(it.total)}`,
+        Refused: (it) => count(it.refused),
+        Failed: (it) => count(it.failed),
+      },
+    },
+    limits: {
+      title: "Limits",
+      columns: { Used: (it) => count(it.used), Limit: (it) => count(it.limit), Share: (it) => percent(it.used / it.limit) },
+    },
+  };
+
+  function madeList(key) {
+    const { title, columns } = LISTS[key];
+    const heads = ["Name", ...Object.keys(columns)].map((name) => made("th", { scope: "col" }, name));
+    const table = made("table", {}, made("thead", {}, made("tr", {}, ...heads)), made("tbody"));
+    return made("div", {}, made("h3"), made("p"), made("div", { role: "group", tabindex: 0, "aria-label": title }, table));
+  }
+
+  function fillList(element, key) {
+    const { title, note, isHeld, largest, columns } = LISTS[key];
+    const entries = listed(key);
+    if (largest) entries.sort((one, other) => other[largest] - one[largest]);
+    say(element.querySelector("h3"), isHeld && state.own.timers_held ? `${title} (held)` : title);
+    say(element.querySelector("p"), note?.() ?? "");
+    drawEach(
+      element.querySelector("tbody"),
+      entries,
+      (it) => it.name,
+      (it) => made("tr", {}, made("th", { scope: "row" }, it.name), ...Object.keys(columns).map(() => made("td"))),
+      (row, it) =>
+        Object.entries(columns).forEach(([name, read], at) => {
+          const [cell, text] = [row.children[at + 1], read(it)];
+          say(cell, text);
+          mark(cell, "class", FAULT_COLUMNS.includes(name) && !["0", "–"].includes(text) ? "faults" : null);
+        }),
+    );
+  }
+
+  const listed = (key) => (state.own[key] ?? []).filter((it) => key !== "limits" || it.used);
+
+  function drawApplication() {
+    const keys = Object.keys(LISTS).filter((key) => listed(key).length);
+    $("application").hidden = !keys.length;
+    drawEach($("lists"), keys, String, madeList, fillList);
+  }
+
   // Redraws the whole page.
 
   function draw() {
@@ -845,6 +960,7 @@
     drawVerdict();
     drawFacts();
     drawMembers();
+    drawApplication();
     drawLanes();
     drawEvents();
     drawCharts();
