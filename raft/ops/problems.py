@@ -605,7 +605,7 @@ def _of_jobs(status: Facts) -> Iterator[Problem]:
         yield _problem(
             "timers-held",
             "",
-            "No timer, schedule or pass runs, and no worker gets a job. Calls work.",
+            "No timer, schedule or pass runs, and no worker gets a job.",
             ("See what would run, and cancel what must not:", "raft timers list"),
             ("Then, unless this cluster is only a copy, end the hold:", "raft timers release"),
         )

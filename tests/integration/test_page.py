@@ -226,12 +226,12 @@ def test_the_application_is_shown_without_its_rows(make_cluster: Any, tmp_path: 
         client.write(["bill_all", {"name": name}])
         client.backup(path)
         raft("restore", path, "--replace", "--yes", "--hold-timers")
-        leader, _ = client.leader()
-        (other,) = set(cluster.nodes) - {leader}
-        with browsing(cluster, leader) as page:
+        with browsing(cluster, "node1") as page:
+            client.transfer_leadership("node1")
+            client.write(["bill_later"])
             page.goto("/")
             sees(page, "#verdict", "Timers and jobs are held")
-            texts = {"tables": "users1,234", "indexes": "by_name1,234", "methods": "fill100"}
+            texts = {"tables": "users1,234", "indexes": "by_name1,234", "methods": "bill_later100"}
             texts |= {"queues": f"{name}4,321", "passes": name, "schedules": "every 3600 s"}
             for key, text in texts.items():
                 sees(page, f"#lists > [data-key={key}]", text)
@@ -240,5 +240,5 @@ def test_the_application_is_shown_without_its_rows(make_cluster: Any, tmp_path: 
             examine(page, "application", ("light",))
             raft("timers", "release")
             sees(page, "#verdict", "Timers are failing")
-            client.transfer_leadership()
-            sees(page, "#lists", f"Only the leader runs commands: see the page of {other}")
+            client.transfer_leadership("node2")
+            sees(page, "#lists", "Only the leader runs commands: see the page of node2")

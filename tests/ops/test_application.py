@@ -43,13 +43,13 @@ def samples(cluster):
 
 
 def test_calls_are_counted_by_their_outcome(shop):
-    for key in 0, 1, "no number", 5:
+    for key in *[0] * 7, 1, "no number", 5:
         with suppress(RaftError):
             shop.write(["bill", {"key": key}])
     for seconds in 0.02, -1:
         with suppress(RaftError):
             shop.run(shop.nodes[shop.leader].read(["report", {"seconds": seconds}]))
-    assert shown(shop, "methods", "bill", "calls refusals failures") == [4, 2, 1]
+    assert shown(shop, "methods", "bill", "calls refusals failures") == [10, 2, 1]
     assert shown(shop, "methods", "bill", "calls", shop.follower) == [0]
     assert shown(shop, "methods", "report", "calls refusals failures") == [2, 0, 1]
     found = samples(shop)

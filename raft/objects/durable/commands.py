@@ -333,13 +333,17 @@ class Commands:
     def _command(self, name: object, given: object, has_marks: bool = False) -> Ran:
         method = self.operation(name, True, has_marks)
         call = Call(method.name, "command", self.module, self.deadline)
-        began = perf_counter()
+        counts, began = self.counts[method.name], perf_counter()
         try:
             ran = self._atomically(self._run_method, (method, given, ""), call)
         except BaseException as error:
-            self.counts[method.name].add_error(perf_counter() - began, error)
+            counts.add_error(perf_counter() - began, error)
             raise
-        self.counts[method.name].add(perf_counter() - began)
+        if (seconds := perf_counter() - began) <= counts.quick_limit:
+            counts.quick_calls += 1
+            counts.quick_seconds += seconds
+        else:
+            counts.add(seconds)
         return ran
 
     def _atomically(self, work: Callable[[T], Done], argument: T, call: Call | None = None) -> Ran:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import accumulate
 from threading import Lock
 from time import perf_counter
 from typing import Final
@@ -12,27 +13,34 @@ from typing import Final
 from raft.errors import CommandError
 from raft.objects.methods import Refusal
 
-BOUNDS_SECONDS: Final = (0.0001, 0.001, 0.01, 0.1, 1.0, 10.0)
-RECENT_CALLS: Final = 256
+QUICK_SECONDS: Final = 0.001
+BOUNDS_SECONDS: Final = (QUICK_SECONDS, 0.01, 0.1, 1.0, 10.0)
 _FAULTS: Final = ("bad-value", "full", "no-context", "stored-types", "too-large", "too-long")
 """The reasons of a `CommandError` that is not the application's or the caller's own decision."""
 
 
 class MethodCounts:
-    """The calls of one method. Any thread may add one, which usually only appends to a list."""
+    """The calls of one method. Any thread may `add` one.
+
+    Attributes:
+        quick_calls: calls that the reactor's thread has counted directly, as `add` would slow them.
+        quick_seconds: their total duration.
+        quick_limit: the longest duration of such a call; it changes no maximum and no other bucket.
+    """
 
     def __init__(self) -> None:
-        self._recent: list[float] = []
+        self.quick_calls = self._refusals = self._failures = 0
+        self.quick_seconds = self.quick_limit = self._seconds = self._longest = 0.0
         self._lock = Lock()
-        self._within = [0] * len(BOUNDS_SECONDS)
-        self._calls = self._refusals = self._failures = 0
-        self._seconds = self._longest = 0.0
+        self._buckets = [0] * (len(BOUNDS_SECONDS) + 1)
 
     def add(self, seconds: float) -> None:
         """Count a call."""
-        self._recent.append(seconds)
-        if len(self._recent) > RECENT_CALLS:
-            self._sum_up()
+        with self._lock:
+            self._buckets[bisect_left(BOUNDS_SECONDS, seconds)] += 1
+            self._seconds += seconds
+            if seconds > self._longest:
+                self._longest, self.quick_limit = seconds, min(seconds, QUICK_SECONDS)
 
     def add_error(self, seconds: float, error: BaseException) -> None:
         """Count a call that has raised `error`."""
@@ -55,28 +63,15 @@ class MethodCounts:
             raise
         self.add(perf_counter() - began)
 
-    def _sum_up(self) -> None:
-        with self._lock:
-            if not (values := self._recent[:]):
-                return
-            del self._recent[: len(values)]
-            if (longest := max(values)) > BOUNDS_SECONDS[0]:
-                values.sort()
-            for at, bound in enumerate(BOUNDS_SECONDS):
-                self._within[at] += bisect_right(values, bound)
-            self._calls += len(values)
-            self._seconds += sum(values)
-            self._longest = max(self._longest, longest)
-
     def status(self) -> dict[str, object]:
         """Return the numbers in an entry of the status key `methods`."""
-        self._sum_up()
-        within = zip(BOUNDS_SECONDS, self._within, strict=True) if self._calls else ()
+        _, *counts, calls = accumulate(self._buckets, initial=self.quick_calls)
+        within = zip(BOUNDS_SECONDS, counts, strict=True) if calls else ()
         return {
-            "calls": self._calls,
+            "calls": calls,
             "refusals": self._refusals,
             "failures": self._failures,
-            "total_seconds": round(self._seconds, 6),
+            "total_seconds": round(self._seconds + self.quick_seconds, 6),
             "longest_seconds": round(self._longest, 6),
             "buckets": [[*each] for each in within],
         }

@@ -66,7 +66,11 @@ class Queries:
                 placement.raised_in_reactor(call, error)
             counts.add_error(perf_counter() - began, error)
             raise
-        counts.add(perf_counter() - began)
+        if (seconds := perf_counter() - began) <= counts.quick_limit:
+            counts.quick_calls += 1
+            counts.quick_seconds += seconds
+        else:
+            counts.add(seconds)
         return found
 
     def view(self, store: Store) -> View | None:

@@ -842,7 +842,7 @@
 
   function methodsNote() {
     const own = `Run by ${state.id} since its start.`;
-    if (state.role === "leader") return own;
+    if (state.role === "leader") return `${own} Earlier leaders have their own counts.`;
     return `${own} Only the leader runs commands${state.leader ? `: see the page of ${state.leader}` : ""}.`;
   }
 
