@@ -6,16 +6,18 @@ A snapshot is a sequence of slices. The first is `["coordination 2", head]`, wit
 machine that is in force. Then each table follows: a slice with its number of rows, and slices of
 keys and encoded rows in turn. The tables are keys, leases, places, takers, items, timers, finished
 timers and the history; version 1 has no finished timers. `raft/machines/coordination/rows.py` has
-their fields. Only a `Durable` class has version 3, with the notes of items before the history.
+their fields. Only a `Durable` class has version 3, with the notes of items before the history,
+and with the field `ready_at` of items.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain, islice
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import astuple
 
 from raft.machines.coordination import grants
 from raft.machines.coordination.change_log import Stored, row_in
@@ -36,7 +38,7 @@ class TablesView:
         # Open the last table first. It is the last to be released, so if another snapshot is still
         # being read, this fails before any view has been opened.
         self._views: list[OverlaidView] = [
-            each.rows.view(lambda rows: _chunks(len(rows), rows.items()))
+            each.rows.view(_undated if each is state.items and state.version < 3 else _whole)
             for each in reversed(state.all)
         ]
         first, end, log = state.head.first_change, state.head.end_change, state.history
@@ -59,6 +61,15 @@ class TablesView:
         """See `IStateMachine.snapshot`."""
         for view in self._views:
             view.close()
+
+
+def _whole(rows: Mapping[Any, Any]) -> Iterator[bytes]:
+    return _chunks(len(rows), rows.items())
+
+
+def _undated(items: Mapping[Any, Any]) -> Iterator[bytes]:
+    """Leave out `ready_at`, so that the snapshots of the released versions keep their bytes."""
+    return _chunks(len(items), ((id, astuple(row)[:-1]) for id, row in items.items()))
 
 
 def _taken(end: int, rows: list[Stored]) -> Iterator[tuple[int, ChangeRow]]:
