@@ -21,7 +21,8 @@ DELAY_SECONDS: Final = 0.02
 BUILD_SECONDS: Final = 0.005
 UPDATE_SECONDS: Final = 0.02
 """The lengths of the steps. An update must keep up with the slices in which commands run."""
-LOGGED_ROWS: Final = 50_000
+QUICK_ROWS: Final = 10_000
+"""Indexing so many rows takes less time than a leadership transfer would save."""
 
 
 @define(eq=False)
@@ -40,16 +41,13 @@ class Indexing:
         A large command leaves a backlog on all nodes at once, for which they stay ready.
         """
         self._has_served |= self.builder.is_warm
-        return self.fault()
+        return self.fault(0)
 
-    def fault(self) -> str:
+    def fault(self, tolerated_rows: int = QUICK_ROWS) -> str:
         """Return why another node may serve clients better, or ""."""
         builder = self.builder
-        return (
-            builder.fault
-            if builder.is_warm or (self._has_served and builder.is_built)
-            else BUILDING
-        )
+        is_quick = builder.is_warm or builder.backlog <= tolerated_rows
+        return builder.fault if is_quick or (self._has_served and builder.is_built) else BUILDING
 
     def update(self) -> None:
         """Schedule a step if one is needed. Call this at the end of a turn."""
@@ -70,7 +68,7 @@ class Indexing:
         if context.replica.is_restoring or not context.turns.is_open:
             return
         was_warm, now = builder.is_warm, context.clock()
-        if not was_warm and self._began_at is None and builder.backlog > LOGGED_ROWS:
+        if not was_warm and self._began_at is None and builder.backlog > QUICK_ROWS:
             self._began_at = now
             _log.info(
                 "Indexing {count} rows; calls to this node wait for it", count=builder.backlog

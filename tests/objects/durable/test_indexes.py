@@ -220,6 +220,7 @@ def test_the_rows_of_a_command_in_several_parts_are_indexed(monkeypatch):
 
 def test_a_node_without_its_indexes_is_not_ready_and_gives_up_the_leadership(monkeypatch):
     monkeypatch.setattr(building, "WARM_ROWS", 5)
+    monkeypatch.setattr("raft.node.turn.indexing.Indexing.fault.__defaults__", (10,))
     with Deployment(module_of(INDEXED).App) as cluster:
         cluster.write(["do", {"code": fill(20)}])
         node = cluster.nodes[id := cluster.follower]

@@ -45,7 +45,7 @@ class _Edit:
         before: the former entries of the rows whose entries it has changed.
         log: the keys of those rows, once for each change.
         recent: the rows that the next look-up examines, or None before the first look-up.
-        trusted: the other rows that a look-up has examined.
+        trusted: the other examined rows to which the command may still refer.
         examined_at: the unit's `progress` at which each row was last examined, in that order.
     """
 
@@ -151,14 +151,13 @@ class Indexes:
             edit.store(key, edit.entries(key))
             edit.examined_at.pop(key, None)
             edit.examined_at[key] = unit.progress
-        if not field.node.is_mutable:
-            edit.recent = {}
-        elif self.is_exact:
-            edit.recent = {key: None for key in keys if unit.may_change(field, key)}
-            self._count(len(edit.recent) - FEW_ROWS, definition)
-        elif edit.trusted or len(keys) > FEW_ROWS:
-            edit.trusted.update(keys[:-RECENT_ROWS])
-            edit.recent = dict.fromkeys(keys[-RECENT_ROWS:])
+        held = [key for key in keys if unit.may_change(field, key)] if field.node.is_mutable else []
+        if self.is_exact:
+            self._count(len(held) - FEW_ROWS, definition)
+        elif edit.trusted or len(held) > FEW_ROWS:
+            edit.trusted.update(held[:-RECENT_ROWS])
+            del held[:-RECENT_ROWS]
+        edit.recent = dict.fromkeys(held)
         return edit
 
     def _touch(self, edit: _Edit, key: bytes) -> None:
