@@ -6,6 +6,8 @@ import importlib
 import logging
 import os
 import sys
+import threading
+import time
 import traceback
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
@@ -15,10 +17,12 @@ import click
 from raft.cli.cluster_options import Cluster, cluster_options
 from raft.cli.reactor import END_SECONDS, perform
 from raft.errors import BadConfiguration, cause_of
+from raft.runtime.stop_signals import reset_in_forks
 
 if TYPE_CHECKING:
     from raft.worker import Worker
 
+CLEANUP_SECONDS: Final = 1.0
 CALL_SECONDS: Final = 60.0
 """The default timeout of a handler's calls. One that times out makes its job run again."""
 
@@ -40,6 +44,7 @@ def worker(cluster: Cluster, as_json: bool, name: str) -> None:
     given = click.get_current_context().params["timeout_seconds"]
     seconds = given or max(cluster.timeout_seconds, CALL_SECONDS)
     _start_logging()
+    reset_in_forks()
 
     async def work(reactor: Any) -> None:
         client = cluster.client(reactor, sessions=True, timeout_seconds=seconds)
@@ -53,6 +58,20 @@ def worker(cluster: Cluster, as_json: bool, name: str) -> None:
 
     with suppress(click.Abort):
         perform(work, found._stop_seconds + END_SECONDS)
+    _end_abandoned_jobs()
+
+
+def _end_abandoned_jobs() -> None:
+    """Let cancelled tasks clean up, but do not let a job's own threads prevent the exit."""
+    threads = [each for each in threading.enumerate() if each.name.startswith("raft worker")]
+    deadline = time.monotonic() + CLEANUP_SECONDS
+    for each in threads:
+        each.join(max(0, deadline - time.monotonic()))
+    if any(each.is_alive() for each in threads):
+        sys.stdout.flush()
+        timer = threading.Timer(2 * CLEANUP_SECONDS, os._exit, [0])
+        timer.daemon = True
+        timer.start()
 
 
 def _load(name: str) -> Worker:

@@ -7,6 +7,7 @@ reactor once for each signal, and the second stop is an error.
 
 from __future__ import annotations
 
+import os
 import signal
 from collections.abc import Callable
 from functools import partial
@@ -37,3 +38,17 @@ def defer_stop_signals(reactor: Any) -> None:
     # The reactor installs its handlers in an earlier trigger of the same phase.
     reactor.addSystemEventTrigger("during", "startup", install)
     reactor.addSystemEventTrigger("before", "shutdown", stopping)
+
+
+def reset_in_forks() -> None:
+    """Let SIGTERM end a forked child. `multiprocessing` needs that, and a child runs no reactor."""
+    # The signal may arrive before the child has run its first instruction.
+    block = partial(signal.pthread_sigmask, signal.SIG_BLOCK, [signal.SIGTERM])
+    unblock = partial(signal.pthread_sigmask, signal.SIG_UNBLOCK, [signal.SIGTERM])
+
+    def reset() -> None:
+        signal.set_wakeup_fd(-1)
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        unblock()
+
+    os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=reset)

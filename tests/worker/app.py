@@ -1,6 +1,8 @@
 """A class with jobs, and a worker for `raft worker`."""
 
+import multiprocessing
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 from pydantic import BaseModel
@@ -69,5 +71,9 @@ worker = Worker(stop_seconds=0.2)
 def charge(job: BlockingItem[Charge], app: Blocking) -> None:
     if job.value.number:
         raise SystemExit("out of paper")
+    child = multiprocessing.get_context("fork").Process(target=threading.Event().wait, args=[90])
+    child.start()
+    child.terminate()
+    child.join()
     app.note("began")
-    threading.Event().wait()
+    ThreadPoolExecutor().submit(threading.Event().wait).result()

@@ -109,9 +109,7 @@ class Data:
 
         def rows() -> Iterator[Changed]:
             imported = ((fields[at], key, row) for at, key, row in writes if row and at in fields)
-            for each in chain(
-                changed, ((it, key, it.decode(row), row) for it, key, row in imported)
-            ):
+            for each in chain(changed, ((it, key, None, row) for it, key, row in imported)):
                 last[0] = each[1]
                 yield each
 

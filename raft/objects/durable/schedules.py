@@ -110,6 +110,9 @@ def _parsed(recurrence: Recurrence) -> tuple[str, CronDates | _Interval]:
     dates = CronDates.parse(" ".join(str(cron).split()), "UTC" if zone is None else str(zone))
     if dates.after(_SAMPLE_DATE.timestamp()) is None:
         raise ValueError(f"cron is {cron!r}, which matches no date; correct it")
+    for field, most in zip(dates.expression.split()[-5:], (60, 24), strict=False):
+        if (step := field.removeprefix("*/")) != field and step.isdecimal() and int(step) > most:
+            raise ValueError(f"cron is {cron!r}, but a step cannot exceed {most}; give every")
     return f"{dates.expression} {dates.zone}", dates
 
 

@@ -231,7 +231,7 @@ class TimerRuns:
                 self._pause_step = 0.0
             least = RETRY_SECONDS if error.call.lacks_memory else 0
             delay = pause_after(self._interrupts_of(name), max(error.call.seconds, least))
-            retry = f"again in {delay:.0f} s"
+            retry = f"again in {delay:.0f} s at the earliest"
         found = self._runner.error_for(error)
         if isinstance(error, Duplicate):
             found = CommandError(class_name(error), f"in the index {error.index}")

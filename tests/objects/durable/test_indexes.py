@@ -55,6 +55,7 @@ def fill(count):
         ('Index[str, int, User]("users", lambda u: 1)', "must take a key and a row"),
         ('Index[str, int, User]("users", "email")', "must take a key and a row"),
         ('Index[list[str], int, User]("users", lambda k, u: 1)', "the type of its items"),
+        ('Index[tuple[int, str | None], int, User]("users", lambda k, u: 1)', "the whole tuple"),
         ('Index[User, int, User]("users", lambda k, u: 1)', "must have an order"),
     ],
 )
@@ -180,7 +181,7 @@ def test_a_function_that_hangs_for_an_old_row_costs_only_that_row(logged_texts):
     release = Release(PLAIN).do(fill(3)).then(INDEXED.replace("it.email.lower()", "HOOK(it)"))
 
     def hook(user):
-        if user.email == "u1":
+        if user.email in ("u1", "u8", "u9"):
             release.machine.running_call().interrupt("by the test")
             release.machine.running_call().raise_interrupt()
         return user.email
@@ -190,6 +191,20 @@ def test_a_function_that_hangs_for_an_old_row_costs_only_that_row(logged_texts):
         release.machine.indexes.step(bool)
     assert release.see("list(self.by_email), len(self.by_team.range())") == (["u0", "u2"], 3)
     assert any("leaves out 1 of its rows, such as users[1]" in each for each in logged_texts)
+    release = release.then(PLAIN).do(fill(10)).then(release.source)
+    release.module.HOOK = hook
+    for _ in range(3):
+        release.machine.indexes.step(bool)
+    assert release.machine.indexes.backlog == 0
+    for code in "self.by_email.get('u0')", "self.put(20, 'u7')":
+        assert "by_email hangs for several rows" in release.failure(code)
+
+
+def test_a_function_cannot_change_a_row():
+    source = INDEXED.replace("it.email.lower()", "setattr(it, 'teams', ()) or it.email")
+    release = Release(source).do(fill(2))
+    release.do("self.users[0].email = 'new'; assert 'new' in self.by_email")
+    assert release.see("self.users[0].teams, len(self.by_team.find('a'))") == (("a",), 2)
 
 
 def test_the_status_counts_the_old_rows_that_do_not_fit(tmp_path):

@@ -63,6 +63,7 @@ class Calendar(Deployment):
         ([f"{NIGHTLY}, every=5"], "either cron or every"),
         (['every=5, zone="UTC"'], "give cron"),
         (['every="1h"'], "give seconds or a timedelta"),
+        (['cron="*/90 * * * *"'], "give every"),
         (["every=0.5"], "from 1 s"),
         ([NIGHTLY, "when: datetime"], "no argument but `due"),
         ([NIGHTLY, "due: int"], "no argument but `due"),

@@ -25,6 +25,7 @@ WARM_ROWS: Final = 500
 """A look-up can index so many rows itself. With a larger backlog, calls wait for the node."""
 BROKEN_ROWS: Final = 10
 """If a function fails for so many rows or for all, and gives no value, it is itself wrong."""
+MOST_HANGS: Final = 2
 STEP_ROWS: Final = 4000
 _IMPURE_NAMES: Final = frozenset({"now", "utcnow", "today", "random", "uuid4"})
 
@@ -85,6 +86,8 @@ class Builder:
         """Return why the look-ups of an index would all be wrong, or ""."""
         field = definition.field
         content = (indexes := self._indexes_of(field)).contents[definition.name]
+        if content.is_abandoned:
+            return abandoned_text(definition)
         if content.has_worked or not content.failed_count or indexes.cursor is not None:
             return ""
         if content.failed_count < min(BROKEN_ROWS, self._unit.store[field.table].count):
@@ -122,6 +125,9 @@ class Builder:
                 aborted.log()
                 if self._running is not None and not call.lacks_memory:
                     self._hanging.add(self._running)
+                    name = self._running[0].name
+                    count = sum(each.name == name for each, _ in self._hanging)
+                    indexes.contents[name].is_abandoned = count >= MOST_HANGS
                 return
 
     def _work(self, field: Field, indexes: TableIndexes, must_stop: Callable[[], bool]) -> None:
@@ -136,7 +142,7 @@ class Builder:
         while indexes.changed:
             key = indexes.changed.pop()
             try:
-                found = self._entries(field, key, rows.get(key))
+                found = self._entries(field, indexes, key, rows.get(key))
             except BaseException:
                 indexes.changed.add(key)
                 raise
@@ -150,7 +156,7 @@ class Builder:
         while indexes.cursor is not None and not has_stopped:
             batch = {}
             for key, row in islice(rows.forwards(indexes.cursor), LEAF_ROWS):
-                batch[key] = self._entries(field, key, row)
+                batch[key] = self._entries(field, indexes, key, row)
                 if has_stopped := must_stop():
                     break
             for at, content in enumerate(contents):
@@ -159,21 +165,21 @@ class Builder:
             indexes.built_count += len(batch)
         return not has_stopped
 
-    def _entries(self, field: Field, key: bytes, content: bytes) -> list[RowEntries]:
+    def _entries(
+        self, field: Field, indexes: TableIndexes, key: bytes, content: bytes
+    ) -> list[RowEntries]:
         """Return a stored row's entries for each index of its table."""
         unit, definitions = self._unit, self.tables[field]
         unit.touch(self, key)
         if unit.rows and (held := unit.rows.get((field, key))) is not None:
             content = held.stored
-        try:
-            row = content if content is MISSING else field.decode(content)
-        except CommandError:
-            return [None] * len(definitions)
         found = []
         for each in definitions:
             self._running = each, content
-            is_hanging = self._hanging and self._running in self._hanging
-            found.append(None if is_hanging else each.entries(key, row))
+            is_hanging = indexes.contents[each.name].is_abandoned or (
+                self._hanging and self._running in self._hanging
+            )
+            found.append(None if is_hanging else each.stored_entries(key, content))
         self._running = None
         return found
 
@@ -220,13 +226,21 @@ class Builder:
 
     def _failure_of(self, definition: Definition, key: bytes) -> str:
         content = self._unit.store[definition.field.table].get(key)
-        if content is MISSING or (definition, content) in self._hanging:
+        if content is MISSING or any(each is definition for each, _ in self._hanging):
             return "its function has failed, or was interrupted"
         try:
             error = definition.error_for(key, definition.field.decode(content))
         except CommandError as unreadable:
             error = unreadable
         return error.detail if isinstance(error, CommandError) else type(error).__name__
+
+
+def abandoned_text(definition: Definition) -> str:
+    """Return the error of an index whose function has hung for `MOST_HANGS` rows."""
+    return (
+        f"the function of the index {definition.name} hangs for several rows, at the line that the "
+        "node's log names; correct it, and restart the node"
+    )
 
 
 def warn_if_impure(definition: Definition) -> None:

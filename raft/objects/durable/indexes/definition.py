@@ -14,6 +14,7 @@ from raft.objects.durable import keys
 from raft.objects.durable.fields import Field, bad_value
 from raft.objects.durable.indexes.entries import RowEntries, ending_for
 from raft.objects.durable.shapes import Misfit
+from raft.objects.durable.values.in_place import Images
 from raft.objects.methods import Refusal
 from raft.objects.table import MISSING
 from raft.replica.error_facts import class_name
@@ -22,6 +23,7 @@ USAGE: Final = (
     'write `NAME = Index[VALUE, KEY, ROW]("TABLE", lambda key, row: ...)` in the class body, '
     "without an annotation"
 )
+_NO_NONE: Final = "return None in place of the whole tuple, which leaves the row out"
 _COLLECTIONS: Final = (list, AbstractSet, Mapping, ValuesView, Iterator)
 
 
@@ -86,12 +88,29 @@ class Definition:
             content = self.values.encode_key(value)
             return keys.prefix_of(content) if is_prefix else content
         except Misfit as error:
+            if isinstance(value, tuple) and None in value:
+                error.remedy = _NO_NONE
             raise bad_value(f"a value of the index {self.name}", error) from None
 
     def entries(self, key: bytes, row: object) -> RowEntries:
-        """Return the entries of a row, which may be `MISSING`."""
+        """Return the entries of an object or `MISSING`, and undo the function's changes of it."""
+        images = Images()
+        if self.field.node.is_mutable:
+            images.take([row])
+        found = () if row is MISSING else self._tried(key, row)
+        images.restore()
+        return found
+
+    def stored_entries(self, key: bytes, content: bytes) -> RowEntries:
+        """Return the entries of an encoded row or `MISSING`."""
         try:
-            return () if row is MISSING else self._entries(key, row)
+            return () if content is MISSING else self._tried(key, self.field.decode(content))
+        except CommandError:
+            return None
+
+    def _tried(self, key: bytes, row: object) -> RowEntries:
+        try:
+            return self._entries(key, row)
         except MemoryError:
             raise
         except (Exception, SystemExit):
@@ -154,5 +173,7 @@ def _value_type(hint: Any) -> Any:
         raise Misfit(
             "a collection is no value", "give the type of its items, as in Index[str, ...]"
         )
+    if get_origin(hint) is tuple and any(NoneType in get_args(each) for each in get_args(hint)):
+        raise Misfit("a part of a tuple cannot be None", _NO_NONE)
     others = [each for each in get_args(hint) if each is not NoneType]
     return others[0] if get_origin(hint) in (Union, UnionType) and len(others) == 1 else hint

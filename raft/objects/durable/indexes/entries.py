@@ -132,6 +132,7 @@ class IndexContent:
     Attributes:
         failed_count: the number of rows for which the function fails.
         duplicate_count: for a unique index, the number of entries beyond the first of each value.
+        is_abandoned: whether its function has hung so often that it is no longer called.
         has_worked: whether it has ever had an entry.
         failed_key: one of the former rows, and `duplicate_key` one of the latter.
     """
@@ -140,7 +141,7 @@ class IndexContent:
         self.entries = SortedEntries()
         self.count = self.size_bytes = self.failed_count = self.duplicate_count = 0
         self.failed_key = self.duplicate_key = b""
-        self.has_worked = False
+        self.has_worked = self.is_abandoned = False
         self._is_unique = is_unique
         self._by_key = SortedRows()
 

@@ -17,7 +17,7 @@ from twisted.logger import Logger
 from raft.errors import CommandError
 from raft.isolation.calls import NO_CALL, CallAborted
 from raft.objects.durable.fields import Field
-from raft.objects.durable.indexes.building import Builder
+from raft.objects.durable.indexes.building import Builder, abandoned_text
 from raft.objects.durable.indexes.definition import Declared, Definition, Duplicate
 from raft.objects.durable.indexes.entries import IndexContent, RowEntries
 from raft.objects.durable.unit import Changed, Unit
@@ -63,27 +63,24 @@ class _Edit:
         unit.touch(self, key)
         if unit.rows and (held := unit.rows.get((field, key))) is not None:
             return self.definition.entries(key, held.value)
-        if (stored := unit.store[field.table].get(key)) is MISSING:
-            return ()
-        try:
-            return self.definition.entries(key, field.decode(stored))
-        except CommandError:
-            return None
+        return self.definition.stored_entries(key, unit.store[field.table].get(key))
 
     def store(self, key: bytes, entries: RowEntries) -> None:
         if (old := self.content.replace(key, entries)) != entries:
             self.before.setdefault(key, old)
             self.log.append(key)
 
-    def store_final(self, key: bytes, row: object) -> None:
+    def store_final(self, key: bytes, content: bytes) -> None:
         """Store the entries of a changed row, and raise if the function newly fails for it."""
         self.unit.touch(self, key)
-        self.store(key, entries := self.definition.entries(key, row))
+        self.store(key, entries := self.definition.stored_entries(key, content))
         if entries is None and self.before.get(key) is not None:
-            raise self.definition.error_for(key, row)
+            raise self.definition.error_for(key, self.definition.field.decode(content))
 
     def check_unique(self, start: int = 0) -> None:
         """Raise `Duplicate` if a row in `log[start:]` has gained a value that another has."""
+        if self.content.is_abandoned and self.definition.is_unique and self.log[start:]:
+            raise CommandError("bad-value", abandoned_text(self.definition))
         for key in self.log[start:] if self.content.duplicate_count else ():
             for entry in {*(self.content.of(key) or ())}.difference(self.before[key] or ()):
                 if (other := self.content.other_key(entry)) is not None:
@@ -237,10 +234,10 @@ class Indexes:
             # A row may have been changed back since the last look-up.
             for key in edit.before.keys() & (edit.recent or ()):
                 edit.store(key, edit.entries(key))
-        for field, key, row, _ in changed:
+        for field, key, _, content in changed:
             for each in self.builder.tables.get(field, ()):
                 if key not in (edit := self._edit(each)).trusted or edit.content.of(key) is None:
-                    edit.store_final(key, row)
+                    edit.store_final(key, content or MISSING)
         for edit in self._edits.values():
             edit.check_unique()
 
