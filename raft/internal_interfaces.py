@@ -371,6 +371,9 @@ class IOutcomeMachine(ITimerMachine):
     def status() -> dict[str, Any]:
         """Return the status keys of the methods, tables, schedules and passes."""
 
+    def holds_timers() -> bool:
+        """Return whether timers and jobs are held."""
+
     def hold_timers() -> None:
         """Hold the timers and jobs of the backup that this entry has restored."""
 

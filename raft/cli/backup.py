@@ -6,7 +6,7 @@ import os
 import signal
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, redirect_stdout
+from contextlib import ExitStack, contextmanager, redirect_stdout, suppress
 from pathlib import Path
 from typing import Any
 
@@ -21,7 +21,7 @@ from raft.cli.key_options import key_options
 from raft.cli.progress import progress
 from raft.cli.tables import printable
 from raft.client import RaftClient
-from raft.errors import OutcomeUnknown, Timeout, WouldReplace
+from raft.errors import OutcomeUnknown, RaftError, Timeout, WouldReplace
 from raft.formats.backup_file import Backup, verify
 from raft.security.keys import Keyring
 
@@ -175,8 +175,9 @@ def _restore(
                 f"{error} Check whether the state was restored, or restore again."
             ) from error
         message = f"Restored {found.path} as entry {index}: {describe_backup(found)}."
-        if hold_timers:
-            message += " Timers and jobs are held until `raft timers release`."
+        with suppress(RaftError):
+            if hold_timers or (await client.leader_status()).get("timers_held"):
+                message += " Timers and jobs are held until `raft timers release`."
         print_result(as_json, message, restored_index=index, **facts(found))
         return 0
 

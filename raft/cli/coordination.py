@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final, cast
@@ -251,6 +252,12 @@ def purge(cluster: Cluster, as_json: bool, queue: str, yes: bool, name: str | No
     with connect(cluster) as client:
         counts: Any = client.read(["queue", queue])
     found = "{ready:,} ready, {delayed:,} delayed and {failed:,} failed".format_map(counts)
+    if not any(counts.values()):
+        raise click.ClickException(
+            printable(f"{queue} has no jobs; see `raft coordination queues`")
+        )
+    if not (yes or sys.stdin.isatty()):
+        raise click.ClickException(f"this would remove {found} job(s); to confirm, pass --yes")
     ask(cluster, yes, name, printable(f"remove the {found} job(s) of {queue}?"))
     with connect(cluster, sessions=True) as client:
         count = _purge(client, queue)

@@ -100,16 +100,18 @@ def _shortened(command: Any) -> str:
 
 @timers.command()
 @click.argument("name")
+@click.argument("more", nargs=-1)
 @cluster_options
-def cancel(cluster: Cluster, as_json: bool, name: str) -> None:
-    """Cancel the timer or the pass NAME.
+def cancel(cluster: Cluster, as_json: bool, name: str, more: tuple[str, ...]) -> None:
+    """Cancel the timer or the pass NAME, and any MORE.
 
     With TLS, this requires the admin role.
     """
     with _connect(cluster) as client:
-        if not client.write(["$cancel-timer", name]):
-            raise click.ClickException(f"there is no timer {name}")
-    text = f"The timer {name} is cancelled."
+        if absent := [it for it in (name, *more) if not client.write(["$cancel-timer", it])]:
+            others = "; the others are cancelled" if len(absent) <= len(more) else ""
+            raise click.ClickException(f"there is no timer {', '.join(absent)}{others}")
+    text = f"{len(more) + 1:,} timers are cancelled." if more else f"The timer {name} is cancelled."
     if name.startswith("$schedule:"):
         text += " While the code declares that schedule, it still runs at its next date."
     print_result(as_json, text, timer=name)

@@ -243,12 +243,19 @@ def quota_problem(status: Facts) -> Problem | None:
     used, quota = status.get("state_bytes"), status.get("quota_bytes")
     if not used or not quota or used < QUOTA_WARNING_SHARE * quota:
         return None
+    parts = {
+        it["name"]: it["size_bytes"] for at in ("tables", "indexes") for it in status.get(at) or ()
+    }
+    largest = ""
+    if parts:
+        parts["the jobs, timers and other fields"] = used - sum(parts.values())
+        largest = f" The largest part is {max(parts, key=parts.__getitem__)}."
     return _problem(
         "quota-full" if used >= QUOTA_FULL_SHARE * quota else "quota",
         "",
         f"The state uses {used / (1 << 20):,.1f} of {quota / (1 << 20):,.1f} MiB. Writes that "
         "would take it past the quota are refused; reads and deletions still work.",
-        ("Delete what you do not need.", ""),
+        (f"Delete what you do not need.{largest}", ""),
         ("Or give every node more memory or a higher limits.quota_bytes, and restart each.", ""),
     )
 
@@ -494,7 +501,7 @@ def _of_code(status: Facts) -> Iterator[Problem]:
     again = "Correct the state machine or the data, and then restart each node.", ""
     if "ticks" in status.get("paused", ()):
         yield _problem("ticks-paused", "", "Nothing expires, and no timer runs.", again)
-    if count := status.get("failing_timer_count"):
+    if (count := status.get("failing_timer_count")) and not status.get("timers_held"):
         yield _failing_timers(status, count)
     if unfit := [it for it in status.get("indexes", ()) if it["failed_rows"] or it["duplicates"]]:
         yield _index_rows(unfit)

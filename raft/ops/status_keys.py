@@ -88,9 +88,10 @@ KEYS: Final[Mapping[str, str]] = {
     "`longest_seconds`, and `buckets`: pairs of seconds and the calls that took no longer.",
     "schedules": "Its schedules, each with `name`, `schedule`, the planned dates `last_at` and "
     "`next_at` or null, and the class of the last run's `error` or refusal.",
-    "passes": "Up to 20 of its running passes, each with `name`, `method`, `table`, and the rows: "
+    "passes": "Up to 200 of its running passes, each with `name`, `method`, `table`, and the rows: "
     "`total` at its start, `done`, `refused` and `failed`.",
-    "queues": "The 50 longest of the first 1,000 queues by name, each with `name`; the jobs that "
+    "queues": "The 50 longest or oldest among the first 1,000 queues by name and those with 100 "
+    "waiting jobs, each with `name`; the jobs that "
     "are `waiting`, `delayed`, `running` and `failed`; and `oldest_seconds`, for which the oldest "
     "has waited for a worker. That is null unless a `Durable` class with machine version 2 has "
     "offered it. A queue without jobs and workers is absent.",

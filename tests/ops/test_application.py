@@ -106,6 +106,13 @@ def test_the_age_of_a_job_begins_after_its_delay_and_survives_a_restart(shop):
     assert shop.problems() == ["backlog"]
 
 
+def test_an_old_job_and_a_long_queue_are_found_among_many_queues(shop, monkeypatch):
+    monkeypatch.setattr("raft.machines.coordination.status.EXAMINED_QUEUES", 55)
+    for name, count in {"+old": 1, **dict.fromkeys(map(str, range(60)), 2), "z": 100}.items():
+        shop.run(shop.caller.write(["mail", {"queue": name, "count": count}]))
+    assert {"+old", "z"} <= {each["name"] for each in shop.nodes[shop.leader].status()["queues"]}
+
+
 def test_the_longest_queues_are_listed_and_a_near_limit_names_one(shop):
     name = 'z"} 1\n\\'
     for number in range(LISTED_QUEUES + 10):

@@ -45,6 +45,8 @@ def test_a_worker_with_a_hung_job_exits_and_an_admin_purges_its_queue(tmp_path, 
         assert "SystemExit: out of paper" in capsys.readouterr().out
         app.put("Charge", 1200)
         assert run(["coordination", "purge", "work", "--yes", *options("writer")]) == 1
+        assert run(["coordination", "purge", "work", *options("admin")]) == 1
+        assert run(["coordination", "purge", "wrok", "--yes", *options("admin")]) == 1
         assert run(["coordination", "purge", "work", "--yes", *options("admin")]) == 0
         assert "Removed 1,202 job" in capsys.readouterr().out
 

@@ -49,6 +49,8 @@ MOST_CHANGES: Final = 2000
 
 QUEUE_SHARDS: Final = 64
 """The number of dicts for queue counts. A single one would resize in the same step as the items."""
+LONG_QUEUE_ITEMS: Final = 100
+"""The status finds each queue with so many ready items, however many queues there are."""
 
 
 class IndexEntry(Struct, frozen=True, order=True, gc=False):
@@ -190,6 +192,7 @@ class Tables:
         self.locks: dict[str, LockLine] = {}
         self.lock_names: Blocks[str] = Blocks()
         self._queues: list[dict[str, QueueCounts]] = [{} for _ in range(QUEUE_SHARDS)]
+        self.long_queues: set[str] = set()
         self.queue_names: Blocks[str] = Blocks()
         self.ready_items: Blocks[Queued] = Blocks()
         self.delayed_items: Blocks[Queued] = Blocks()
@@ -355,6 +358,12 @@ class Tables:
             counts = shard[queue] = QueueCounts()
             self.queue_names.add(queue)
         setattr(counts, what, getattr(counts, what) + sign)
+        if what == "ready" and counts.ready >= LONG_QUEUE_ITEMS - 1:
+            (
+                self.long_queues.add
+                if counts.ready >= LONG_QUEUE_ITEMS
+                else self.long_queues.discard
+            )(queue)
         if counts.waiting:
             self.stirred_queues.add(queue)
         elif counts == NO_QUEUE:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from heapq import nlargest
+from heapq import nlargest, nsmallest
 from itertools import islice
 from typing import Any, Final
 
@@ -10,6 +10,7 @@ from raft.machines.coordination.state import Queued, Tables
 
 EXAMINED_QUEUES: Final = 1000
 LISTED_QUEUES: Final = 50
+OLDEST_QUEUES: Final = 10
 EXAMINED_ITEMS: Final = 8
 """The first item of a queue may be a retry, which has waited less than those behind it."""
 
@@ -21,9 +22,15 @@ def queue_status(state: Tables, date: float) -> dict[str, Any]:
         counts = state.counts_of(name)
         return counts.ready, counts.delayed + counts.given + counts.failed
 
-    names = list(islice(state.queue_names, EXAMINED_QUEUES))
+    def first_id(name: str) -> int:
+        return next(state.ready_items.since(Queued(name, 0))).id
+
+    names = sorted({*islice(state.queue_names, EXAMINED_QUEUES), *state.long_queues})
+    waiting = (each for each in names if state.counts_of(each).ready)
+    chosen = [*nsmallest(OLDEST_QUEUES, waiting, first_id), *nlargest(LISTED_QUEUES, names, size)]
+    listed = sorted([*dict.fromkeys(chosen)][:LISTED_QUEUES])
     return {
-        "queues": [_queue(state, it, date) for it in sorted(nlargest(LISTED_QUEUES, names, size))],
+        "queues": [_queue(state, it, date) for it in listed],
         "queues_truncated": len(names) > LISTED_QUEUES,
         "limits": [
             {"name": name, "used": used, "limit": state.head.limits[name]}

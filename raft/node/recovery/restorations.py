@@ -112,6 +112,9 @@ class Restorations:
         meta = decode_meta(meta_bytes)
         replica.check_backup(meta)
         self.versions.check_backup(meta)
+        # A staging copy stays held if its next restore lacks the option.
+        if (chain := replica.chain) is not None and chain.machine.logs_outcomes:
+            holds |= chain.machine.holds_timers()
         if holds:
             self._check_hold()
         current = self._of_this_term()

@@ -52,7 +52,8 @@ from raft.objects.durable.timer_claims import CLAIM, HiddenFields
 from raft.objects.durable.values import pack, unpack
 from raft.objects.roles import role_hook
 from raft.objects.table import MISSING
-from raft.objects.timers import LIST
+from raft.objects.timer_batches import SILENCE_SECONDS
+from raft.objects.timers import LIST, TIMER
 
 FORMAT: Final = 3
 """The format in a schema. Those of `Replicated` and `Coordinated` are 1 and 2."""
@@ -231,7 +232,11 @@ class DurableMachine:
         """See `ITimerMachine`."""
         runner, is_ready = self.commands, self.coordination.is_ready
         if self.coordination.is_held:
-            return [], None
+            # The list of timers counts from the last entry.
+            end = self._last_time + SILENCE_SECONDS
+            return (
+                ([[TIMER, ""]] if time > end else [], end) if self.timers.counts[0] else ([], None)
+            )
         if (unfinished := runner.claims.unfinished(time)) is not None:
             return unfinished
         if runner.awaits_migration or not most:
@@ -266,6 +271,10 @@ class DurableMachine:
         offset = pack(self.served.hidden._raft_offset + seconds)
         self.store.apply([(FIELDS, b"_raft_offset", offset)])
         self.coordination.continue_revisions()
+
+    def holds_timers(self) -> bool:
+        """See `IOutcomeMachine`."""
+        return hold.is_held(self.store)
 
     def hold_timers(self) -> None:
         """See `IOutcomeMachine`."""

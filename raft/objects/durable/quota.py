@@ -24,6 +24,9 @@ from raft.objects.durable.values import pack, unpack
 from raft.objects.table import MISSING
 
 INHERITED: Final = b"_raft_inherited"
+PASS_BYTES: Final = 2048
+CURSOR_BYTES: Final = 100
+"""The growth by the start of a pass, and by the next position of its cursor."""
 CLEANUP_SHARE: Final = 1.05
 """The share of the quota that a clean-up may use, for its timer or a record of its deletions."""
 
@@ -64,20 +67,25 @@ class Quota:
         if growth_bytes <= 0 or not 0 < self.quota_bytes < used_bytes + growth_bytes:
             return
         rows = [row for field, _, _, row in changed if not field.name.startswith("_raft_")]
+        # A schedule or a pass may be what makes room, however full the state is.
+        is_declared = any(each[0].name in ("_raft_passes", "_raft_schedules") for each in changed)
+        if changed and not rows and growth_bytes <= (PASS_BYTES if is_declared else CURSOR_BYTES):
+            return
         is_cleanup = None in rows or (bool(changed) and not rows)
         if not is_cleanup or used_bytes + growth_bytes > CLEANUP_SHARE * self.quota_bytes:
-            raise self.refusal()
+            raise self.refusal(growth_bytes)
 
     @property
     def is_reached(self) -> bool:
         """Whether the applied state has no room left."""
         return 0 < self.quota_bytes <= self.used_bytes
 
-    def refusal(self) -> CommandError:
+    def refusal(self, growth_bytes: int = 0) -> CommandError:
         """Return the error for a command that does not fit."""
+        growth = f" by adding {growth_bytes:,}" if growth_bytes else ""
         return CommandError(
             "full",
             f"the state has {self.used_bytes:,} bytes, {self.coordination.size_bytes:,} of them in "
-            f"jobs and keys, and would grow past its quota of {self.quota_bytes:,}; delete some, "
-            "or give every node more memory or a higher limits.quota_bytes",
+            f"jobs and keys, and would grow past its quota of {self.quota_bytes:,}{growth}; "
+            "delete some, or give every node more memory or a higher limits.quota_bytes",
         )

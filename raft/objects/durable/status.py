@@ -9,7 +9,7 @@ from raft.objects.durable.commands import Commands
 from raft.objects.durable.schedules import TIMER_PREFIX, ScheduleRow
 from raft.objects.durable.store import Store
 
-LISTED_PASSES: Final = 20
+LISTED_PASSES: Final = 200
 
 
 def class_status(commands: Commands, applied: Store) -> dict[str, Any]:

@@ -834,7 +834,7 @@
   const percent = (share) => (share === null ? "–" : (100 * share).toFixed(1) + NBSP + "%");
   const relative = (at) => (at > state.at ? `in ${long(at - state.at)}` : `${long(state.at - at)} ago`);
   const FAULT_COLUMNS = ["Failures", "Failed", "Left out", "Duplicates", "Error"];
-  const SIZE_COLUMNS = { Size: (it) => bytes(it.size_bytes), "Of the quota": (it) => percent(it.quota_share) };
+  const SIZE_COLUMNS = { Memory: (it) => bytes(it.size_bytes), "Of the quota": (it) => percent(it.quota_share) };
 
   // A follower's zeros for a command would suggest that nobody calls it.
   const ifRunHere = (key) => (it) =>

@@ -264,3 +264,11 @@ class App(Durable):
         assert release.write(["$data", "rows", "items", None, None, b"out"])[0]
         with pytest.raises(CommandError, match=r"items\[1\].more.*JSON cannot hold it"):
             release.write(["$data", "export", "items", None, None, b"out"])
+
+
+def test_the_forms_that_postgresql_writes_are_accepted(raft):
+    raft("set", "log", key := '["2030-01-01", 1]', r'"\\x616263"')
+    raft("set", "numbers", "1", '"-Infinity"')
+    raft("set", "numbers", "2", str(10**30))
+    assert raft("get", "log", key) == '"YWJj"'
+    assert [json.loads(raft("get", "numbers", each)) for each in "12"] == ["-inf", 1e30]

@@ -79,6 +79,11 @@ def test_an_old_cluster_refuses_and_its_backup_is_held_through_a_migration(tmp_p
         assert shop.nodes[shop.leader].status()["class_version"] == 2
         assert "bill" not in shop.read(["report"])
         restore(shop, path)
+        time = shop.nodes[shop.leader].status()["cluster_time"]
+        shop.advance(30)
+        assert shop.nodes[shop.leader].status()["cluster_time"] > time + 15
+        assert "bill" not in shop.read(["report"])
+        assert shop.write([RELEASE, []])
         shop.advance(60)
         assert "bill" in shop.read(["report"])
 

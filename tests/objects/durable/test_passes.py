@@ -166,3 +166,10 @@ def test_a_migration_may_change_the_rows_of_a_pass_but_not_its_keys():
     first.then(source.replace("KEY", "int")).migrate()
     with pytest.raises(MigrationFailed, match="the pass 'billing' would miss its rows"):
         first.then(source.replace("KEY", "str")).migrate()
+
+
+def test_a_pass_can_make_room_in_a_state_that_is_far_above_its_quota():
+    release = Release(SOURCE).do("self.owed[1] = []")
+    release.machine.quota.quota_bytes = 1
+    assert release.proxy.begin(1)
+    assert release.failure("self.start_timer('other', 1, self.begin, 1)").startswith("full")

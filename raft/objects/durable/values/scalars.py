@@ -23,7 +23,7 @@ NATIVE: Final = (NoneType, bool, int, float, str, bytes)
 """The scalars that MessagePack has."""
 
 _MINUTE: Final = timedelta(minutes=1)
-_NOT_FINITE: Final = ("inf", "-inf", "nan")
+_NOT_FINITE: Final = ("inf", "-inf", "nan", "Infinity", "-Infinity", "NaN")
 _convert: Final = msgspec.convert
 _to_builtins: Final = msgspec.to_builtins
 
@@ -79,6 +79,8 @@ class Native(Node):
         if found.__name__ in self.reserved:
             return self.load_other(plain, how)
         if cls is float and found is int:
+            if how.is_json and 64 < plain.bit_length() < 1024:
+                return float(plain)
             # An int from before a widening keeps the digits that a float would lose.
             return float(plain) if abs(plain) < 1 << 64 and float(plain) == plain else plain
         if cls is int and found is float and plain.is_integer() and not how.is_input:
@@ -91,8 +93,11 @@ class Native(Node):
                 return float(plain)
             if cls is bytes:
                 try:
-                    return _convert(plain, bytes)
-                except msgspec.ValidationError:
+                    # PostgreSQL writes a `bytea` in the first form.
+                    return (
+                        bytes.fromhex(plain[2:]) if plain[:2] == "\\x" else _convert(plain, bytes)
+                    )
+                except (msgspec.ValidationError, ValueError):
                     raise Misfit("expected bytes in base64") from None
         return self.load_other(plain, how)
 
