@@ -6,7 +6,7 @@ from billing import Billing, Plan, Subscription, UnknownCustomer
 from fastapi import FastAPI, Request
 from fastapi.responses import JSONResponse
 
-from raft import RaftError
+from raft import Credentials, RaftError
 from raft.aio import AsyncClient
 from raft.objects import AsyncProxy, Refusal
 
@@ -14,7 +14,9 @@ from raft.objects import AsyncProxy, Refusal
 class AsyncBilling(AsyncProxy, Billing): ...
 
 
-billing = AsyncBilling(AsyncClient(os.environ.get("RAFT_ENDPOINTS", "127.0.0.1:8001").split()))
+nodes = os.environ.get("RAFT_ENDPOINTS", "127.0.0.1:8001").replace(",", " ").split()
+certificate = os.environ.get("RAFT_CERTIFICATE")
+billing = AsyncBilling(AsyncClient(nodes, tls=Credentials(certificate) if certificate else None))
 app = FastAPI()
 
 

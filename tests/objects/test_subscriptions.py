@@ -1,4 +1,4 @@
-"""The subscription service of the examples, under uvicorn on three real nodes."""
+"""The subscription service of the examples, under uvicorn on three real nodes with TLS."""
 
 import ast
 import json
@@ -37,19 +37,22 @@ class Service:
 
     def __init__(self, directory, stack):
         self.cluster = cluster = ProcessCluster(
-            directory, machine="billing:Billing", settings={"snapshot_entries": 200}
+            directory, machine="billing:Billing", settings={"snapshot_entries": 200}, tls=True
         )
         stack.callback(cluster.destroy)
         shutil.copy(EXAMPLE / "billing.py", directory)
         cluster.start_processes()
         self.client = stack.enter_context(
-            BlockingClient(cluster.addresses, timeout_seconds=SECONDS)
+            BlockingClient(
+                cluster.addresses, timeout_seconds=SECONDS, tls=cluster.credentials("admin")
+            )
         )
         self.port, self.charges = free_base_port(1, [0]) + 1, directory / "charges"
         python = [
             "env",
             "PYTHONUNBUFFERED=",
-            f"RAFT_ENDPOINTS={' '.join(cluster.addresses)}",
+            f"RAFT_ENDPOINTS={','.join(cluster.addresses)}",
+            f"RAFT_CERTIFICATE={directory / 'tls' / 'writer.pem'}",
             sys.executable,
             "-B",
         ]
