@@ -5,7 +5,7 @@ main branches, and the branch alone determines what a caller may do:
 
 - `NotApplied`: the command was definitely not applied. Try another node, or try later.
 - `OutcomeUnknown`: the command may or may not be applied. Only a session makes a retry safe.
-- `Refused`: the refusal is permanent. The same request will be refused again.
+- `Refused`: the same request will be refused again, for as long as the cause remains.
 - `NodeFailed`: this node has failed and stopped serving. Another one may be healthy.
 
 Each class has a `code`, a short ASCII word that identifies it on the wire, and lists its structured
@@ -347,7 +347,7 @@ def _timeout_cause(error: Timeout) -> str:
 
 
 class Refused(RaftError):
-    """The request was refused permanently."""
+    """The request was refused, and a retry does not help while the cause remains."""
 
     code = "REFUSED"
     _template = "{}"

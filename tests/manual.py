@@ -182,7 +182,7 @@ DESCRIBED_IN = {
     "raft sql load": "[Load and dump](sqlite.md#load-and-dump)",
     "raft sql dump": "[Load and dump](sqlite.md#load-and-dump)",
     "raft check": "[Histories](histories.md)",
-    "raft chaos": "[Testing](../howto/testing.md#test-a-whole-cluster-under-faults)",
+    "raft chaos": "[Fault injection](chaos.md)",
     "raft bench": "[raft bench](bench.md)",
 }
 """The commands that have a page or section of their own, which has the details of their help."""

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from decimal import Decimal
 
-from raft.objects import Durable, Table, command, convert_rows, migration, query
+from raft.objects import Durable, Index, Table, command, convert_rows, migration, query
 
 
 @dataclass
@@ -14,20 +14,15 @@ class Order:
 
 class Shop(Durable, version=2):
     orders: Table[int, Order]
-    by_customer: Table[tuple[str, int], None]
+    by_customer = Index[str, int, Order]("orders", lambda _, order: order.customer)
 
     @migration(2)
     def convert_prices(self) -> None:
         convert_rows(self.orders, lambda row: Order(row["customer"], Decimal(row["price"])))
-        for number, order in self.orders.items():
-            self.by_customer[order.customer, number] = None
 
     @command
     def place(self, number: int, order: Order) -> None:
-        if (replaced := self.orders.get(number)) is not None:
-            del self.by_customer[replaced.customer, number]
         self.orders[number] = order
-        self.by_customer[order.customer, number] = None
 
     @query
     def find(self, number: int) -> Order | None:
@@ -35,5 +30,4 @@ class Shop(Durable, version=2):
 
     @query
     def spent_by(self, customer: str) -> Decimal:
-        found = self.by_customer.starting_with((customer,))
-        return sum((self.orders[number].price for (_, number), _ in found), Decimal(0))
+        return sum((order.price for _, order in self.by_customer.find(customer)), Decimal(0))
