@@ -26,7 +26,7 @@ A reader refuses an unknown section. Each of these is omitted if it would be emp
     version   1  the state machine's active version, if above 1: MessagePack
     recovery  1  the payload of the entry that records the last disaster recovery
     skips     1  [index of each skipped entry, ...]
-    chain     1  the basis and staged parts of a `Durable` class; see `raft.replica.chain`
+    chain     1  the basis and staged parts of the outcomes of a `Durable` class
 
 The built-in state machines write slices of the same kind, each one MessagePack array. `kv`: "kv 1",
 the number of keys, then keys and values in turn; from version 2 on it begins with "kv 2" and
