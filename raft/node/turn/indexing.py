@@ -38,10 +38,11 @@ class Indexing:
     def unready(self) -> str:
         """Return the `fault`. Call it only on a node that is otherwise ready.
 
-        A large command leaves a backlog on all nodes at once, for which they stay ready.
+        A node that has served stays ready after a large command or with bad rows, as all have them.
         """
-        self._has_served |= self.builder.is_warm
-        return self.fault(0)
+        reason = self.fault(0)
+        self._has_served |= not reason and self.builder.is_built
+        return "" if self._has_served and reason != BUILDING else reason
 
     def fault(self, tolerated_rows: int = QUICK_ROWS) -> str:
         """Return why another node may serve clients better, or ""."""

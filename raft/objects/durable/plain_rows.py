@@ -74,11 +74,11 @@ def _with_defaults(shape: Shape, inner: dict[str, Rewrite]) -> Rewrite:
     fields = [(name, (name, *part.names)[-1], part) for name, part in parts]
     names = {each: latest for name, latest, part in fields for each in (name, *part.names)}
     # A row with exactly these keys needs no other names and no defaults.
-    complete = names.keys() if all(name == latest for name, latest in names.items()) else None
+    complete = [*names] if all(name == latest for name, latest in names.items()) else None
     nested = [(name, each) for name, each in inner.items() if each is not _same]
 
     def rewrite(plain: dict[str, Any]) -> dict[str, Any]:
-        if plain.keys() == complete:
+        if [*plain] == complete:
             for name, each in nested:
                 plain[name] = each(plain[name])
             return plain

@@ -9,6 +9,7 @@ from raft.errors import BadConfiguration, CommandError
 from raft.internal_interfaces import DATA
 from raft.objects import BlockingProxy, Duplicate, Table
 from raft.objects.durable.indexes import building, entries, tracking
+from raft.objects.durable.values.in_place import Images
 from raft.replica.machine import adapted
 from raft.testing import SimCluster
 from tests.node.deployment import Deployment
@@ -253,20 +254,36 @@ def test_a_node_without_its_indexes_is_not_ready_and_gives_up_the_leadership(mon
         assert node.status()["unready"] == ""
 
 
-def test_a_function_that_works_for_no_row_halts_the_deploy(logged_texts):
+def test_a_function_that_fails_for_most_rows_halts_the_deploy(logged_texts):
     with Deployment(module_of(INDEXED).App) as cluster:
         cluster.write(["do", {"code": fill(3)}])
         cluster.install(
             id := cluster.follower, module_of(INDEXED.replace("it.email", "it.mail")).App
         )
         cluster.advance(2)
-        assert "by_email works for no row" in cluster.nodes[id].status()["unready"]
+        assert "by_email fails for most rows" in cluster.nodes[id].status()["unready"]
         assert any("AttributeError for `mail`" in each for each in logged_texts)
-        with pytest.raises(CommandError, match="by_email works for no row"):
+        with pytest.raises(CommandError, match="by_email fails for most rows"):
             cluster.nodes[id].replica.machine.query(["find", {"email": "u1"}])
         cluster.run(cluster.nodes[cluster.leader].transfer_leadership(id))
         cluster.advance(1)
         assert cluster.read(["find", {"email": "u1"}]) == [1]
+
+
+def test_only_the_present_rows_decide_whether_an_index_is_broken():
+    first = Release(PLAIN).do(fill(30)).do("for n in range(12): self.put(n, None)")
+    sparse = first.then(INDEXED.replace("it.email.lower()", "it.email[9:] or None"))
+    assert sparse.proxy.find("u20") == []
+    broken = first.then(INDEXED.replace("it.email", "it.mail"))
+    assert "AttributeError" in broken.failure("self.users[20].email = 'u21'")
+
+
+def test_a_look_up_does_not_copy_a_large_row_each_time(monkeypatch):
+    release = Release(INDEXED).do("self.users[1] = User('a', tuple(map(str, range(200))))")
+    copies, take = [], Images.take
+    monkeypatch.setattr(Images, "take", lambda *given: copies.append(take(*given)))
+    release.do("for each in self.users[1].teams: self.by_email.get(each)")
+    assert len(copies) == 1
 
 
 def test_indexes_count_for_the_quota():

@@ -23,8 +23,6 @@ _log = Logger()
 
 WARM_ROWS: Final = 500
 """A look-up can index so many rows itself. With a larger backlog, calls wait for the node."""
-BROKEN_ROWS: Final = 10
-"""If a function fails for so many rows or for all, and gives no value, it is itself wrong."""
 MOST_HANGS: Final = 2
 STEP_ROWS: Final = 4000
 _IMPURE_NAMES: Final = frozenset({"now", "utcnow", "today", "random", "uuid4"})
@@ -83,17 +81,17 @@ class Builder:
         )
 
     def fault_of(self, definition: Definition) -> str:
-        """Return why the look-ups of an index would all be wrong, or ""."""
+        """Return why the look-ups of an index cannot be trusted, or ""."""
         field = definition.field
         content = (indexes := self._indexes_of(field)).contents[definition.name]
         if content.is_abandoned:
             return abandoned_text(definition)
-        if content.has_worked or not content.failed_count or indexes.cursor is not None:
+        if indexes.cursor is not None or not content.failed_count:
             return ""
-        if content.failed_count < min(BROKEN_ROWS, self._unit.store[field.table].count):
+        if 2 * content.failed_count <= self._unit.store[field.table].count:
             return ""
         return (
-            f"the function of the index {definition.name} works for no row of {field.name}; "
+            f"the function of the index {definition.name} fails for most rows of {field.name}; "
             "correct it, as the node's log says"
         )
 

@@ -23,6 +23,7 @@ USAGE: Final = (
     'write `NAME = Index[VALUE, KEY, ROW]("TABLE", lambda key, row: ...)` in the class body, '
     "without an annotation"
 )
+LARGE_ROW_ITEMS: Final = 100
 _NO_NONE: Final = "return None in place of the whole tuple, which leaves the row out"
 _COLLECTIONS: Final = (list, AbstractSet, Mapping, ValuesView, Iterator)
 
@@ -92,13 +93,20 @@ class Definition:
                 error.remedy = _NO_NONE
             raise bad_value(f"a value of the index {self.name}", error) from None
 
-    def entries(self, key: bytes, row: object) -> RowEntries:
-        """Return the entries of an object or `MISSING`, and undo the function's changes of it."""
+    def entries(self, key: bytes, row: object, large: set[bytes] | None = None) -> RowEntries:
+        """Return the entries of an object or `MISSING`, and undo the function's changes of it.
+
+        A large row that the function has left alone is added to `large`, and not copied again.
+        """
+        if row is MISSING or not self.field.node.is_mutable or key in (large or ()):
+            return () if row is MISSING else self._tried(key, row)
         images = Images()
-        if self.field.node.is_mutable:
-            images.take([row])
-        found = () if row is MISSING else self._tried(key, row)
-        images.restore()
+        images.take([row])
+        found = self._tried(key, row)
+        if images.changed():
+            images.restore()
+        elif large is not None and images.size > LARGE_ROW_ITEMS:
+            large.add(key)
         return found
 
     def stored_entries(self, key: bytes, content: bytes) -> RowEntries:

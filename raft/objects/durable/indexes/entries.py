@@ -133,7 +133,6 @@ class IndexContent:
         failed_count: the number of rows for which the function fails.
         duplicate_count: for a unique index, the number of entries beyond the first of each value.
         is_abandoned: whether its function has hung so often that it is no longer called.
-        has_worked: whether it has ever had an entry.
         failed_key: one of the former rows, and `duplicate_key` one of the latter.
     """
 
@@ -141,7 +140,7 @@ class IndexContent:
         self.entries = SortedEntries()
         self.count = self.size_bytes = self.failed_count = self.duplicate_count = 0
         self.failed_key = self.duplicate_key = b""
-        self.has_worked = self.is_abandoned = False
+        self.is_abandoned = False
         self._is_unique = is_unique
         self._by_key = SortedRows()
 
@@ -186,7 +185,6 @@ class IndexContent:
                 self.duplicate_count += 1
             self.entries.add(entry)
             self.count += 1
-            self.has_worked = True
             self.size_bytes += len(entry) + ENTRY_OVERHEAD_BYTES
         return new[0] if len(new) == 1 else new or MISSING
 

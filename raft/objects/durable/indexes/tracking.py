@@ -46,6 +46,7 @@ class _Edit:
         log: the keys of those rows, once for each change.
         recent: the rows that the next look-up examines, or None before the first look-up.
         trusted: the other examined rows to which the command may still refer.
+        large: the rows whose parts are too many to visit at each look-up.
         examined_at: the unit's `progress` at which each row was last examined, in that order.
     """
 
@@ -55,6 +56,7 @@ class _Edit:
         self.log: list[bytes] = []
         self.recent: dict[bytes, None] | None = None
         self.trusted: set[bytes] = set()
+        self.large: set[bytes] = set()
         self.examined_at: dict[bytes, int] = {}
 
     def entries(self, key: bytes) -> RowEntries:
@@ -62,7 +64,7 @@ class _Edit:
         unit, field = self.unit, self.definition.field
         unit.touch(self, key)
         if unit.rows and (held := unit.rows.get((field, key))) is not None:
-            return self.definition.entries(key, held.value)
+            return self.definition.entries(key, held.value, self.large)
         return self.definition.stored_entries(key, unit.store[field.table].get(key))
 
     def store(self, key: bytes, entries: RowEntries) -> None:
@@ -70,11 +72,11 @@ class _Edit:
             self.before.setdefault(key, old)
             self.log.append(key)
 
-    def store_final(self, key: bytes, content: bytes) -> None:
+    def store_final(self, key: bytes, content: bytes, is_broken: bool) -> None:
         """Store the entries of a changed row, and raise if the function newly fails for it."""
         self.unit.touch(self, key)
         self.store(key, entries := self.definition.stored_entries(key, content))
-        if entries is None and self.before.get(key) is not None:
+        if entries is None and (is_broken or self.before.get(key) is not None):
             raise self.definition.error_for(key, self.definition.field.decode(content))
 
     def check_unique(self, start: int = 0) -> None:
@@ -148,7 +150,12 @@ class Indexes:
             edit.store(key, edit.entries(key))
             edit.examined_at.pop(key, None)
             edit.examined_at[key] = unit.progress
-        held = [key for key in keys if unit.may_change(field, key)] if field.node.is_mutable else []
+        kept = edit.large.intersection(keys[-RECENT_ROWS:])
+        held = (
+            [key for key in keys if key in kept or unit.may_change(field, key)]
+            if field.node.is_mutable
+            else []
+        )
         if self.is_exact:
             self._count(len(held) - FEW_ROWS, definition)
         elif edit.trusted or len(held) > FEW_ROWS:
@@ -237,7 +244,10 @@ class Indexes:
         for field, key, _, content in changed:
             for each in self.builder.tables.get(field, ()):
                 if key not in (edit := self._edit(each)).trusted or edit.content.of(key) is None:
-                    edit.store_final(key, content or MISSING)
+                    is_broken = (
+                        each.is_unique and edit.content.failed_count and self.builder.fault_of(each)
+                    )
+                    edit.store_final(key, content or MISSING, bool(is_broken))
         for edit in self._edits.values():
             edit.check_unique()
 
