@@ -266,10 +266,13 @@ def command(
     """
     if isinstance(function, str | timedelta | int | float):
         raise TypeError(f"name the schedule of a command: cron= or every={function!r}")
+    is_scheduled = (cron, zone, every) != (None, None, None)
+    if function is not None and not is_scheduled:
+        return Method(function, is_command=True)
 
     def marked(function: Callable[Concatenate[Any, P], R]) -> Method[P, R]:
         method = Method(function, is_command=True)
-        if (cron, zone, every) != (None, None, None):
+        if is_scheduled:
             method._raft_recurrence = Recurrence(cron, zone, every)
         return method
 

@@ -42,6 +42,7 @@ def samples(cluster):
     return values
 
 
+@pytest.mark.real_clock
 def test_calls_are_counted_by_their_outcome(shop):
     for key in *[0] * 7, 1, "no number", 5:
         with suppress(RaftError):

@@ -48,6 +48,7 @@ def in_reactor(job: Item[Patch | dict[str, int]], app: Twisted):
 
 
 @pytest.mark.parametrize("drains", [True, False])
+@pytest.mark.real_clock
 def test_each_job_goes_to_the_handler_of_its_nearest_class(raft_cluster, drains):
     app, worker = Blocking(raft_cluster), worker_of(in_thread, in_asyncio, in_reactor)
     for kind in "Charge", "LateFee", "Refund", "Patch", "dict":

@@ -107,6 +107,7 @@ def test_finalize_goes_on_if_a_busy_node_does_not_name_the_leader_in_time():
         address = server = "127.0.0.1:1"
         kept, relays, handshake_seconds = None, False, 0.0
         seconds, has_arrived = float, bool
+        lacks_cluster_id = False
 
         def __init__(self):
             self.requests = []

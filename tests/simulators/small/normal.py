@@ -135,6 +135,7 @@ def normalise(server: Server, *, timeless: bool) -> int:
     """
     _shift(server, server.now, timeless)
     server.now = 0.0
+    server.is_transfer_target = False
     server.failed_elections = 0 if timeless else min(server.failed_elections, 4)
     ticket, log = server.saved_ticket, server.log
     server.last_ticket -= ticket
