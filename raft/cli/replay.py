@@ -7,6 +7,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, redirect_stdout
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -24,7 +25,8 @@ from raft.codec import ANY_SIZE, Codec, codec_of
 from raft.config import NodeConfig, load_machine, read_tables
 from raft.config.machines import as_machine
 from raft.errors import BadConfiguration, RaftError
-from raft.interfaces import IOnDiskStateMachine
+from raft.formats.backup_file import BackupMeta, BackupWriter, encode_meta
+from raft.interfaces import IOnDiskStateMachine, SnapshotMeta
 from raft.security.keys import NO_KEYS, Keyring
 from raft.storage.repair.inspection import stopped_log
 from raft.tools.replay import run
@@ -48,6 +50,7 @@ class _Request:
     last: int | None
     query: str | None
     migrate: bool
+    save: str | None
     record: str | None
     plaintext: bool
     compare: str | None
@@ -104,6 +107,7 @@ class _ReplayCommand(VerdictCommand):
     is_flag=True,
     help="Start at the newest snapshot, and try a class's migration after the last entry.",
 )
+@click.option("--save", type=_FILE, help="Save the state after the last entry as this new backup.")
 @click.option("--record", type=_FILE, help="Write the results to this new file.")
 @click.option("--plaintext", is_flag=True, help="Do not encrypt the recording with the node's key.")
 @click.option("--compare", type=_FILE, help="Compare the results with this recording.")
@@ -159,7 +163,11 @@ def _replayed(request: _Request, check_signals: Callable[[], None]) -> Replayed:
         writer = None
         if request.record is not None:
             writer = stack.enter_context(closing(_writer(request.record, request, source)))
-        options = run.Options(writer, recording, query, request.state_every, request.migrate)
+        save = None
+        if request.save is not None:
+            _check_outside("--save", request.save, source)
+            save = partial(_save, request.save, request.keys, source)
+        options = run.Options(writer, recording, query, request.state_every, request.migrate, save)
         total = source.last_index - source.snapshot_index
         with progress("Replaying", total, unit="entries") as show:
 
@@ -186,11 +194,30 @@ def _encoded_query(argument: str) -> bytes:
         ) from error
 
 
+def _check_outside(option: str, path: str, source: Source) -> None:
+    if Path(path).resolve().is_relative_to(Path(source.log.survey.path).resolve()):
+        raise click.UsageError(f"{option} {path} is in the data directory; name a file outside it")
+
+
+def _save(
+    path: str, keys: Keyring, source: Source, meta: SnapshotMeta, chunks: Iterator[bytes]
+) -> str:
+    identity = source.log.survey.identity
+    state = meta.index, meta.term, meta.time_us, meta.machine, meta.machine_version
+    described = BackupMeta(identity.cluster_id, *state, identity.server_id, int(time.time()))
+    try:
+        writer = BackupWriter.open(path, encode_meta(described), keys)
+        for chunk in chunks:
+            writer.write(chunk)
+        writer.commit()
+    except OSError as error:
+        raise click.ClickException(f"{path} cannot be written: {error.strerror}") from error
+    return f"Saved {path}: a backup of the state after entry {meta.index}."
+
+
 def _writer(path: str, request: _Request, source: Source) -> RecordingWriter:
-    survey = source.log.survey
-    if Path(path).resolve().is_relative_to(Path(survey.path).resolve()):
-        raise click.UsageError(f"--record {path} is in the data directory; name a file outside it")
-    identity = survey.identity
+    _check_outside("--record", path, source)
+    identity = source.log.survey.identity
     header = Header(FORMAT_VERSION, identity.cluster_id, identity.server_id, source.committed_index)
     return RecordingWriter(path, header, NO_KEYS if request.plaintext else request.keys)
 

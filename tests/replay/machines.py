@@ -18,7 +18,7 @@ from raft.codec import Codec
 from raft.errors import CommandError
 from raft.interfaces import Context, IStateMachine
 from raft.machines.sqlite import SQLiteDatabase
-from raft.objects import Replicated, Table, command, query
+from raft.objects import Durable, Replicated, Table, command, query
 
 
 @implementer(IStateMachine)
@@ -201,3 +201,11 @@ class ExtendedTill(Till):
 class BareTill(Replicated):
     sales: Table[str, int] = Factory(Table)
     total: int = 0
+
+
+class Shelf(Durable):
+    books: Table[int, str]
+
+    @command
+    def put(self, number: int, title: str) -> None:
+        self.books[number] = title

@@ -21,7 +21,7 @@ from raft.transport.ports import address_of
 from tests.compat.stored_data import data_of
 from tests.node.running import Nodes, outcome, until
 from tests.replay.data import listing, replay, typed
-from tests.replay.machines import Tally, Till
+from tests.replay.machines import Shelf, Tally, Till
 
 pytestmark = pytest.mark.integration
 
@@ -161,3 +161,26 @@ async def test_the_node_s_file_names_directory_machine_and_keys(
     assert typed("replay", "--config", config, "--query", '"a"').out == "2\n"
     other = typed("replay", "--config", config, "--machine", "kv", "--json")
     assert other.facts["refused"] == 1
+
+
+@pytest_twisted.ensureDeferred
+async def test_an_earlier_state_of_a_class_is_saved_as_a_backup(nodes, tmp_path):
+    node = await alone(nodes, Shelf())
+    await node.write(["put", {"number": 1, "title": "right"}])
+    await node.take_snapshot()
+    index = node.replica.last_applied
+    await node.write(["put", {"number": 1, "title": "wrong"}])
+    await node.stopService()
+    data, file = tmp_path / "a", tmp_path / "earlier.backup"
+
+    ran = replay(data, "Shelf", "--to", index, "--save", file)
+    assert (ran.code, "raised" in ran.out) == (0, False)
+    assert f"agrees with the node's snapshot at entry {index}" in ran.out
+    assert typed("data", "get", "books", 1, "--backup", file).out == '"right"\n'
+
+    saved = file.read_bytes()
+    for path, said in (file, "exists"), (data / "x", "in the data directory"):
+        refused = replay(data, "Shelf", "--save", path)
+        assert refused.code
+        assert said in refused.err
+    assert file.read_bytes() == saved

@@ -15,6 +15,7 @@ from attrs import frozen
 from raft.codec import Codec
 from raft.errors import BadConfiguration, StorageFailed
 from raft.formats.records import HEADER, HEADER_BYTES, SESSION_HEADER, Kind, session_id
+from raft.interfaces import SnapshotMeta
 from raft.objects.frozen.schema import Schema
 from raft.replica import Result
 from raft.replica.schemas import check_unfinished_switch
@@ -50,6 +51,7 @@ class Options:
         state_every: the entries between two recorded states; None lets their size decide, and 0
             turns off all hashing of states.
         migrates: whether to switch to the code's own schema after the last entry.
+        save: stores a snapshot of the state after the last entry, and returns a note.
     """
 
     writer: RecordingWriter | None = None
@@ -57,6 +59,7 @@ class Options:
     query: bytes | None = None
     state_every: int | None = None
     migrates: bool = False
+    save: Callable[[SnapshotMeta, Iterator[bytes]], str] | None = None
 
 
 class _NodeWouldStop(Exception):
@@ -160,6 +163,8 @@ class _Run:
                     stop = min(stop, self._record_state_at)
                 self._apply(replica, stop)
                 self._check(replica)
+            if self._options.save is not None:
+                self.report.note(self._options.save(*replica.snapshot()))
             self._migrate(replica)
             if self._options.query is not None:
                 self.report.answer = replica.ask(self._options.query)

@@ -49,7 +49,8 @@ from raft.replica import Replica
 BYTES: Final = "bytes"
 CONTENT: Final = "content"
 ORDER: Final = "order"
-_TABLES: Final = ("keys", "leases", "places", "takers", "items", "timers", "finished", "history")
+_TABLES: Final = ("keys", "leases", "places", "takers", "items", "timers")
+_ADDED_TABLES: Final = ("finished", "notes")
 
 _decode: Final = msgspec.msgpack.decode
 _Rows = Iterator[tuple[str, Any]]
@@ -145,7 +146,7 @@ def _kv_rows(machine: IStateMachine) -> _Rows:
 def _coordination_rows(machine: CoordinationMachine) -> _Rows:
     slices: Iterator[list[Any]] = unpacked(_chunks(machine))
     yield "head", _decode(next(slices)[1])
-    names = (name for name in _TABLES if name != "finished" or machine.active_version > 1)
+    names = chain(_TABLES, _ADDED_TABLES[: machine.active_version - 1], ["history"])
     name = ""
     for values in slices:
         if len(values) == 1:
