@@ -53,6 +53,7 @@ DOCUMENTED = {
     "raft.testing.linearizability": ["Model", "Report", "Verdict", "check"],
     "raft.testing.processes": ["ProcessCluster"],
     "raft.transport.commands": [],
+    "raft.worker": ["Worker"],
 }
 
 
