@@ -457,7 +457,7 @@ def _build_transfers(node: Components, outages: Outages) -> None:
             report
             and is_current
             and report.is_fit
-            and not report.condition.unindexed_rows
+            and not (report.condition.unindexed_rows or report.condition.index_fault)
             and outages.can_lead(id)
         )
 

@@ -94,6 +94,7 @@ KINDS: Final = {
     "rehearsal": ("warning", "{id} is not ready, because its migration would fail"),
     "shrinking": ("warning", "The migration that {id} has rehearsed removes rows"),
     "migrating": ("warning", "{id} is running a migration"),
+    "index-fault": ("warning", "An index of {id} does not work"),
     "indexing": ("warning", "{id} is building its indexes"),
     "index-rows": ("warning", "Some rows do not fit an index"),
     "timers-held": ("warning", "Timers and jobs are held since a restore"),
@@ -144,6 +145,8 @@ def problems(status: Facts) -> list[Problem]:
             found.append(_migrating(member))
         if member.get("unindexed_rows", 0) > INDEXING_ROWS and not is_gone:
             found.append(_indexing(member))
+        if member.get("index_fault") and not is_gone:
+            found.append(_index_fault(member))
         found += _of_gone(status, member) if is_gone else _of_running(status, member)
     return sorted(found, key=lambda each: list(KINDS).index(each["kind"]))
 
@@ -525,6 +528,12 @@ def _of_code(status: Facts) -> Iterator[Problem]:
             f"{named}. The same statement may store different values.",
             ("Finish the upgrade as described in docs/howto/sqlite.md.", ""),
         )
+
+
+def _index_fault(member: Facts) -> Problem:
+    effect = f"If it leads, calls that use the index fail: {member['index_fault']}."
+    remedy = "Deploy to no other node. Restart it with a corrected release, or the previous one."
+    return _problem("index-fault", member["id"], effect, (remedy, ""))
 
 
 def _indexing(member: Facts) -> Problem:

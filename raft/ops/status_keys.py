@@ -76,7 +76,8 @@ KEYS: Final[Mapping[str, str]] = {
     "`low_memory`, `log_damaged`, `database_damaged`, `quota_bytes` (the quota that the member "
     "wants), `signed_by` and `trusts` (as in `tls`). For a `Durable` class also `long_calls` (the "
     "queries and migrations that are running in threads, each like `slow_call`), `migration` "
-    "(rehearsing, rehearsed, running, or empty), `rehearsal_error`, `rehearsal_warning` and "
+    "(rehearsing, rehearsed, running, or empty), `rehearsal_error`, `rehearsal_warning`, "
+    "`index_fault` (why the look-ups of an index fail, or empty) and "
     "`unindexed_rows` (while calls would wait for its indexes, or else 0).",
     "indexes": "The indexes of a `Durable` class, each with `name`, `table`, `entries`, "
     "`size_bytes`, `quota_share`, `failed_rows` (left out, because its function raises) and "

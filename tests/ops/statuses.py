@@ -38,6 +38,7 @@ PROBLEMS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "rehearsal": ({}, {"migration": "rehearsing", "rehearsal_error": "it raised"}),
     "shrinking": ({}, {"migration": "rehearsed", "rehearsal_warning": "a table shrinks"}),
     "migrating": ({}, {"migration": "running"}),
+    "index-fault": ({}, {"index_fault": "the function of the index x fails for most rows"}),
     "indexing": ({}, {"unindexed_rows": 90_000}),
     "index-rows": ({"indexes": [INDEX | {"failed_rows": 1, "duplicates": 2}]}, {}),
     "timers-held": ({"timers_held": True, "queues": [QUEUE | {"oldest_seconds": 900}]}, {}),

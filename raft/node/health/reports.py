@@ -69,6 +69,7 @@ class Condition(msgspec.Struct, frozen=True):
     rehearsal_error: str = ""
     rehearsal_warning: str = ""
     unindexed_rows: int = 0
+    index_fault: str = ""
 
 
 class RowsReport(msgspec.Struct, frozen=True):

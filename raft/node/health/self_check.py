@@ -268,6 +268,8 @@ class SelfCheck:
         found: dict[str, Any] = {"long_calls": isolation.long_calls()}
         if self._indexing is not None and not self._indexing.builder.is_warm:
             found["unindexed_rows"] = self._indexing.builder.backlog
+        elif self._indexing is not None:
+            found["index_fault"] = self._indexing.builder.fault
         evaluation = self._turn.pending.evaluation
         if evaluation is not None and evaluation.migration.has_begun:
             found["migration"] = "running"

@@ -32,23 +32,32 @@ class Indexing:
     context: NodeContext
     builder: IndexBuilder
     _call: Any = None
+    _is_current: bool = False
     _has_served: bool = False
     _began_at: float | None = None
 
     def unready(self) -> str:
-        """Return the `fault`. Call it only on a node that is otherwise ready.
+        """Return why the node is not ready, or "". Call it only if it is otherwise ready.
 
         A node that has served stays ready after a large command or with bad rows, as all have them.
         """
-        reason = self.fault(0)
-        self._has_served |= not reason and self.builder.is_built
-        return "" if self._has_served and reason != BUILDING else reason
+        builder, self._is_current = self.builder, True
+        self._note_if_done()
+        if self._has_served:
+            return "" if builder.is_warm or builder.is_built else BUILDING
+        return builder.fault or BUILDING
 
-    def fault(self, tolerated_rows: int = QUICK_ROWS) -> str:
-        """Return why another node may serve clients better, or ""."""
-        builder = self.builder
-        is_quick = builder.is_warm or builder.backlog <= tolerated_rows
-        return builder.fault if is_quick or (self._has_served and builder.is_built) else BUILDING
+    def _note_if_done(self) -> None:
+        if self._is_current and not self._has_served:
+            self._has_served = not (self.builder.backlog or self.builder.fault)
+
+    def fault(self) -> str:
+        """Return why another node may serve clients better, or "".
+
+        After a migration or a restore all nodes are building, although their reports lag.
+        """
+        is_slow = not self._has_served and self.builder.backlog > QUICK_ROWS
+        return BUILDING if is_slow else self.builder.fault
 
     def update(self) -> None:
         """Schedule a step if one is needed. Call this at the end of a turn."""
@@ -74,8 +83,9 @@ class Indexing:
             _log.info(
                 "Indexing {count} rows; calls to this node wait for it", count=builder.backlog
             )
-        end = now + (UPDATE_SECONDS if self._has_served and builder.is_built else BUILD_SECONDS)
+        end = now + (UPDATE_SECONDS if builder.is_built else BUILD_SECONDS)
         context.calls.run("index", builder.step, lambda: context.clock() > end)
+        self._note_if_done()
         if not was_warm and builder.is_warm:
             context.turns.review()
         if self._began_at is not None and builder.is_warm:

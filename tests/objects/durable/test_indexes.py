@@ -236,12 +236,13 @@ def test_the_rows_of_a_command_in_several_parts_are_indexed(monkeypatch):
 
 def test_a_node_without_its_indexes_is_not_ready_and_gives_up_the_leadership(monkeypatch):
     monkeypatch.setattr(building, "WARM_ROWS", 5)
-    monkeypatch.setattr("raft.node.turn.indexing.Indexing.fault.__defaults__", (10,))
+    monkeypatch.setattr("raft.node.turn.indexing.QUICK_ROWS", 10)
     with Deployment(module_of(INDEXED).App) as cluster:
         cluster.write(["do", {"code": fill(20)}])
         node = cluster.nodes[id := cluster.follower]
         with monkeypatch.context() as patch:
             patch.setattr(node.components.indexing, "_call", "never")
+            node.components.indexing._has_served = False
             node.replica.machine.store.indexes.clear()
             assert node.status()["unready"] == "it is building its indexes"
             machine = node.replica.machine
@@ -262,6 +263,7 @@ def test_a_function_that_fails_for_most_rows_halts_the_deploy(logged_texts):
         )
         cluster.advance(2)
         assert "by_email fails for most rows" in cluster.nodes[id].status()["unready"]
+        assert cluster.problems() == ["index-fault"]
         assert any("AttributeError for `mail`" in each for each in logged_texts)
         with pytest.raises(CommandError, match="by_email fails for most rows"):
             cluster.nodes[id].replica.machine.query(["find", {"email": "u1"}])
