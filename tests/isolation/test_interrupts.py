@@ -50,9 +50,11 @@ class Injector:
 
         def traced(commands, request):
             call, lines = commands.served.unit.call, count()
+            # The retry of a timer may have fewer lines, and must not succeed.
+            point = 0 if self.has_raised else self.point
 
             def trace(frame, event, _):
-                if event == "line" and next(lines) == self.point:
+                if event == "line" and next(lines) == point:
                     self.has_raised = True
                     call.seconds = 0.001
                     call.interrupt("by the test")
