@@ -481,8 +481,8 @@ def measured() -> dict[str, Any]:
     return tomllib.loads((ROOT / "benchmarks/figures.toml").read_text("utf-8"))
 
 
-def figures() -> str:
-    rows = ((each["what"], each["figure"], each["workload"]) for each in measured()["ours"])
+def figures(group: str = "ours") -> str:
+    rows = ((each["what"], each["figure"], each["workload"]) for each in measured()[group])
     return table(("what", "measured", "repeat it with"), rows)
 
 
@@ -499,14 +499,33 @@ def columns(heads: Mapping[str, str], rows: list[dict[str, str]]) -> str:
 
 
 def headline() -> str:
-    heads = {
-        "what": "Workload",
-        "ours": "txraft, per second",
-        "theirs": "etcd 3.4, per second",
-        "rate": "Throughput, times etcd's",
-        "time": "Median latency, times etcd's",
-    }
-    return columns(heads, [each for each in compared() if each["beside"] == "etcd"])
+    mix = measured()["orders"][0]
+    rows = [
+        (
+            "a `Durable` class",
+            mix["what"],
+            mix["ours"],
+            f"PostgreSQL 15: {mix['theirs']}",
+            mix["rate"],
+        )
+    ]
+    rows += [
+        (
+            "key-value store",
+            it["what"],
+            f"{it['ours']}/s",
+            f"etcd 3.4: {it['theirs']}/s",
+            it["rate"],
+        )
+        for it in compared()
+        if it["beside"] == "etcd"
+    ]
+    return table(("State machine", "Workload", "txraft", "The other system", "Ratio"), rows)
+
+
+def orders() -> str:
+    heads = {"what": "workload", "ours": "txraft", "theirs": "PostgreSQL", "rate": "ratio"}
+    return columns(heads, measured()["orders"])
 
 
 COMPARED = {
@@ -572,6 +591,8 @@ PARTS: Mapping[str, Callable[[], str]] = {
     "bench-keys": lambda: helped(BENCH_KEYS),
     "figures": figures,
     "headline": headline,
+    "orders": orders,
+    "durable-figures": lambda: figures("durable"),
     "side-by-side": side_by_side,
     "python-clients": python_clients,
 }
