@@ -17,6 +17,7 @@ from itertools import count
 from typing import Any, Final, TypeVar
 
 from raft.blocking.interrupts import Interrupt, is_from_handler, pass_on
+from raft.blocking.mutex import Mutex
 from raft.client.search import PROBE_SECONDS
 from raft.errors import NotAppended, OutcomeUnknown, RaftError, Timeout
 from raft.runtime.clock import elapsed_seconds
@@ -80,7 +81,7 @@ class Channel:
         self._parser = BoxParser(ANSWER_BYTES, 64 + ANSWER_BYTES // CHUNK_BYTES)
         self._tags = count(1)
         # Re-entrant, for signal handlers and finalizers that call the client.
-        self._mutex = threading.RLock()
+        self._mutex = Mutex()
         self._is_transferring = False
         self._pending: dict[bytes, Pending] = {}
         self._unsent: deque[bytes | memoryview] = deque()

@@ -23,6 +23,7 @@ from raft.blocking.batches import require_serving, with_backoff, write_batch, wr
 from raft.blocking.channel import Channel, Pending
 from raft.blocking.connections import Channels, run
 from raft.blocking.interrupts import pass_on
+from raft.blocking.mutex import Mutex
 from raft.client.links import Remaining
 from raft.errors import (
     CommandTooLarge,
@@ -120,7 +121,7 @@ class SessionWrites:
         # Before its restart the application may have sent any command of a saved session.
         self._resumed = None if saved is None else saved.id
         self._channels = channels
-        self._mutex = threading.RLock()
+        self._mutex = Mutex()
         self._queue: deque[Write] = deque()
         self._batch: _Batch | None = None
         self._sender: Write | None = None
