@@ -129,12 +129,13 @@ def test_behind_haproxy_a_killed_leader_costs_no_write(make_cluster, firewalled,
             for id, node in cluster.nodes.items()
         )
         Path(tmp_path, "haproxy.cfg").write_text(
-            f"global\n  maxconn 200\nlisten raft\n  mode tcp\n  bind fd@{listener.fileno()}\n"
+            f"global\n  maxconn 200\nlisten raft\n  mode tcp\n  bind fd@0\n"
             f"  timeout connect 1s\n  timeout client 1m\n  timeout server 1m\n"
             f"  retries 0\n{servers}"
         )
+        # haproxy refuses a descriptor with a high number.
         haproxy = subprocess.Popen(
-            ["haproxy", "-db", "-f", tmp_path / "haproxy.cfg"], pass_fds=[listener.fileno()]
+            ["haproxy", "-db", "-f", tmp_path / "haproxy.cfg"], stdin=listener
         )
         stack.callback(haproxy.wait)
         stack.callback(haproxy.kill)

@@ -15,8 +15,8 @@ import pytest
 import pytest_twisted
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.endpoints import HostnameEndpoint
+from twisted.internet.pollreactor import PollReactor
 from twisted.internet.protocol import Factory, Protocol
-from twisted.internet.selectreactor import SelectReactor
 from twisted.internet.threads import deferToThread, deferToThreadPool
 
 from raft.core.server import Options
@@ -40,7 +40,7 @@ def nodes(tmp_path: Path) -> Iterator[Nodes]:
 @pytest.mark.parametrize("step_seconds", [-3600.0, 3600.0])
 def test_calls_come_when_they_are_due_though_the_wall_clock_is_set(step_seconds: float) -> None:
     """sc-P5: those under way, those of this turn, and those that are made later."""
-    own: Any = SelectReactor()  # type: ignore[no-untyped-call]
+    own: Any = PollReactor()  # type: ignore[no-untyped-call]
     wall, came = [0.0], dict[str, float]()
     own.seconds = lambda: time.time() + wall[0]
     reactor = monotonic_reactor(own)
