@@ -28,8 +28,9 @@ def rows_of(table):
 
 
 def machine_of(annotation):
-    rows = attrs.field(factory=Table, type=Table[int, eval(annotation, NAMES)])
-    return IStateMachine(attrs.make_class("Store", {"rows": rows}, bases=(Replicated,))())
+    hints = {"rows": Table[int, eval(annotation, NAMES)]}
+    body = {"rows": attrs.Factory(Table), "__annotations__": hints}
+    return IStateMachine(attrs.define(type("Store", (Replicated,), body))())
 
 
 @pytest.mark.parametrize(("before", "after"), rows_of(WIDER))
