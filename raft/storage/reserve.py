@@ -35,9 +35,14 @@ class ReservedFiles(RealFiles):
         self._refill()
 
     def __del__(self) -> None:
-        """Close the reserved descriptors."""
-        while self._held:
-            os.close(self._held.pop())
+        self.release()
+
+    def release(self) -> None:
+        """Close the reserved descriptors, and reserve no more."""
+        with self._lock:
+            self._count = 0
+            while self._held:
+                os.close(self._held.pop())
 
     def open(self, path: str, create: bool = False) -> int:
         """Open a file. If the process is out of descriptors, free a reserved one for it."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import os
 import random
 import shutil
 from collections.abc import Iterator
@@ -184,6 +186,24 @@ async def test_a_stop_hands_the_leadership_over_and_answers_everybody(nodes: Nod
     with pytest.raises(NodeStopped):
         leader.startService()
     assert (await nodes.leader([each.id for each in nodes.others(leader)])).id != leader.id
+
+
+@pytest.mark.filterwarnings("ignore:unclosed <socket:ResourceWarning")
+@pytest_twisted.ensureDeferred
+async def test_a_stop_and_a_failed_start_close_all_descriptors(nodes: Nodes) -> None:
+    """An application may keep its reference to a service that has stopped."""
+    # The first listening port of a process makes Twisted reserve a descriptor of its own.
+    taken = nodes.fixed(nodes.start("a"))
+    before = len(os.listdir("/dev/fd"))
+    failed = RaftService(nodes.settings("b", **taken), KeyValueStore())
+    with pytest.raises(BadConfiguration, match=r"listen\.peers"):
+        failed.startService()
+    # Twisted does not close a socket that it could not bind.
+    gc.collect()
+    (node,) = await nodes.found("c")
+    await node.write(["set", "k", 1])
+    await node.stopService()
+    await until(lambda: len(os.listdir("/dev/fd")) <= before, 2.0)
 
 
 def test_a_node_that_never_started_refuses_politely(tmp_path: Path) -> None:

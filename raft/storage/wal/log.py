@@ -275,6 +275,7 @@ class WriteAheadLog:
         if self._thread is None and self._writer is not None:
             self._writer.close()
         if self._thread is None or self._closed:
+            self._release_reserve()
             return succeed(None)
         stopped: Deferred[None] = Deferred(self._waiting.remove)
         self._waiting.append(stopped)
@@ -371,6 +372,11 @@ class WriteAheadLog:
         if self._thread is not None:
             self._thread.join()
         self._closed = True
+        self._release_reserve()
         waiting, self._waiting = self._waiting, []
         for stopped in waiting:
             stopped.callback(None)
+
+    def _release_reserve(self) -> None:
+        if isinstance(self.files, ReservedFiles):
+            self.files.release()
