@@ -231,7 +231,9 @@ def merged(old: Shape, new: Shape, number: int) -> Shape:
         # Rows keep their ints, which no later member of the union may take for its own.
         members += [each for after, each in successors if after is None and each.kind == "int"]
     is_union = len(members) > 1 or new.alternatives[0] is not new
-    return Shape("union", tuple(members), recursive=new.recursive) if is_union else members[0]
+    # A deleted field stays in the shape, and may still refer to this union.
+    is_recursive = old.recursive or new.recursive
+    return Shape("union", tuple(members), recursive=is_recursive) if is_union else members[0]
 
 
 def _merged_member(old: Shape, new: Shape, number: int) -> Shape:

@@ -10,7 +10,7 @@ from raft.objects.durable.values import check, unpack
 from raft.objects.durable.values.fast_path import UNFIT, decoder_for
 from raft.objects.durable.values.nodes import READING
 from tests.objects.durable.programs import Team
-from tests.objects.durable.releases import Release
+from tests.objects.durable.releases import Release, with_keywords
 from tests.objects.durable.test_generated_journeys import Version, versions_of
 from tests.tiers import ci_and_deep
 
@@ -63,3 +63,15 @@ class App(Durable):
     last = first.then(source).then(source.replace("float", "float\n    count: int = 3"))
     node = last.machine.served.fields[0].node
     assert (compared(node, usual), compared(node, large)) == ("fast", "general")
+
+
+def test_a_stored_name_that_msgspec_refuses_is_left_to_the_general_path():
+    source = """
+from typing import TypedDict
+Part = TypedDict("Part", {'size"': int})
+class App(Durable):
+    rows: Table[int, list[Part]]
+"""
+    first = Release(source).do("""self.rows[1] = [{'size"': 3}]""")
+    source = with_keywords(source.replace('size"', "inches"), renamed={"Part.inches": 'size"'})
+    assert first.then(source).see("self.rows[1]") == [{"inches": 3}]

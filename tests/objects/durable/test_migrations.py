@@ -197,6 +197,25 @@ class App(Durable):
     assert repr(second.see("self.root")) == repr(second.value(tree.replace("'hidden'", "")))
 
 
+def test_a_former_row_is_whole_if_its_deleted_field_made_a_union_recursive():
+    children = '    children: "tuple[File | Folder, ...]" = ()\n'
+    source = f"""
+@dataclass
+class File:
+    size: int = 0
+@dataclass
+class Folder:
+    name: str
+{children}
+class App(Durable):
+    items: Table[int, File | Folder]
+"""
+    first = Release(source).do("self.items[1] = Folder('docs', (File(123),))")
+    body = "self.items[2] = File(dict(self.former('items'))[1]['children'][0].get('size', 0))"
+    second = migrated(first, migrating(source.replace(children, ""), body))
+    assert second.see("self.items[2].size") == 123
+
+
 @pytest.mark.parametrize("read", ["it[at]", "it.get(at)", "it.pop(at, 0)", "at in it and it[at]"])
 def test_a_former_row_has_the_fields_that_the_migrating_release_renames_or_deletes(first, read):
     second = first.then(FIRST.replace("    secret:", "    count: int = 5\n    secret:"))

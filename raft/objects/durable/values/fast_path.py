@@ -79,8 +79,9 @@ def _of_optional(node: Node) -> _Step | None:
 def _of_record(node: Record) -> _Step | None:
     """A model's mask depends on the fields of its row, so that must have exactly its own."""
     is_model = isinstance(node, ModelRecord)
-    is_odd = any(it.may_be_absent or not it.name.isidentifier() for it in node.slots)
-    if node.is_recursive or is_odd or any(it.name.startswith("__") for it in node.slots):
+    names = [name for it in node.slots for name in (it.name, it.stored_name)]
+    is_odd = any(name.startswith("__") or not name.isidentifier() for name in names)
+    if node.is_recursive or is_odd or any(it.may_be_absent for it in node.slots):
         return None
     fields: list[Any] = []
     finishes = []
