@@ -221,6 +221,19 @@ class Components:
         if self.migration_backup is not None:
             self.migration_backup.update()
 
+    def successor(self, voters: Sequence[str]) -> str | None:
+        """Return which of `voters` should follow a stopping leader, or None if any will do.
+
+        During a deploy, one with the new code could not use the fields that await a migration.
+        """
+        if self.replica.chain is None:
+            return None
+        ready = list(filter(self.versions.upgrades.runs_active_schema, voters))
+        if len(ready) == len(voters):
+            return None
+        able = filter(self.self_check.outages.can_lead, ready)
+        return max(able, key=self.context.server.match_index, default=None)
+
     def transfer_leadership(
         self, target: str | None, seconds: float, transfer_targets: Sequence[str] = ()
     ) -> Deferred[str]:

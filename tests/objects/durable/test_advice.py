@@ -9,6 +9,7 @@ from raft.errors import CommandError
 from raft.objects import BlockingProxy, Durable, command, migration
 from raft.ops.problems import problems
 from raft.testing import InProcessCluster
+from tests.node.deployment import Deployment
 
 
 class First(Durable):
@@ -54,3 +55,15 @@ def test_a_failing_timer_needs_no_version_and_an_unmigrated_field_is_named():
         assert "unusable-fields" not in advice(cluster)
     finally:
         cluster.close()
+
+
+@pytest.mark.parametrize("upgraded", ["n2", "n3"])
+def test_a_stopping_leader_prefers_a_voter_that_needs_no_migration(upgraded):
+    with Deployment(First) as cluster:
+        cluster.run(cluster.caller.transfer_leadership("n1"))
+        Remote(cluster).start()
+        cluster.install(upgraded, Second)
+        cluster.advance(5)
+        assert cluster.leader == "n1"
+        cluster.run(cluster.nodes["n1"].stopService())
+        assert {cluster.nodes[upgraded].leader()} == {"n2", "n3"} - {upgraded}
