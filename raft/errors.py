@@ -493,7 +493,10 @@ class LimitReached(Refused):
 
     code = "LIMIT_REACHED"
     facts = ("limit",)
-    _template = "the coordination machine is at a limit: {}; free something, or raise the limit"
+    _template = (
+        "the coordination machine is at a limit: {}; free something, use smaller values, or raise "
+        "the limit (docs/reference/coordination.md)"
+    )
 
     def __init__(self, limit: str) -> None:
         """Record which limit was reached."""

@@ -84,7 +84,7 @@ class BackupData:
         """Return the JSON of a row, or of a field that is no table."""
         stored, shape = self._field(name)
         if (shape.kind == "table") == (key is None):
-            remedy = "is a table; give a key" if key is None else "is no table; give no key"
+            remedy = "is a table; give a key" if key is None else "is not a table; give no key"
             raise self._error(f"{name} {remedy}")
         if key is None:
             content = self._store[FIELDS].get(stored.encode())
@@ -100,7 +100,7 @@ class BackupData:
         """Yield the lines of a table, and its number of rows."""
         stored, shape = self._field(name)
         if shape.kind != "table":
-            raise self._error(f"{name} is no table; use get without a key")
+            raise self._error(f"{name} is not a table; use get without a key")
         rows, begin = self._store[stored], b"" if prefix is None else self._key(shape, prefix, True)
         chosen = takewhile(lambda pair: pair[0].startswith(begin), rows.forwards(begin))
         lines = (self._line(name, shape, key, row, is_exact) for key, row in chosen)

@@ -288,7 +288,7 @@ def _switch_text(status: dict[str, Any]) -> str:
         if status.get("unusable_fields") is not None and status.get("takeover") != "waiting":
             return (
                 "An upgrade is waiting: all members run the new code, and `raft upgrade finalize` "
-                "runs its migration. Until then you can roll back."
+                "makes the switch, with any migration that is due. Until then you can roll back."
             )
         return (
             "An upgrade is waiting: all members run the new code, but still behave as the "

@@ -26,3 +26,8 @@ def test_a_node_that_has_not_applied_the_switch_offers_no_rollback(upgrade, role
 def test_no_rollback_is_offered_while_all_nodes_have_their_log_still_to_apply(reason):
     status = {"role": "leader", "upgrade": "ready", "upgrades": "manual", "last_applied": 8}
     assert _pending_switch_text([Row("a", "a", status | reason)]) == ""
+
+
+def test_the_switch_of_a_durable_class_promises_no_migration():
+    status = {"upgrade": "ready", "upgrades": "manual", "unusable_fields": []}
+    assert "makes the switch, with any migration that is due" in _switch_text(status)

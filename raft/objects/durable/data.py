@@ -139,7 +139,9 @@ class Data:
 
     def _table(self, name: str) -> Field:
         if not (field := self._field(name)).is_table:
-            raise CommandError("bad-command", f"{name} is no table; use get or set without a key")
+            raise CommandError(
+                "bad-command", f"{name} is not a table; use get or set without a key"
+            )
         return field
 
     def _tables(self) -> list[list[Any]]:
@@ -285,7 +287,7 @@ def _interrupted() -> CommandError:
 def _place(field: Field, key: str | None) -> bytes:
     """Return the stored key of a table's row, or of a field that is no table."""
     if field.is_table == (key is None):
-        remedy = "is a table; give a key" if field.is_table else "is no table; give no key"
+        remedy = "is a table; give a key" if field.is_table else "is not a table; give no key"
         raise CommandError("bad-command", f"{field.name} {remedy}")
     if key is None:
         return field.key

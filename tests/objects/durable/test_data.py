@@ -111,7 +111,7 @@ def test_rows_and_fields_are_set_read_and_deleted(raft, cluster, logged_texts):
         (["delete", "seats", "A1"], "seats has no row A1"),
         (["get", "seats"], "give a key"),
         (["get", "takings", "A1"], "give no key"),
-        (["scan", "takings"], "is no table"),
+        (["scan", "takings"], "is not a table"),
         (["get", "log", '["31.01.2030", 1]'], "write it like 2030-01-31"),
         (["get", "numbers", "x"], "the key: expected int"),
         (["set", "seats", "A1", '{"name": 1}'], "the value.name: expected str"),

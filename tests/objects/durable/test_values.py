@@ -222,7 +222,7 @@ def test_an_equal_value_of_another_class_comes_back_as_annotated(hint, given, fo
         ("Color", "'RED'", "]: it is no member of Color; its values are 'red', "),
         ("Literal['a']", "'b'", "]: it is no member of Literal['a']"),
         ("Loose", "Loose({'price': Decimal(1)})", "].meta.price: this Decimal would come back as"),
-        ("Any", "[object()]", "][0]: a object is no plain value; annotate its type"),
+        ("Any", "[object()]", "][0]: a object is not a plain value; annotate its type"),
         ("Any", "{1}", "]: this set would come back as a list"),
         ("Any", "Item('a')", "]: this Item would come back as a dict"),
         ("Options", "{'size': 1, 'sise': 2}", "]: sise is no field of Options"),

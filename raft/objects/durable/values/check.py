@@ -67,7 +67,7 @@ def verify(node: Node, value: Any, content: bytes, how: Dumping) -> None:
     try:
         plain = unpack(content)
     except (TypeError, ValueError):
-        raise Misfit("a key of a dict in it is no plain value", "annotate its type") from None
+        raise Misfit("a key of a dict in it is not a plain value", "annotate its type") from None
     compare(value, node.load(plain, how.input if how.is_argument else VERIFYING))
 
 
@@ -108,7 +108,9 @@ def _blamed(plain: Any, error: Exception) -> Misfit:
         return Misfit("an int has at most 64 bits", "use a Decimal or a string")
     if isinstance(error, UnicodeError):
         return Misfit("a string has a lone surrogate", "use bytes")
-    return Misfit(f"a {type(plain).__name__} is no plain value", "annotate its type, or convert it")
+    return Misfit(
+        f"a {type(plain).__name__} is not a plain value", "annotate its type, or convert it"
+    )
 
 
 def _is_name(key: object) -> bool:
