@@ -230,9 +230,9 @@ def merged(old: Shape, new: Shape, number: int) -> Shape:
     if "float" in new.plain_types:
         # Rows keep their ints, which no later member of the union may take for its own.
         members += [each for after, each in successors if after is None and each.kind == "int"]
-    is_union = len(members) > 1 or new.alternatives[0] is not new
     # A deleted field stays in the shape, and may still refer to this union.
     is_recursive = old.recursive or new.recursive
+    is_union = is_recursive or len(members) > 1 or new.alternatives[0] is not new
     return Shape("union", tuple(members), recursive=is_recursive) if is_union else members[0]
 
 

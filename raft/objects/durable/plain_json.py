@@ -26,8 +26,9 @@ class _Conversion:
 
     def of(self, shape: Shape, plain: Any, around: Around) -> Any:
         if shape.back:
-            shape = definition_of(shape, around)
-            around = around[: around.index(shape)]
+            if (definition := definition_of(shape, around)) is None:
+                return to_json(Anything(), plain, self.is_exact)
+            shape, around = definition, around[: around.index(definition)]
         if shape.kind == "union":
             return self._of_union(shape, plain, (*around, shape) if shape.recursive else around)
         if shape.kind == "any":

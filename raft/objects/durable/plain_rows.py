@@ -150,8 +150,9 @@ class _Rewriting:
 
     def of(self, shape: Shape, around: Around) -> Rewrite:
         if shape.back:
-            definition = id(definition_of(shape, around))
-            return lambda plain: self._made[definition](plain)
+            if (definition := definition_of(shape, around)) is None:
+                return _same
+            return lambda plain: self._made[id(definition)](plain)
         if shape.kind == "record":
             inner = {at: self.of(it.shape, (*around, shape)) for at, it in shape.fields.items()}
             found = self._of_record(shape, inner)
@@ -203,11 +204,15 @@ def owner_of(union: Shape, plain: Any) -> Shape:
     return next(each for each in union.items if each.tag == plain[TAG])
 
 
-def definition_of(reference: Shape, around: Around) -> Shape:
-    """Return the shape to which `reference` points back."""
-    level, found = 1, 0
-    for at, each in enumerate(around):
+def definition_of(reference: Shape, around: Around) -> Shape | None:
+    """Return the shape to which `reference` points back, or None if that is not recorded.
+
+    txraft 0.3 forgot that a union was recursive when the field that referred to it was deleted. The
+    caller then leaves the value as it is stored, because another shape would drop its fields.
+    """
+    level, found = 1, None
+    for each in around:
         if level == reference.back and each.kind == reference.kind:
-            found = at
+            found = each
         level += each.kind == "record"
-    return around[found]
+    return found

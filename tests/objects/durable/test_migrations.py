@@ -1,9 +1,11 @@
 """Migrations convert what has changed its type, lose nothing, and erase what is retired."""
 
 import pytest
+from msgspec.structs import replace
 
 from raft.errors import BadConfiguration, CommandFailed
 from raft.internal_interfaces import MigrationFailed
+from raft.objects.durable import compatibility
 from tests.objects.durable.releases import Release, refusal, with_keywords
 
 FIRST = """
@@ -197,23 +199,48 @@ class App(Durable):
     assert repr(second.see("self.root")) == repr(second.value(tree.replace("'hidden'", "")))
 
 
-def test_a_former_row_is_whole_if_its_deleted_field_made_a_union_recursive():
-    children = '    children: "tuple[File | Folder, ...]" = ()\n'
-    source = f"""
+CHILDREN = '    children: "Entries" = ()\n'
+TREE = f"""
+from typing_extensions import TypeAliasType
 @dataclass
 class File:
     size: int = 0
 @dataclass
 class Folder:
     name: str
-{children}
+{CHILDREN}
+Entries = ENTRIES
 class App(Durable):
-    items: Table[int, File | Folder]
+    items: Table[int, Entries]
+    size: int = 0
 """
-    first = Release(source).do("self.items[1] = Folder('docs', (File(123),))")
-    body = "self.items[2] = File(dict(self.former('items'))[1]['children'][0].get('size', 0))"
-    second = migrated(first, migrating(source.replace(children, ""), body))
-    assert second.see("self.items[2].size") == 123
+
+
+def without_recursion(merged):
+    """Return the `merged` of txraft 0.3, which forgot that a union was recursive."""
+    return lambda old, *rest: merged(replace(old, recursive=False), *rest)
+
+
+@pytest.mark.parametrize("is_recorded", [True, False], ids=["recorded", "as-0.3-left-it"])
+@pytest.mark.parametrize(
+    "entries", ["tuple[File | Folder, ...]", "TypeAliasType('Entries', tuple[File | Folder, ...])"]
+)
+def test_a_former_row_is_whole_after_its_recursive_field_was_deleted(
+    entries, is_recorded, monkeypatch
+):
+    source = TREE.replace("ENTRIES", entries)
+    first = Release(source).do("self.items[1] = (Folder('docs', (File(123),)),)")
+    source = source.replace(CHILDREN, "")
+    with monkeypatch.context() as patch:
+        if not is_recorded:
+            patch.setattr(compatibility, "merged", without_recursion(compatibility.merged))
+        second = first.then(source).do("self.size = 1")
+    body = "self.size = dict(self.former('items'))[1][0]['children'][0]['size']"
+    assert migrated(second, migrating(source, body)).see("self.size") == 123
+    edited = second.then(source.replace("name: str", "name: str\n    count: int = 2"))
+    assert edited.do("self.items[1][0].name = 'new'").see("self.items[1][0].count") == 2
+    expected = "(Folder(name='new', children=(File(size=123),)),)"
+    assert repr(edited.then(first.source).see("self.items[1]")) == expected
 
 
 @pytest.mark.parametrize("read", ["it[at]", "it.get(at)", "it.pop(at, 0)", "at in it and it[at]"])
