@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from raft.core import elections
@@ -29,7 +30,7 @@ def begin(server: Server, target: str | None, request: int = 0) -> None:
         server.pending.changes.append(TransferEnded(Refusal.TRANSFER_IN_PROGRESS, request))
         return
     if target is None:
-        target = _best_voter(server, leader)
+        target = best_voter(leader, leader.progress.keys() & server.configuration.voters)
     if target not in leader.progress or target not in server.configuration.voters:
         server.pending.changes.append(TransferEnded(Refusal.NOT_A_VOTER, request))
         return
@@ -37,9 +38,8 @@ def begin(server: Server, target: str | None, request: int = 0) -> None:
     leader.transfer = LeadershipTransfer(target, deadline, request=request)
 
 
-def _best_voter(server: Server, leader: Leader) -> str:
-    """Return the other voter with the highest match index, then the latest contact, or ""."""
-    voters = [peer for peer in leader.progress if peer in server.configuration.voters]
+def best_voter(leader: Leader, voters: Iterable[str]) -> str:
+    """Return the one of `voters` with the highest match index, then the latest contact, or ""."""
     return max(
         voters,
         key=lambda peer: (leader.progress[peer].match_index, leader.progress[peer].heard_at, peer),

@@ -15,6 +15,8 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.logger import Logger
 
 from raft.core import outputs as out
+from raft.core.roles import Leader
+from raft.core.transfer import best_voter
 from raft.errors import NodeStopped, RaftError, Refused
 from raft.interfaces import IStorage
 from raft.node.context import NodeContext, Serving, TurnQueue
@@ -221,27 +223,28 @@ class Components:
         if self.migration_backup is not None:
             self.migration_backup.update()
 
-    def successor(self, voters: Sequence[str]) -> str | None:
-        """Return which of `voters` should follow a stopping leader, or None if any will do.
-
-        During a deploy, one with the new code could not use the fields that await a migration.
-        """
-        if self.replica.chain is None:
+    def _preferred_successor(self) -> str | None:
+        """Return a voter that needs no migration to serve, or None if the core may choose."""
+        server = self.context.server
+        if self.replica.chain is None or not isinstance(leader := server.state, Leader):
             return None
+        voters = server.configuration.voters & leader.progress.keys()
         ready = list(filter(self.versions.upgrades.runs_active_schema, voters))
         if len(ready) == len(voters):
             return None
-        able = filter(self.self_check.outages.can_lead, ready)
-        return max(able, key=self.context.server.match_index, default=None)
+        return best_voter(leader, filter(self.self_check.outages.can_lead, ready)) or None
 
     def transfer_leadership(
         self, target: str | None, seconds: float, transfer_targets: Sequence[str] = ()
     ) -> Deferred[str]:
         """Transfer leadership, and fire with the new leader's id.
 
-        The new leader is `target`. If that is None, it is the most up-to-date voter. If
-        `transfer_targets` are given, the transfer fails as soon as none of them is connected.
+        The new leader is `target`. If that is None, it is the most up-to-date voter, during a
+        deploy preferably one with the previous release. If `transfer_targets` are given, the
+        transfer fails as soon as none of them is connected.
         """
+        if target is None:
+            target = self._preferred_successor()
         core = self.pending.core
         return transfer_leadership(
             self.context, core, self.waiters, target, seconds, transfer_targets

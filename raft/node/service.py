@@ -863,9 +863,8 @@ class RaftService(Service):
             if self.components.network.is_connected(peer)
         ]
         if self.components.turns.is_open and server.role is out.Role.LEADER and transfer_targets:
-            target = self.components.successor(transfer_targets)
             try:
-                await self.components.transfer_leadership(target, STOP_SECONDS, transfer_targets)
+                await self.components.transfer_leadership(None, STOP_SECONDS, transfer_targets)
             except RaftError as error:
                 _log.info(
                     "{id} is stopping without transferring leadership: {error}",

@@ -57,13 +57,15 @@ def test_a_failing_timer_needs_no_version_and_an_unmigrated_field_is_named():
         cluster.close()
 
 
+@pytest.mark.parametrize("step", ["stopService", "transfer_leadership"])
 @pytest.mark.parametrize("upgraded", ["n2", "n3"])
-def test_a_stopping_leader_prefers_a_voter_that_needs_no_migration(upgraded):
+def test_a_leader_prefers_a_successor_that_needs_no_migration(upgraded, step):
     with Deployment(First) as cluster:
         cluster.run(cluster.caller.transfer_leadership("n1"))
         Remote(cluster).start()
         cluster.install(upgraded, Second)
         cluster.advance(5)
         assert cluster.leader == "n1"
-        cluster.run(cluster.nodes["n1"].stopService())
+        cluster.run(getattr(cluster.nodes["n1"], step)())
+        cluster.until(cluster.nodes[upgraded].leader)
         assert {cluster.nodes[upgraded].leader()} == {"n2", "n3"} - {upgraded}
