@@ -495,7 +495,7 @@ class LimitReached(Refused):
     facts = ("limit",)
     _template = (
         "the coordination machine is at a limit: {}; free something, use smaller values, or raise "
-        "the limit (docs/reference/coordination.md)"
+        "the limit"
     )
 
     def __init__(self, limit: str) -> None:
