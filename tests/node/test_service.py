@@ -6,6 +6,7 @@ import gc
 import os
 import random
 import shutil
+import socket
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -193,17 +194,19 @@ async def test_a_stop_hands_the_leadership_over_and_answers_everybody(nodes: Nod
 async def test_a_stop_and_a_failed_start_close_all_descriptors(nodes: Nodes) -> None:
     """An application may keep its reference to a service that has stopped."""
     # The first listening port of a process makes Twisted reserve a descriptor of its own.
-    taken = nodes.fixed(nodes.start("a"))
+    await nodes.start("a").stopService()
     before = len(os.listdir("/dev/fd"))
-    failed = RaftService(nodes.settings("b", **taken), KeyValueStore())
-    with pytest.raises(BadConfiguration, match=r"listen\.peers"):
-        failed.startService()
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        endpoint = f"tcp:{taken.getsockname()[1]}:interface=127.0.0.1"
+        failed = RaftService(nodes.settings("b", peer_endpoint=endpoint), KeyValueStore())
+        with pytest.raises(BadConfiguration, match=r"listen\.peers"):
+            failed.startService()
     # Twisted does not close a socket that it could not bind.
     gc.collect()
     (node,) = await nodes.found("c")
     await node.write(["set", "k", 1])
     await node.stopService()
-    await until(lambda: len(os.listdir("/dev/fd")) <= before, 2.0)
+    await until(lambda: len(os.listdir("/dev/fd")) <= before)
 
 
 def test_a_node_that_never_started_refuses_politely(tmp_path: Path) -> None:
