@@ -75,6 +75,8 @@ SETTLED = (
 )
 """The files whose subjects rarely change. CI runs only their quick tests and `KILLERS`."""
 KILLERS = {each.killer.partition("[")[0] for each in SENTINELS}
+POLLERS = {"subprocess", "raft.testing.cluster.real_waits"}
+"""One polls for an exit. The timer of the other can be due before a test begins."""
 
 _measured = defaultdict(list)
 _used_clock = set()
@@ -162,9 +164,9 @@ def pytest_runtest_call(item):
 
     def noting(function):
         def wait(seconds, *arguments, **named):
-            # Threads of earlier tests may still be polling, and `subprocess` polls for an exit.
+            # Threads of earlier tests may still be polling.
             is_own = threading.current_thread() is threading.main_thread()
-            if is_own and sys._getframe(1).f_globals["__name__"] != "subprocess":
+            if is_own and sys._getframe(1).f_globals["__name__"] not in POLLERS:
                 waits.append(seconds)
             return function(seconds, *arguments, **named)
 
