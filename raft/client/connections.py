@@ -222,7 +222,7 @@ class NodeLinks:
             raise NotAppended("the client is closed")
 
     def leave(self, link: NodeLink) -> None:
-        """See `Links`. A connection that is not kept is closed as soon as it is idle."""
+        """See `Links`. The connection stays open until `retire` or `prune` closes it."""
 
     def retire(self, link: NodeLink) -> None:
         """See `Links`."""

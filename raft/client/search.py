@@ -161,8 +161,9 @@ class NodeSearch(Generic[L]):
         return NotAppended(cause_of(error)) if self.others(link) else error
 
     def may_be_balanced(self, link: Link) -> bool:
-        """Return whether a load balancer may give the next connection to another node."""
-        return link.relays and not any(is_same(link.address, each) for each in self.members)
+        """Return whether a load balancer or DNS may give the next connection to another node."""
+        is_shared = link.relays or parse_dial(link.address).has_host_name
+        return is_shared and not any(is_same(link.address, each) for each in self.members)
 
     def refused(self, link: L, error: RaftError) -> None:
         """Leave `link` if its node cannot serve; retire it if its address may lead to others."""

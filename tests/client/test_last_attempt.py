@@ -12,7 +12,8 @@ from raft.errors import NotAppended, Timeout
 
 
 def test_the_timeout_names_the_earlier_cause():
-    links = Mock(kept=None, reach=AsyncMock(return_value=Mock(relays=False)), sleep=AsyncMock())
+    link = Mock(relays=False, address="127.0.0.1:1")
+    links = Mock(kept=None, reach=AsyncMock(return_value=link), sleep=AsyncMock())
     search = NodeSearch(links, ["127.0.0.1:1", "127.0.0.1:2"], random.Random(1), 1.0)
     attempts, left = [(0.01, "it is held"), (0.0, "it did not answer")], [1.0]
 

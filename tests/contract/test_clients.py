@@ -165,6 +165,9 @@ def test_a_node_that_waits_to_join_does_not_hide_the_other_addresses_of_its_name
         monkeypatch.setattr(socket, "getaddrinfo", both)
         client = connect(f"raft.example:{port}", allow_plaintext=True)
         assert client.write(["add", "by name", 1]) > 0
+        for call, *arguments in ["read", ["usage"]], ["leader"]:
+            client = connect(f"raft.example:{port}", allow_plaintext=True, timeout_seconds=10)
+            assert getattr(client, call)(*arguments)
     finally:
         blockingCallFromThread(reactor, new.stopService)
 
