@@ -35,6 +35,7 @@ OTHER_TIERS = {"deep", "slow"}
 PROCESSES = 3
 """The shares of the files differ in duration, so two processes would leave a core idle."""
 FAILOVER = "integration/test_failover.py"
+TRANSCRIPT = "tests/integration/test_transcripts.py::test_the_document_is_what_happens"
 SETTLED = (
     # The tools for measurements and fault injection.
     "tests/test_benchmarks.py",
@@ -43,6 +44,7 @@ SETTLED = (
     "tests/integration/test_bench_running.py",
     "tests/chaos/test_directions.py",
     "tests/chaos/test_faults.py",
+    f"{TRANSCRIPT}[docs/reference/chaos.md]",
     # The simulators' own tools, and the checkers for hand-written state machines.
     "tests/simulation/test_acts.py",
     "tests/simulation/test_long_run.py",
@@ -57,10 +59,20 @@ SETTLED = (
     "tests/coordination/test_processes.py",
     "tests/integration/test_directories.py",
     "tests/integration/test_divergence.py",
+    "tests/integration/test_membership.py",
     "tests/integration/test_rescue_under_load.py",
-    # Processes of txraft 0.1.
+    # Further examples under faults. CI does the same to the subscription service.
+    "tests/objects/test_applications.py::test_bookings_survive",
+    "tests/objects/test_tickets.py::test_each_order_is_paid_or_expires",
+    # The operator's procedures. CI tests their commands with plain processes.
+    "tests/integration/test_runbooks.py::test_each_symptom",
+    f"{TRANSCRIPT}[docs/howto/encryption.md]",
+    f"{TRANSCRIPT}[docs/howto/lost-majority.md]",
+    f"{TRANSCRIPT}[docs/howto/membership.md]",
+    # Processes of txraft 0.1 and 0.2.
     "tests/integration/test_going_back.py",
     "tests/integration/test_replay_from_0_1.py",
+    "tests/integration/test_takeover.py",
     # The frozen classes, `Replicated` and `Coordinated`.
     "tests/objects/test_commands.py",
     "tests/objects/test_coordinated.py",
@@ -73,7 +85,7 @@ SETTLED = (
     "tests/objects/test_validators.py",
     "tests/objects/test_widening.py",
 )
-"""The files whose subjects rarely change. CI runs only their quick tests and `KILLERS`."""
+"""The files and tests whose subjects rarely change. CI runs only the quick ones and `KILLERS`."""
 KILLERS = {each.killer.partition("[")[0] for each in SENTINELS}
 POLLERS = {"subprocess", "raft.testing.cluster.real_waits"}
 """One polls for an exit. The timer of the other can be due before a test begins."""

@@ -78,8 +78,10 @@ def shown(model):
 # An interrupt may arrive while a generator is being closed.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", ci_and_deep(range(8), 1))
-def test_an_interrupt_at_every_line_leaves_the_state_of_the_model(seed, monkeypatch):
+@pytest.mark.parametrize(
+    ("seed", "stride"), ci_and_deep([(0, 5), *((seed, 1) for seed in range(8))], 1, unpack=True)
+)
+def test_an_interrupt_at_every_line_leaves_the_state_of_the_model(seed, stride, monkeypatch):
     module, model, injector = module_of(SOURCE + METHODS), Model(), Injector(monkeypatch)
     rng, is_timer = random.Random(seed), seed % 4 > 1
     program = [steps(rng, 1), [*steps(rng, 0), "raise KeyError"], *steps(rng, 0)]
@@ -97,7 +99,7 @@ def test_an_interrupt_at_every_line_leaves_the_state_of_the_model(seed, monkeypa
             jobs = cluster.run(client.read(["queue", "jobs"]))
             return {each[0]: each[4] for each in timers}, jobs["ready"]
 
-        for injector.point in count():
+        for injector.point in count(step=stride):
             injector.has_raised = False
             writes = [client.write(each) for each in (["mark"], work, ["mark"])]
             before, own, after = (
@@ -116,7 +118,7 @@ def test_an_interrupt_at_every_line_leaves_the_state_of_the_model(seed, monkeypa
         assert cluster.write(["mark"]) == shown(model)
         assert pending() == ({"first": "", "last": ""}, 1)
         cluster.run(client.read(["see", {"code": "self.mark_count"}]))
-        assert [2 * injector.point + 3] == module.SEEN
+        assert [2 * injector.point // stride + 3] == module.SEEN
 
 
 STOPPING = """

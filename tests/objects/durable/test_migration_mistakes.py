@@ -199,7 +199,7 @@ def test_the_fixture_lists_the_tables_that_have_shrunk(pytester):
             raft_cluster.deploy(Second)
             raft_cluster.migrate()
     """)
-    result = pytester.runpytest_subprocess()
+    result = pytester.runpytest_subprocess("-p", "no:schemathesis")
     result.assert_outcomes(passed=1)
     result.stdout.fnmatch_lines(["*test_it: *the table rows shrinks from 2 to 1 rows"])
 
