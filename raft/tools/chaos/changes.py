@@ -163,29 +163,47 @@ async def reconcile(stage: Stage, size: int) -> None:
     for id in list(stage.damaged):
         if not await rejoin(stage, id):
             stage.violated(f"{id} lost its disk and cannot join again")
-    members = await _settled_members(stage)
+    # A change whose request has timed out may still complete, so each step reads the members anew.
+    while True:
+        members = await _settled_members(stage)
+        _run_only(stage, members)
+        # Learners come first, then the oldest member.
+        id = min(members, key=lambda each: members[each])
+        if len(members) > size:
+            is_made, failure = await remove(stage, id), "cannot be removed"
+        elif len(members) < size:
+            id = _newcomer(stage)
+            is_made, failure = await _add(stage, id), "cannot join"
+        elif not members[id]:
+            is_made, failure = await _promote(stage, id), "cannot be promoted"
+        else:
+            return
+        if not is_made:
+            stage.violated(f"{id} {failure}")
+            return
+
+
+def _run_only(stage: Stage, members: Members) -> None:
     for node in list(stage.cluster.retired):
         if node.id in members:
             stage.cluster.recall(node.id)
             stage.down.discard(node.id)
     for id in [id for id in stage.cluster.nodes if id not in members]:
         _retire(stage, id)
-    # Learners go first, then the oldest member.
-    for id in sorted(members, key=lambda each: members[each])[: max(0, len(members) - size)]:
-        if not await remove(stage, id):
-            stage.violated(f"{id} cannot be removed")
-    for _ in range(size - len(members)):
-        await _add(stage, _newcomer(stage))
-    for id in [id for id, votes in (await _settled_members(stage)).items() if not votes]:
-        await tried(stage.client.promote(id, ATTEMPT_SECONDS))
 
 
-async def _add(stage: Stage, id: str) -> None:
+async def _add(stage: Stage, id: str) -> bool:
     client, given = stage.client, stage.cluster.member(id)
-    if not await until(
+    return await until(
         stage, lambda: client.add(given, ATTEMPT_SECONDS), lambda members: members.get(id, False)
-    ):
-        stage.violated(f"{id} cannot join")
+    )
+
+
+async def _promote(stage: Stage, id: str) -> bool:
+    client = stage.client
+    return await until(
+        stage, lambda: client.promote(id, ATTEMPT_SECONDS), lambda members: members.get(id, True)
+    )
 
 
 async def _settled_members(stage: Stage) -> Members:
