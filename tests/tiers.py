@@ -46,6 +46,7 @@ SETTLED = (
     "tests/chaos/test_faults.py",
     f"{TRANSCRIPT}[docs/reference/chaos.md]",
     # The simulators' own tools, and the checkers for hand-written state machines.
+    "tests/mutants/test_living.py",
     "tests/simulation/test_acts.py",
     "tests/simulation/test_long_run.py",
     "tests/testing/test_checker_models.py",
@@ -60,7 +61,10 @@ SETTLED = (
     "tests/integration/test_directories.py",
     "tests/integration/test_divergence.py",
     "tests/integration/test_membership.py",
+    "tests/integration/test_operations.py",
+    "tests/integration/test_poison.py",
     "tests/integration/test_rescue_under_load.py",
+    "tests/integration/test_sqlite_processes.py",
     # Further examples under faults. CI does the same to the subscription service.
     "tests/objects/test_applications.py::test_bookings_survive",
     "tests/objects/test_tickets.py::test_each_order_is_paid_or_expires",
@@ -69,6 +73,9 @@ SETTLED = (
     f"{TRANSCRIPT}[docs/howto/encryption.md]",
     f"{TRANSCRIPT}[docs/howto/lost-majority.md]",
     f"{TRANSCRIPT}[docs/howto/membership.md]",
+    f"{TRANSCRIPT}[docs/howto/sqlite.md]",
+    # `test_howto_testing.py` runs the same example.
+    f"{TRANSCRIPT}[docs/howto/testing.md]",
     # Processes of txraft 0.1 and 0.2.
     "tests/integration/test_going_back.py",
     "tests/integration/test_replay_from_0_1.py",

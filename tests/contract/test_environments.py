@@ -25,6 +25,7 @@ from raft.blocking import BlockingCoordination
 from raft.errors import AlreadyHeld, LeaseLost
 from raft.testing.processes import ProcessCluster
 from tests.contract.callers import IS_INTERRUPTED, interrupted_at, until
+from tests.tiers import ci_and_deep
 
 pytestmark = pytest.mark.integration
 
@@ -292,7 +293,7 @@ SERVERS = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", SERVERS)
+@pytest.mark.parametrize("name", ci_and_deep(SERVERS, 2))
 def test_a_real_server_sells_each_seat_once(name: str, address: str, tmp_path: Path) -> None:
     for needed in ("flask", "fastapi", "gevent", "gunicorn", "uvicorn"):
         if not find_spec(needed):

@@ -187,6 +187,7 @@ def lose_the_majority(page: Any, cluster: ProcessCluster, own: str, client: Bloc
     cluster.resume(last)
 
 
+@pytest.mark.deep
 def test_every_problem_is_shown_and_names_stay_text(shared: ProcessCluster) -> None:
     name, body = "<img src=x onerror=alert(1)>", ""
     with browsing(shared, "node1") as page:

@@ -35,6 +35,7 @@ def test_the_plugin_loads_by_its_name_in_the_package(tmp_path: Path, options: tu
     run_pytest(tmp_path, test, "-p", "raft.testing.pytest_plugin", *options)
 
 
+@pytest.mark.deep
 @pytest.mark.slow
 @pytest.mark.parametrize("source", ["uuid.uuid4", "self.context.uuid"])
 def test_the_fixture_warns_if_the_states_of_its_nodes_differ(tmp_path: Path, source: str) -> None:

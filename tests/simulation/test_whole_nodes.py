@@ -139,7 +139,7 @@ def test_a_wiped_founder_leads_nothing_beside_its_cluster() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", ci_and_deep([4, 6, 9, 14, 22, 23, 171, 175], 2))
+@pytest.mark.parametrize("seed", ci_and_deep([4, 6, 9, 14, 22, 23, 171, 175], 1))
 def test_nothing_is_promised_in_vain_whatever_befalls_the_nodes(seed: int) -> None:
     """I1 to I23, L1 to L4: the seeds that run always; `tests.simulators.whole` runs more."""
     report = simulate(seed)
