@@ -56,6 +56,14 @@ SETTLED = (
     # Searches through all damage to a file.
     "tests/storage/test_faults.py",
     "tests/storage/test_repair.py",
+    # Long searches and logs, beside the directed tests of the same subjects.
+    "tests/coordination/test_invariants.py",
+    "tests/simulation/test_exhaustive.py",
+    "tests/simulation/test_sql.py",
+    "tests/storage/test_long_log.py",
+    # Pipes, and processes without descriptors.
+    "tests/cli/test_backup_streams.py",
+    "tests/integration/test_file_descriptors.py",
     # Process tests of what other tests cover within one process.
     "tests/coordination/test_processes.py",
     "tests/integration/test_directories.py",
