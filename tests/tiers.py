@@ -76,7 +76,7 @@ SETTLED = (
     # Further examples under faults. CI does the same to the subscription service.
     "tests/objects/test_applications.py::test_bookings_survive",
     "tests/objects/test_tickets.py::test_each_order_is_paid_or_expires",
-    # The operator's procedures. CI tests their commands with plain processes.
+    # The operator's procedures. CI runs `test_operator.py` and `test_rescue.py`.
     "tests/integration/test_runbooks.py::test_each_symptom",
     f"{TRANSCRIPT}[docs/howto/encryption.md]",
     f"{TRANSCRIPT}[docs/howto/lost-majority.md]",

@@ -16,8 +16,13 @@ class ScriptedStage:
         self.committed, self.late = members, late
         self.nodes, self.retired = dict.fromkeys(members), []
         self.damaged, self.down, self.violations = {}, set(), []
-        self.violated, self.start = self.violations.append, id
-        self.member = str
+        self.violated = self.violations.append
+
+    def start(self, name):
+        assert name in self.nodes
+
+    def member(self, name):
+        return name
 
     async def members(self, seconds=0):
         found = dict(self.committed)
