@@ -247,6 +247,10 @@ def _key_and_value(node: Node, flat: dict[str, Any], key_fields: list[str]) -> d
         value = {at: each for at, each in flat.items() if at not in dropped}
         if not records and len(value) == 1:
             (value,) = value.values()
+        elif not records and not value:
+            if all(each.kind != "None" for each in members):
+                raise Misfit("the line has no field besides it", "add one with the row's value")
+            value = None
     return {"key": parts if len(parts) > 1 else parts[0], "value": value}
 
 

@@ -41,6 +41,17 @@ def test_flat_lines_are_imported_by_their_key_fields(raft, table, line, fields, 
     assert raft("scan", table) == json.dumps({"key": key, "value": value})
 
 
+@pytest.mark.parametrize("value", ["None", "int | None"])
+def test_a_line_with_only_its_key_is_a_row_of_none(raft, cluster, value):
+    links = f"(Durable):\n    links: Table[tuple[int, int], {value}]"
+    roll_out(cluster, load(PRELUDE + SOURCE.replace("(Durable):", links)).Hall)
+    Path("flat").write_text('{"tag": 5, "post": 1}')
+    raft("import", "links", "flat", "--key-field=post", "--key-field=tag")
+    assert json.loads(raft("scan", "links")) == {"key": [1, 5], "value": None}
+    Path("flat").write_text('{"id": 5}')
+    assert "no field besides" in raft("import", "numbers", "flat", "--key-field=id", code=1)
+
+
 @pytest.mark.parametrize("number", ["3.5", "3.00000000000000000001", "9007199254740992.0"])
 def test_a_number_that_may_not_be_whole_is_no_int(raft, number):
     assert "expected int" in raft("set", "numbers", number, "1", code=1)
