@@ -1,11 +1,11 @@
 """Functions that reach local nodes by name and remote nodes by address.
 
-A *peer* is either the name of a node that was started in this process, or a pair `(name, endpoint)`
-for a remote node, where the endpoint is its client address:
+A *peer* is the name of a node that was started in this process, that node itself, or a pair of a
+node's id and its client address. Every function takes what `leader` returns:
 
     yield start_node("a", config)
-    yield set_configuration("a", [{"id": "a", "peer_address": "tcp:10.0.0.1:7000"}, ...])
-    yield write("a", ["set", "k", 1])
+    yield set_configuration("a", ["a", "b", "c"])
+    yield write(leader("a"), ["set", "k", 1])
 
 Three of the functions manage sessions. Within a session, a command is applied exactly once, however
 often it is written:
@@ -25,7 +25,6 @@ import secrets
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from attrs import evolve
 from twisted.internet.defer import CancelledError, Deferred, fail, gatherResults, maybeDeferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
@@ -35,7 +34,6 @@ from raft.core.configuration import Member
 from raft.errors import (
     BadCommand,
     BadConfiguration,
-    NoSuchNode,
     NotAppended,
     OutcomeUnknown,
     RaftError,
@@ -43,6 +41,7 @@ from raft.errors import (
 from raft.formats.records import NONCE_BYTES
 from raft.interfaces import PLAIN_TERMS, ReadTerms, Value
 from raft.machines.kv import KeyValueStore
+from raft.node import registry
 from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
 from raft.numbering import OpenedSession, SessionCall, checked_session
@@ -54,7 +53,6 @@ from raft.transport.arguments import pack_members, unpack_plain
 from raft.transport.client.dialling import dial
 from raft.transport.client.protocol import GRACE_SECONDS, ClientConnection
 from raft.transport.commands import GetEntry, SetConfiguration
-from raft.transport.ports import address_of
 from raft.transport.tls.client_side import ClientTls, client_tls
 
 Peer = str | tuple[str, str]
@@ -63,8 +61,7 @@ Peer = str | tuple[str, str]
 TIMEOUT_SECONDS = 3.0
 LONGEST_SECONDS = 86_400
 
-_nodes: dict[str, RaftService] = {}
-"""The nodes of this process that `start_node` started."""
+_nodes = registry.nodes
 _tls: ClientTls | None = None
 """The TLS settings for remote nodes, as set by `use`."""
 
@@ -129,17 +126,17 @@ def _forget(name: str, node: RaftService, ended: object) -> object:
     return ended
 
 
-def stop_node(name: str) -> Deferred[None]:
+def stop_node(name: Peer | RaftService | None) -> Deferred[None]:
     """Stop the node `name` of this process; fires when its files and ports are closed.
 
     Raises:
         NoSuchNode: no node of that name runs in this process.
     """
-    return _with_node(name, lambda node: node.stopService())
+    return maybeDeferred(lambda: registry.local(name).stopService())
 
 
 def write(
-    peer: Peer,
+    peer: Peer | RaftService | None,
     command: object,
     timeout: float = TIMEOUT_SECONDS,
     *,
@@ -152,8 +149,6 @@ def write(
     a node that is not the leader fails with `NotLeader`, which has the leader's id and address.
     Cancelling has no effect on a command that is already in flight.
     """
-    if isinstance(peer, str):
-        return _with_node(peer, lambda node: node.write(command, timeout, session=session))
     is_sent = False
 
     def ask(to: ClientConnection, payload: bytes, left: Left) -> Deferred[Any]:
@@ -167,64 +162,69 @@ def write(
             raise OutcomeUnknown("cancelled after it was sent")
         raise NotAppended("cancelled before it was sent")
 
-    return Deferred.fromCoroutine(_batch_of_one(peer, timeout, command, ask)).addErrback(cancelled)
+    def remote(address: str) -> Deferred[Any]:
+        sent = Deferred.fromCoroutine(_batch_of_one(address, timeout, command, ask))
+        return sent.addErrback(cancelled)
+
+    return _call(peer, lambda node: node.write(command, timeout, session=session), remote)
 
 
-def open_session(peer: Peer, timeout: float = TIMEOUT_SECONDS) -> Deferred[OpenedSession]:
+def open_session(
+    peer: Peer | RaftService | None, timeout: float = TIMEOUT_SECONDS
+) -> Deferred[OpenedSession]:
     """Open a session; fires with its id, its timeout and the limits of its result cache.
 
     The errors are those of `RaftService.open_session`. It is safe to retry.
     """
-    if isinstance(peer, str):
-        return _with_node(peer, lambda node: node.open_session(timeout))
     nonce = secrets.token_bytes(NONCE_BYTES)
-    return Deferred.fromCoroutine(
-        _elsewhere(peer, timeout, lambda to, left: to.open_session(nonce, left))
+    return _call(
+        peer,
+        lambda node: node.open_session(timeout),
+        lambda address: _elsewhere(address, timeout, lambda to, left: to.open_session(nonce, left)),
     )
 
 
 def keep_sessions(
-    peer: Peer, sessions: Sequence[bytes], timeout: float = TIMEOUT_SECONDS
+    peer: Peer | RaftService | None, sessions: Sequence[bytes], timeout: float = TIMEOUT_SECONDS
 ) -> Deferred[list[bool]]:
     """Keep idle sessions alive; fires with a boolean for each that says whether it exists.
 
     `sessions` holds at most 1,000 session ids. The errors are those of `RaftService.keep_sessions`.
     """
-    if isinstance(peer, str):
-        return _with_node(peer, lambda node: node.keep_sessions(sessions, timeout))
-    return _of_sessions(peer, sessions, timeout, ClientConnection.keep_sessions)
+    return _call(
+        peer,
+        lambda node: node.keep_sessions(sessions, timeout),
+        lambda address: _of_sessions(address, sessions, timeout, ClientConnection.keep_sessions),
+    )
 
 
 def close_sessions(
-    peer: Peer, sessions: Sequence[bytes], timeout: float = TIMEOUT_SECONDS
+    peer: Peer | RaftService | None, sessions: Sequence[bytes], timeout: float = TIMEOUT_SECONDS
 ) -> Deferred[list[bool]]:
     """Close sessions; fires with a boolean for each that says whether it existed.
 
     `sessions` holds at most 1,000 session ids. The errors are those of
     `RaftService.close_sessions`.
     """
-    if isinstance(peer, str):
-        return _with_node(peer, lambda node: node.close_sessions(sessions, timeout))
-    return _of_sessions(peer, sessions, timeout, ClientConnection.close_sessions)
-
-
-def _of_sessions(
-    peer: tuple[str, str],
-    sessions: Sequence[bytes],
-    timeout: float,
-    ask: Callable[[ClientConnection, Sequence[bytes], int], Deferred[list[bool]]],
-) -> Deferred[list[bool]]:
-    try:
-        checked = [checked_session(each) for each in sessions]
-    except RaftError as error:
-        return fail(error)
-    return Deferred.fromCoroutine(
-        _elsewhere(peer, timeout, lambda to, left: ask(to, checked, left))
+    return _call(
+        peer,
+        lambda node: node.close_sessions(sessions, timeout),
+        lambda address: _of_sessions(address, sessions, timeout, ClientConnection.close_sessions),
     )
 
 
+async def _of_sessions(
+    address: str,
+    sessions: Sequence[bytes],
+    timeout: float,
+    ask: Callable[[ClientConnection, Sequence[bytes], int], Deferred[list[bool]]],
+) -> Any:
+    checked = [checked_session(each) for each in sessions]
+    return await _elsewhere(address, timeout, lambda to, left: ask(to, checked, left))
+
+
 def read(
-    peer: Peer,
+    peer: Peer | RaftService | None,
     query: object,
     timeout: float = TIMEOUT_SECONDS,
     *,
@@ -237,22 +237,19 @@ def read(
         terms = ReadTerms(consistency, min_index, max_age)
     except BadCommand as error:
         return fail(error)
-    if isinstance(peer, str):
-        return _with_node(
-            peer,
-            lambda node: node.read(
-                query, timeout, consistency=consistency, min_index=min_index, max_age=max_age
-            ),
-        )
     wanted = None if terms == PLAIN_TERMS else terms
-    return Deferred.fromCoroutine(
-        _batch_of_one(
-            peer, timeout, query, lambda to, one, left: to.read_batch([one], left, wanted)
-        )
+    return _call(
+        peer,
+        lambda node: node.read(
+            query, timeout, consistency=consistency, min_index=min_index, max_age=max_age
+        ),
+        lambda address: _batch_of_one(
+            address, timeout, query, lambda to, one, left: to.read_batch([one], left, wanted)
+        ),
     )
 
 
-def leader(name: str) -> Peer | None:
+def leader(name: Peer | RaftService | None) -> Peer | None:
     """Return the leader as known to the local node `name`, or None if it knows no leader.
 
     The result is a peer that the other functions accept: (id, client endpoint), or only the id if
@@ -261,26 +258,21 @@ def leader(name: str) -> Peer | None:
     Raises:
         NoSuchNode: no node of that name runs in this process.
     """
-    node = _node(name)
-    found = node.leader()
-    if found is None:
-        return None
-    address = node.leader_address()
-    return (found, address) if address else found
+    return registry.leader_of(registry.local(name))
 
 
-def status(name: str) -> dict[str, object]:
+def status(name: Peer | RaftService | None) -> dict[str, object]:
     """Return the status of the local node `name`: its view of itself and of its cluster.
 
     Raises:
         NoSuchNode: no node of that name runs in this process.
     """
-    return _node(name).status()
+    return registry.local(name).status()
 
 
 def set_configuration(
-    peer: Peer,
-    members: Sequence[Member | Mapping[str, Any]],
+    peer: Peer | RaftService | None,
+    members: Sequence[Member | Mapping[str, Any] | Peer | RaftService | None],
     timeout: float = TIMEOUT_SECONDS,
     *,
     replace: bool = False,
@@ -291,43 +283,45 @@ def set_configuration(
 
     If the node belongs to no cluster yet, this bootstraps one.
 
-    A member is a `Member`, or a mapping with `id`, `peer_address` and `client_address`. The
-    arguments and errors are those of `RaftService.set_configuration`. A change that adds a node may
-    take longer than the default `timeout` of 3 seconds; it continues after the call has timed out.
+    A member is a node of this process, such as its name, which makes it a voter. Any other is a
+    `Member`, or a mapping with `id`, `peer_address` and `client_address`. The arguments and errors
+    are those of `RaftService.set_configuration`. A change that adds a node may take longer than the
+    default `timeout` of 3 seconds; it continues after the call has timed out.
     """
     options: dict[str, Any] = {"replace": replace, "expected_index": expected_index, "force": force}
     try:
-        checked = tuple(_member(member) for member in members)
-    except (TypeError, ValueError) as error:
-        return fail(BadConfiguration(f"members: {error}"))
-    if isinstance(peer, str):
-        return _with_node(peer, lambda node: node.set_configuration(checked, timeout, **options))
-    return Deferred.fromCoroutine(
-        _elsewhere(
-            peer,
-            timeout,
-            lambda to, left: to.call(
-                SetConfiguration,
-                left / 1000 + GRACE_SECONDS,
-                members=pack_members(checked),
-                timeout_ms=left,
-                **options,
-            ),
-        )
-    ).addCallback(lambda _: None)
+        checked = registry.members_of(members)
+    except RaftError as error:
+        return fail(error)
+
+    def ask(to: ClientConnection, left: Left) -> Deferred[None]:
+        seconds = left / 1000 + GRACE_SECONDS
+        return to.call(
+            SetConfiguration, seconds, members=pack_members(checked), timeout_ms=left, **options
+        ).addCallback(lambda _: None)
+
+    return _call(
+        peer,
+        lambda node: node.set_configuration(checked, timeout, **options),
+        lambda address: _elsewhere(address, timeout, ask),
+    )
 
 
-def get_entry(peer: Peer, index: int) -> Deferred[dict[str, Any]]:
+def get_entry(peer: Peer | RaftService | None, index: int) -> Deferred[dict[str, Any]]:
     """Fire with the committed log entry at `index` as a dict: index, term, time, kind, command.
 
     Raises:
         NotFound: the entry is not committed yet, or has been compacted away.
+        NotApplied, Timeout: this node cannot tell; see `RaftService.get_entry`.
     """
-    if isinstance(peer, str):
-        return _with_node(peer, lambda node: node.get_entry(index))
-    return Deferred.fromCoroutine(
-        _elsewhere(peer, TIMEOUT_SECONDS, lambda to, _: to.call(GetEntry, index=index))
-    ).addCallback(lambda answer: unpack_plain(answer["entry"]))
+
+    async def remote(address: str) -> object:
+        answer = await _elsewhere(
+            address, TIMEOUT_SECONDS, lambda to, _: to.call(GetEntry, index=index)
+        )
+        return unpack_plain(answer["entry"])
+
+    return _call(peer, lambda node: node.get_entry(index), remote)
 
 
 def test_cluster(
@@ -362,16 +356,7 @@ async def _start_cluster(machine: Callable[[], object], size: int) -> tuple[str,
                 client_endpoint="tcp:0:interface=127.0.0.1",
             )
             nodes.append(await start_node(name, settings, machine()))
-        members = [
-            Member(
-                node.id,
-                node.identity.incarnation,
-                address_of(node.peer_port),
-                address_of(node.client_port) if node.client_port else "",
-            )
-            for node in nodes
-        ]
-        await set_configuration(names[0], members, timeout=10.0)
+        await set_configuration(names[0], names, timeout=10.0)
         await gatherResults([node.when_leader() for node in nodes])
         deadline = elapsed_seconds() + TIMEOUT_SECONDS
         while not all(map(_is_settled, nodes)) and elapsed_seconds() < deadline:
@@ -405,22 +390,18 @@ def _ended(node: RaftService) -> Deferred[None]:
     return waiting
 
 
-def _member(member: Member | Mapping[str, Any]) -> Member:
-    return member if isinstance(member, Member) else evolve(Member(""), **member)
+def _call(
+    peer: Peer | RaftService | None,
+    local: Callable[[RaftService], Any],
+    remote: Callable[[str], Any],
+) -> Deferred[Any]:
+    """Call `local` with the node that `peer` names, or `remote` with the address of a pair."""
 
+    def call() -> Any:
+        found = registry.target(peer)
+        return remote(found) if isinstance(found, str) else local(found)
 
-def _node(name: str) -> RaftService:
-    node = _nodes.get(name)
-    if node is None:
-        raise NoSuchNode(f"{name!r}; running nodes: {sorted(_nodes) or 'none'}")
-    return node
-
-
-def _with_node(name: str, call: Callable[[RaftService], Any]) -> Deferred[Any]:
-    node = _nodes.get(name)
-    if node is None:
-        return fail(NoSuchNode(f"{name!r}; running nodes: {sorted(_nodes) or 'none'}"))
-    return maybeDeferred(call, node)
+    return maybeDeferred(call)
 
 
 Left = int
@@ -428,14 +409,13 @@ Left = int
 
 
 async def _elsewhere(
-    peer: tuple[str, str],
+    address: str,
     timeout: float,
     ask: Callable[[ClientConnection, Left], Deferred[Any]],
 ) -> Any:
     """Send one request to a remote node over a new connection, without following redirects."""
     from twisted.internet import reactor
 
-    _, address = peer
     if not isinstance(timeout, int | float) or not 0 <= timeout <= LONGEST_SECONDS:
         raise BadCommand(f"timeout is {timeout!r}; give seconds from 0 to {LONGEST_SECONDS}")
     deadline = elapsed_seconds() + timeout
@@ -447,13 +427,13 @@ async def _elsewhere(
 
 
 async def _batch_of_one(
-    peer: tuple[str, str],
+    address: str,
     timeout: float,
     value: object,
     ask: Callable[[ClientConnection, bytes, Left], Deferred[Any]],
 ) -> Any:
     payload = ANY_SIZE.encode(value)
-    (result,) = await _elsewhere(peer, timeout, lambda to, left: ask(to, payload, left))
+    (result,) = await _elsewhere(address, timeout, lambda to, left: ask(to, payload, left))
     if isinstance(result, RaftError):
         raise result
     answer: Value = result

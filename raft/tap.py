@@ -306,12 +306,14 @@ def make_node(
             _log.warn("{path}: {warning}", path=str(config.path), warning=warning)
     if machine is None:
         machine = make_machine(config)
-    return RaftService(
+    node = RaftService(
         settings_of(config, hold),
         machine,
         reactor=reactor,
         codec=config.limited(codec_of(machine, codec)),
     )
+    node.components.advertised_client_address = config.advertise.clients
+    return node
 
 
 def makeService(options: Options) -> IService:

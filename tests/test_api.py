@@ -9,12 +9,16 @@ from unittest.mock import patch
 
 import pytest
 import pytest_twisted
+from attrs import evolve
 from twisted.internet.defer import Deferred, gatherResults
 
 import raft
 from raft import errors
+from raft.core.options import Options
 from raft.machines.echo import Echo
+from raft.node import registry
 from raft.node.service import RaftService
+from raft.testing import InProcessCluster
 from raft.transport.client.protocol import ClientConnection
 from raft.transport.ports import address_of
 from tests.node.running import LOOPBACK, Nodes, outcome, until
@@ -131,9 +135,7 @@ async def test_who_does_not_lead_names_the_leader(names: tuple[str, ...]) -> Non
 
 
 def _node(name: str) -> Any:
-    from raft import api
-
-    return api._nodes[name]
+    return registry.nodes[name]
 
 
 @pytest_twisted.ensureDeferred
@@ -242,3 +244,142 @@ async def test_a_test_cluster_takes_its_directory_with_it() -> None:
     ended: Deferred[Any] = raft.stop_node(names[0])
     await ended
     await until(lambda: not directory.exists())
+
+
+@pytest.fixture
+def start(tmp_path):
+    """Start a node under a name that may differ from its id; all are stopped afterwards."""
+    started = []
+
+    async def start(name, id=None, **changes):
+        settings = Nodes(tmp_path).settings(id or name, directory=name, **changes)
+        started.append(await raft.start_node(name, evolve(settings, options=Options())))
+        return started[-1]
+
+    yield start
+    pytest_twisted.blockon(gatherResults([node.stopService() for node in started]))
+
+
+@pytest.mark.parametrize("clients", [LOOPBACK, ""])
+@pytest_twisted.ensureDeferred
+async def test_every_function_takes_the_leader_of_the_right_cluster(start, clients):
+    other = await start("a", client_endpoint=clients)
+    node = await start("second", "a", client_endpoint=clients)
+    await gatherResults([raft.set_configuration(each, [each], 8) for each in ("a", node)])
+    leader = raft.leader("second")
+    assert leader == (("a", address_of(node.client_port)) if clients else "a")
+    for number, peer in enumerate([leader, node]):
+        await raft.write(peer, ["set", "k", number])
+        assert await raft.read(peer, ["get", "k"]) == number
+        assert raft.leader(peer) == leader
+        assert raft.status(peer)["incarnation"] == node.identity.incarnation
+        assert (await raft.get_entry(peer, 1))["kind"] == "configuration"
+        await raft.set_configuration(peer, [peer])
+    await raft.stop_node(leader)
+    assert isinstance(await outcome(raft.stop_node(leader)), errors.NoSuchNode)
+    assert (node.serves, other.serves) == (False, True)
+
+
+@pytest.mark.parametrize(
+    ("peer", "text"),
+    [
+        (None, "There is no leader"),
+        ((None, None), "There is no leader"),
+        (("a", "b", "c"), "give a node's name"),
+        (3, "give a node's name"),
+    ],
+)
+@pytest_twisted.ensureDeferred
+async def test_a_value_that_is_no_peer_is_explained(peer, text):
+    for asked in (
+        *(function(peer, 1) for function in (raft.write, raft.read, raft.get_entry)),
+        *(function(peer, []) for function in (raft.set_configuration, raft.keep_sessions)),
+        *(function(peer) for function in (raft.stop_node, raft.open_session)),
+    ):
+        assert text in str(await outcome(asked))
+    for look in (raft.leader, raft.status):
+        with pytest.raises(errors.RaftError, match=text):
+            look(peer)
+
+
+@pytest_twisted.ensureDeferred
+async def test_names_make_a_cluster_and_change_it(start):
+    nodes = [await start(f"node-{id}", id) for id in "abc"]
+    await raft.set_configuration("node-a", ["node-a", "node-b"], 8)
+    await raft.set_configuration(raft.leader("node-a"), ["node-a", "node-c"], 8, replace=True)
+    members = raft.status(raft.leader("node-a"))["members"]
+    assert [(each["id"], each["client_address"], each["voter"]) for each in members] == [
+        (node.id, address_of(node.client_port), True) for node in nodes[::2]
+    ]
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_name_stands_for_the_addresses_that_its_file_advertises(tmp_path):
+    (tmp_path / "node.toml").write_text(
+        '[node]\nid="a"\ncluster="c"\ndata_directory="data"\nmachine="kv"\n'
+        f'[listen]\npeers="unix:{tmp_path}/p"\nclients="unix:{tmp_path}/c"\n'
+        f'[advertise]\npeers="unix:{tmp_path}/p2"\nclients="unix:{tmp_path}/c2"\n'
+    )
+    await raft.start_node("a", raft.make_node(tmp_path / "node.toml"))
+    try:
+        await raft.set_configuration("a", ["a"], 8)
+        (member,) = raft.status(raft.leader("a"))["members"]
+    finally:
+        await raft.stop_node("a")
+    assert member["peer_address"].endswith("/p2")
+    assert member["client_address"].endswith("/c2")
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_wrong_member_is_refused_before_anything_is_stored(start):
+    a, b = await start("a"), await start("b")
+    peers, clients = address_of(b.peer_port), address_of(b.client_port)
+    wrong = [
+        (["a", raft.Member("b", peers, clients)], "by keyword"),
+        (["a", raft.Member("b", peers)], "incarnation is 'tcp:"),
+        (["a", raft.Member("b", "", peers, "", clients)], "voter is 'tcp:"),
+        (["a", raft.Member("b", "", clients, peers)], "listens for clients"),
+        (["a", "c"], "'c'; running nodes"),
+        ("ab", "give a list"),
+    ]
+    for stored in ([], ["a"]):
+        for members, text in wrong:
+            error = await outcome(raft.set_configuration("a", members))
+            assert isinstance(error, errors.BadConfiguration)
+            assert text in str(error)
+            assert [each["id"] for each in a.status()["members"]] == stored
+        await raft.set_configuration("a", ["a"], 8)
+    swapped = b.set_configuration([raft.Member("b", "", clients, peers)])
+    assert "listens for clients" in str(await outcome(swapped))
+    with pytest.raises(errors.BadConfiguration, match="by keyword"):
+        await start("c", first_members=(raft.Member("c", peers, clients),), cluster_id="c")
+    await raft.set_configuration("a", ["b"], 8)
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_node_that_waits_to_join_says_nothing_of_entries(names, start):
+    address = address_of((await start("new")).client_port)
+    for peer in ("new", ("new", address)):
+        error = await outcome(raft.get_entry(peer, 1))
+        assert isinstance(error, errors.NotAppended)
+        assert "waiting to join" in str(error)
+    client = raft.RaftClient([address, led_by(names)[1]])
+    try:
+        assert (await client.get_entry(1))["kind"] == "configuration"
+    finally:
+        await client.close()
+
+
+def test_a_follower_does_not_call_a_committed_entry_uncommitted():
+    with InProcessCluster(Echo) as cluster:
+        leader = cluster.nodes[cluster.leader]
+        follower = next(node for node in cluster.nodes.values() if node is not leader)
+        index = cluster.run(leader.write_indexed("first")).index
+        assert follower.status()["commit_index"] < index
+        assert cluster.run(raft.get_entry(follower, index))["command"] == "first"
+        with pytest.raises(errors.NotFound):
+            cluster.run(raft.get_entry(follower, index + 1))
+        cluster.cut_off(follower.id)
+        index = cluster.run(leader.write_indexed("second")).index
+        with pytest.raises(errors.ElectionInProgress):
+            cluster.run(raft.get_entry(follower, index))

@@ -91,12 +91,13 @@ node.service        batching codec core errors formats interfaces node.assembly 
 node.service        node.context node.frontend node.health node.integrity node.log node.members
 node.service        node.recovery node.requests node.settings node.status node.turn numbering ops
 node.service        replica runtime storage transport
+node.registry       core errors node.members node.service transport
 service             node.service
 config              codec core errors formats interfaces node.bounds runtime security transport
 tap                 codec config core errors formats node.bounds node.service node.settings ops
 tap                 runtime transport
 api                 codec core errors formats interfaces machines node.service node.settings
-api                 numbering runtime security transport
+api                 node.registry numbering runtime security transport
 client              batching codec core errors formats interfaces numbering runtime security
 client              transport
 coordination        client errors interfaces internal_interfaces machines objects runtime

@@ -13,7 +13,7 @@ from raft.blocking.channel import READ_BYTES, Channel, would_block
 from raft.blocking.interrupts import Interrupt, pass_on, passing_interrupts
 from raft.blocking.sockets import Sockets, unreachable
 from raft.client.route import FoundCluster
-from raft.client.search import SUSPECT_SECONDS, NodeSearch, canonical
+from raft.client.search import SUSPECT_SECONDS, NodeSearch
 from raft.codec import COMMAND_LIMIT_BYTES
 from raft.errors import InvariantViolated, NotAppended, PeerRefused, RaftError
 from raft.runtime.clock import elapsed_seconds
@@ -21,7 +21,7 @@ from raft.transport.arguments import BadValue
 from raft.transport.boxes import HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS, BadBox, Box, BoxParser
 from raft.transport.client.boxes import check_hello, error_in, hello_box, response_values
 from raft.transport.client.failures import connect_timed_out, connection_lost, handshake_failed
-from raft.transport.endpoints import parse_dial
+from raft.transport.endpoints import canonical, parse_dial
 
 T = TypeVar("T")
 

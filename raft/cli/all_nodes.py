@@ -14,9 +14,10 @@ from attrs import define, evolve, frozen
 from raft.blocking import BlockingClient
 from raft.cli.cluster_options import Cluster, interruptible
 from raft.client.route import FoundCluster
-from raft.client.search import BALANCER_TRIES, is_best_at, is_same
+from raft.client.search import BALANCER_TRIES, is_best_at
 from raft.errors import RaftError, cause_of
 from raft.transport.client.failures import NO_NODE, connect_timed_out
+from raft.transport.endpoints import is_same
 
 LONGEST_SECONDS = 5.0
 X509_EXPIRED = 10

@@ -10,14 +10,13 @@ from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThreadPool
 from twisted.python.failure import Failure
 
-from raft.client.search import canonical
 from raft.errors import NotAppended, Timeout
 from raft.transport import commands
 from raft.transport.client.failures import cannot_connect
 from raft.transport.client.overlapping_dials import Dial as Dial
 from raft.transport.client.overlapping_dials import OverlappingDials
 from raft.transport.client.protocol import ClientConnection
-from raft.transport.endpoints import require_private
+from raft.transport.endpoints import canonical, require_private
 
 CLOSE_SECONDS: Final = 1.0
 """The maximum time that closing waits for buffered bytes to be written."""

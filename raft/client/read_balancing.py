@@ -19,9 +19,10 @@ from raft.batching.batches import AnswerOptions
 from raft.batching.request_queues import Hooks, ReadQueue
 from raft.client.connections import NodeLink, NodeLinks
 from raft.client.route import RetryPauses
-from raft.client.search import as_mapping, canonical, is_same
+from raft.client.search import as_mapping
 from raft.errors import RaftError, Timeout
 from raft.interfaces import ReadTerms
+from raft.transport.endpoints import canonical, is_same
 
 REFRESH_SECONDS: Final = 10.0
 """The interval at which the member list is refreshed during reads, if all members are reachable."""

@@ -31,7 +31,7 @@ from raft.errors import (
 from raft.transport.arguments import BadValue, unpack_plain
 from raft.transport.attempts import attempt_seconds
 from raft.transport.client.failures import NO_ANSWER, connect_timed_out
-from raft.transport.endpoints import parse_dial
+from raft.transport.endpoints import canonical, is_same, parse_dial
 
 Answer = TypeVar("Answer")
 Step = Callable[[L, float], Awaitable[Answer]]
@@ -415,19 +415,6 @@ def _obstacle_at(
     held = {each: error for each, error in refused.items() if isinstance(error, MachineHeld)}
     found = [error for each, error in (held | unreachable).items() if is_same(each, leader)]
     return found[-1] if found else None
-
-
-def canonical(address: str) -> str:
-    """Return the canonical form of `address`; raise `BadConfiguration` if it is invalid."""
-    return parse_dial(address).text
-
-
-def is_same(address: str, other: str) -> bool:
-    """Return whether two strings denote the same address. An invalid address matches nothing."""
-    try:
-        return canonical(address) == canonical(other)
-    except BadConfiguration:
-        return False
 
 
 def is_best_at(address: str, status: dict[str, Any]) -> bool:

@@ -143,6 +143,8 @@ class Components:
     migration_backup: MigrationBackup | None = None
     owns_process = False
     """Whether the node may end its process, which only `twistd raft` allows."""
+    advertised_client_address = ""
+    """`advertise.clients`, if the node was made from a configuration file."""
 
     def __init__(
         self, settings: NodeSettings, reactor: Any, clock: Callable[[], float], replica: Replica

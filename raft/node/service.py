@@ -43,6 +43,7 @@ from raft.node.integrity.damage import record_damage
 from raft.node.integrity.divergence import DivergenceFound
 from raft.node.log.entries import entry_at
 from raft.node.members.changes import Edit
+from raft.node.members.checks import check_peer_address, check_positions
 from raft.node.recovery.restorations import restore_file
 from raft.node.requests.reads import ReadBatch
 from raft.node.requests.waiters import following
@@ -163,6 +164,7 @@ class RaftService(Service):
         self._stopping: Deferred[None] | None = None
         self._closing: Deferred[None] | None = None
         check_settings(settings)
+        check_positions(settings.first_members)
 
     if not TYPE_CHECKING:
 
@@ -491,6 +493,7 @@ class RaftService(Service):
         given = tuple(members)
 
         async def change(seconds: float) -> None:
+            self._check_own_address(given)
             if self.components.changes.is_empty:
                 if expected_index:
                     # This error makes a client try other nodes until it finds the cluster's leader.
@@ -504,6 +507,11 @@ class RaftService(Service):
                 await self.components.changes.change(edit, seconds, expected_index, force)
 
         return self.serving.run(timeout, change)
+
+    def _check_own_address(self, members: Iterable[Member]) -> None:
+        for member in members:
+            if member.id == self.id and self.client_port is not None:
+                check_peer_address(member, [address_of(self.client_port)])
 
     def add(self, member: Member, timeout: float = CHANGE_SECONDS) -> Deferred[None]:
         """Add a voter. It joins as a learner, and is promoted once it has caught up."""
@@ -717,18 +725,29 @@ class RaftService(Service):
         """Return the committed entry at `index` as a dict of plain values.
 
         Raises:
-            NotFound: the entry has been compacted or is not committed.
+            NotFound: the entry has been compacted, or this node does not know it as committed.
+            NotAppended: this node belongs to no cluster yet.
             BadCommand: the entry cannot be decoded.
         """
         self.checked_seconds(None)
         return entry_at(self.context, self.turn.log, self.codec, index)
 
     def get_entry(self, index: int) -> Deferred[dict[str, object]]:
-        """Fire with `entry(index)`."""
-        try:
-            return succeed(self.entry(index))
-        except RaftError as error:
-            return fail(error)
+        """Fire with `entry(index)`. Only the leader's commit index makes an entry "not committed".
+
+        Raises:
+            NotLeader, ElectionInProgress, Timeout: this node does not know the entry as committed,
+                and could not ask a leader.
+        """
+
+        async def get(seconds: float) -> dict[str, object]:
+            is_unknown = isinstance(index, int) and index > self.context.server.commit_index
+            # A node that is held, or waits to join, serves no reads.
+            if is_unknown and not (self.settings.hold or self.components.changes.is_empty):
+                await self.components.pending.confirmed_index(self.clock() + seconds)
+            return self.entry(index)
+
+        return self.serving.run(None, get)
 
     def observe(self, observer: Observer) -> Callable[[], None]:
         """Call `observer` after each event, and return a function that unsubscribes it.
@@ -792,6 +811,8 @@ class RaftService(Service):
             begun = self.clock()
             recovered = assembly.build()
             self._listen()
+            if parts.changes.is_empty:
+                self._check_own_address(settings.first_members)
             assembly.begin(recovered, begun)
         except BaseException:
             self._close_ops()

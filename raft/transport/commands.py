@@ -738,7 +738,7 @@ class GetEntry(Question):
     response: ClassVar = [(b"entry", _LARGE_BYTES)]
     method: ClassVar = "get_entry"
     role: ClassVar = "admin"
-    raises: ClassVar = (*_OF_ALL, errors.NotFound)
+    raises: ClassVar = (*_OF_ALL, *_OF_READS, errors.NotFound)
     gives: ClassVar = {"entry": pack_plain}
 
 

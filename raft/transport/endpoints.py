@@ -151,6 +151,19 @@ def parse_dial(address: str) -> Address:
     return Address(kind, text=address)
 
 
+def canonical(address: str) -> str:
+    """Return the canonical form of `address`; raise `BadConfiguration` if it is invalid."""
+    return parse_dial(address).text
+
+
+def is_same(address: str, other: str) -> bool:
+    """Return whether two strings denote the same address. An invalid address matches nothing."""
+    try:
+        return canonical(address) == canonical(other)
+    except BadConfiguration:
+        return False
+
+
 def parse_listen(address: str) -> Address:
     """Parse an address to listen on. With port 0, the system chooses a port.
 

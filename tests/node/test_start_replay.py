@@ -33,7 +33,8 @@ class Asking(Adder):
 @pytest.fixture
 def named(monkeypatch):
     """Start each node through `start_node`. It knows its node before that if `early` is set."""
-    monkeypatch.setattr("raft.api._nodes", nodes := {})
+    monkeypatch.setattr("raft.node.registry.nodes", nodes := {})
+    monkeypatch.setattr("raft.api._nodes", nodes)
     start, options = RaftService.startService, {"early": True}
 
     def start_named(node):

@@ -50,8 +50,8 @@ class NodeApi(Protocol):
     def status(self) -> dict[str, object]:
         """Return what this node knows of itself and its cluster, as plain values."""
 
-    def entry(self, index: int) -> dict[str, object]:
-        """Return the committed entry at `index` as a dict of plain values."""
+    def get_entry(self, index: int) -> Deferred[dict[str, object]]:
+        """Fire with the committed entry at `index` as a dict of plain values."""
 
     def take_snapshot(self) -> Deferred[int]:
         """Take a snapshot, and fire with its last index."""
@@ -186,9 +186,9 @@ class ClientService:
             members, timeout_seconds, replace=replace, expected_index=expected_index, force=force
         )
 
-    def get_entry(self, index: int) -> dict[str, object]:
-        """Return the committed entry at `index`."""
-        return self.node.entry(index)
+    def get_entry(self, index: int) -> Deferred[dict[str, object]]:
+        """Fire with the committed entry at `index`."""
+        return self.node.get_entry(index)
 
     def transfer_leadership(self, target: str | None, timeout_seconds: float) -> Deferred[str]:
         """Transfer leadership, and fire with the new leader's id."""

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
 from raft.codec import DECODE_ERRORS, Codec
-from raft.errors import BadCommand, NotFound
+from raft.errors import BadCommand, NotAppended, NotFound
 from raft.formats.records import (
     SESSION_HEADER_BYTES,
     Kind,
@@ -45,10 +45,15 @@ def entry_at(context: NodeContext, log: NodeLog, codec: Codec, index: int) -> di
 
     Raises:
         NotFound: the entry has been compacted or is not committed.
+        NotAppended: the node belongs to no cluster yet.
         BadCommand: `index` is not an integer, or the command cannot be decoded.
     """
     if not isinstance(index, int):
         raise BadCommand(f"index is {index!r}, but must be the integer index of a log entry")
+    if not context.server.configuration.members:
+        raise NotAppended(
+            f"{context.id} is waiting to join a cluster, and has no log; ask a member"
+        )
     last = context.server.commit_index
     if not 0 < index <= last:
         raise NotFound(f"entry {index} is not committed; the last committed entry is {last}")

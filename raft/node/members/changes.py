@@ -22,7 +22,7 @@ from raft.errors import (
     Superseded,
 )
 from raft.node.context import NodeContext
-from raft.node.members.checks import check_members, tidied_members
+from raft.node.members.checks import check_members, check_positions, tidied_members
 from raft.node.requests.core_requests import CoreRequests
 from raft.node.requests.refusals import refusal
 from raft.node.requests.waiters import Waiters
@@ -78,6 +78,7 @@ class Changes:
                 )
             before = log.configuration.members
             members = tidied_members(edit(before))
+            check_positions(member for member in members if member not in before)
             check_members(members)
             _refuse_others(before, members)
             if _bare(members) == _bare(before):

@@ -2,13 +2,45 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterable
+
 from attrs import evolve
 
 from raft.core.configuration import Member
 from raft.errors import BadConfiguration
-from raft.transport.endpoints import parse_dial, tidied
+from raft.transport.endpoints import is_same, parse_dial, tidied
 
 NAME_BYTES = 255
+
+_BY_KEYWORD = "give the addresses by keyword: Member(id, peer_address=..., client_address=...)"
+
+
+def check_positions(members: Iterable[Member]) -> None:
+    """Raise `BadConfiguration` if a member has an address in a field that is meant for none.
+
+    Pass only new or changed members, or a wrong one that is stored would block every change.
+    """
+    for member in members:
+        if not re.fullmatch(r"\w*", str(member.incarnation)):
+            raise BadConfiguration(
+                f"member {member.id!r}: incarnation is {member.incarnation!r}, which is not the "
+                f"id of a data directory; {_BY_KEYWORD}"
+            )
+        if member.voter not in (True, False):
+            raise BadConfiguration(
+                f"member {member.id!r}: voter is {member.voter!r}, and must be True or False; "
+                f"{_BY_KEYWORD}"
+            )
+
+
+def check_peer_address(member: Member, client_addresses: Iterable[str]) -> None:
+    """Raise `BadConfiguration` if the member's node serves clients at its peer address."""
+    if any(is_same(str(member.peer_address), each) for each in client_addresses):
+        raise BadConfiguration(
+            f"member {member.id!r}: peer_address is {member.peer_address!r}, where that node "
+            f"listens for clients; {_BY_KEYWORD}"
+        )
 
 
 def check_founders(members: tuple[Member, ...], founder: str) -> None:
@@ -17,6 +49,7 @@ def check_founders(members: tuple[Member, ...], founder: str) -> None:
     Raises:
         BadConfiguration: as for `check_members`, or `founder` is not a voter among them.
     """
+    check_positions(members)
     check_members(members)
     ids = [member.id for member in members]
     if founder not in ids:

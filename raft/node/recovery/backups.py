@@ -14,23 +14,18 @@ from contextlib import suppress
 from typing import Any, Final
 
 from attrs import Factory, define
-from twisted.internet.defer import Deferred
 
-from raft.errors import NotFound, Overloaded, RaftError, StorageDamaged, StorageFull
+from raft.errors import NotFound, Overloaded, StorageDamaged, StorageFull
 from raft.formats.backup_file import BackupMeta, BackupWriter, decode_meta, encode_meta
-from raft.interfaces import ReadTerms, SnapshotMeta
+from raft.interfaces import SnapshotMeta
 from raft.node.context import NodeContext, Serving
-from raft.node.requests.answers import Outcome
 from raft.node.requests.pending import PendingRequests
-from raft.node.requests.reads import ReadBatch
 from raft.node.snapshots.snapshots import Snapshots
 
 CHUNK_BYTES: Final = 256 * 1024
 IDLE_SECONDS: Final = 60.0
 """A backup is abandoned if its next chunk is not requested within this time."""
 MOST_TRIES: Final = 5
-
-_LINEARIZABLE: Final = ReadTerms("linearizable")
 
 
 @define(eq=False)
@@ -110,7 +105,7 @@ class Backups:
             raise StorageFull(f"the disk of {self.context.id} is full")
         self._beginning += 1
         try:
-            wanted = await self._confirmed_index(deadline)
+            wanted = await self.pending.confirmed_index(deadline)
             meta, chunks = await self._snapshot(wanted)
         finally:
             self._beginning -= 1
@@ -131,22 +126,6 @@ class Backups:
             self.context.id,
             int(time.time()),
         )
-
-    def _confirmed_index(self, deadline: float) -> Deferred[int]:
-        """Fire with a locally applied index that covers all writes acknowledged so far."""
-        confirmed: Deferred[int] = Deferred(lambda _: batch.finish([]))
-
-        def answer(result: list[Outcome] | RaftError) -> None:
-            if confirmed.called:
-                return
-            if isinstance(result, RaftError):
-                confirmed.errback(result)
-            else:
-                confirmed.callback(batch.index)
-
-        batch = ReadBatch([], deadline, answer, _LINEARIZABLE)
-        self.pending.read(batch)
-        return confirmed
 
     async def _snapshot(self, wanted: int) -> tuple[SnapshotMeta, Iterator[bytes]]:
         """Take a snapshot that includes entry `wanted`, and return its metadata and its chunks."""

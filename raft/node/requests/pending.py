@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from attrs import Factory, define, field
+from twisted.internet.defer import Deferred
 
 from raft.core import events as ev
 from raft.core import outputs as out
@@ -24,9 +25,9 @@ from raft.errors import (
     StorageFull,
 )
 from raft.formats.records import NO_OP_PAYLOAD, Kind, encode_schema
-from raft.interfaces import ISchemaStateMachine
+from raft.interfaces import ISchemaStateMachine, ReadTerms
 from raft.node.context import NodeContext
-from raft.node.requests.answers import Answers, nobody
+from raft.node.requests.answers import Answers, Outcome, nobody
 from raft.node.requests.backlog import Backlog
 from raft.node.requests.batches import Batch, groups_of
 from raft.node.requests.core_requests import CoreRequests
@@ -180,6 +181,22 @@ class PendingRequests:
         else:
             self.reads.queue(batch)
             context.turns.schedule()
+
+    def confirmed_index(self, deadline: float) -> Deferred[int]:
+        """Fire with a locally applied index that covers all writes acknowledged so far."""
+        confirmed: Deferred[int] = Deferred(lambda _: batch.finish([]))
+
+        def answer(result: list[Outcome] | RaftError) -> None:
+            if confirmed.called:
+                return
+            if isinstance(result, RaftError):
+                confirmed.errback(result)
+            else:
+                confirmed.callback(batch.index)
+
+        batch = ReadBatch([], deadline, answer, ReadTerms("linearizable"))
+        self.read(batch)
+        return confirmed
 
     def is_read_queue_full(self, batch: ReadBatch) -> bool:
         """Return whether `batch` would exceed the size limit for waiting queries."""
