@@ -170,6 +170,8 @@ class PeerDown:
     """The connections of `peer` are closed, and its host refuses a new one [RULES E12]."""
 
     peer: str
+    has_backlog: bool = False
+    """Whether this server would have many entries to apply before it could serve as the leader."""
 
 
 @value

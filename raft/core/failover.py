@@ -7,6 +7,7 @@ evidence.
 
 The voters campaign in the order of their ids, a tenth of an election timeout apart, to avoid a
 split vote. A voter that refuses a pre-vote because its own log is longer moves up in that order.
+Voters with many entries to apply come after all others.
 
 This module enforces these rules:
 
@@ -32,7 +33,7 @@ TURN_SHARE: Final = 0.1
 """The fraction of an election timeout between the campaigns of two consecutive voters."""
 
 
-def peer_down(server: Server, peer: str) -> None:
+def peer_down(server: Server, peer: str, has_backlog: bool) -> None:
     """Forget the leader if it is `peer`, and schedule this server's campaign.
 
     It does nothing unless both `pre_vote` and `check_quorum` are on.
@@ -42,7 +43,7 @@ def peer_down(server: Server, peer: str) -> None:
     if peer == server.leader_id != server.id and options.pre_vote and options.check_quorum:
         server.become_follower(None)
         server.crashed_leader = peer
-        _plan_turn(server, after="")
+        _plan_turn(server, after="", is_last=has_backlog)
 
 
 def pre_vote_answered(server: Server, sender: str, request: PreVote, granted: bool) -> None:
@@ -62,7 +63,7 @@ def pre_vote_answered(server: Server, sender: str, request: PreVote, granted: bo
         elections.reset_timer(server)
 
 
-def _plan_turn(server: Server, after: str) -> None:
+def _plan_turn(server: Server, after: str, is_last: bool = False) -> None:
     """Schedule an early campaign, delayed by this server's rank among the voters.
 
     The voters are ranked in cyclic order of their ids, starting after the id `after`.
@@ -78,5 +79,6 @@ def _plan_turn(server: Server, after: str) -> None:
     begin = max(server.now, founding.waits_until(server))
     if server.options.clock_drift_bound:
         begin = max(begin, server.heard_at + timeout)
-    turn_at = begin + timeout * (FIRST_SHARE + TURN_SHARE * order.index(server.id))
+    rank = order.index(server.id) + (len(order) if is_last else 0)
+    turn_at = begin + timeout * (FIRST_SHARE + TURN_SHARE * rank)
     server.election_deadline = min(server.election_deadline, turn_at)

@@ -406,7 +406,7 @@ class Server:
             case ev.Unreachable():
                 replication.unreachable(self, event.peer)
             case ev.PeerDown():
-                failover.peer_down(self, event.peer)
+                failover.peer_down(self, event.peer, event.has_backlog)
             case ev.Resumed():
                 keepalives.resume(self, event.began_at, event.progress_seconds)
             case ev.SnapshotSaved():

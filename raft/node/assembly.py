@@ -29,6 +29,7 @@ from raft.node.frontend.write_once import WriteOnce
 from raft.node.health.client_port import ClientPortCheck
 from raft.node.health.clocks import Clocks
 from raft.node.health.isolation import Isolation
+from raft.node.health.lagging_leader import LaggingLeader
 from raft.node.health.log_repair import LogRepair
 from raft.node.health.outages import Outages
 from raft.node.health.reports import Reports
@@ -440,11 +441,18 @@ def _build_transfers(node: Components, outages: Outages) -> None:
     node.unfit_leader = UnfitLeader(
         context, outages.own_fault, outages.can_lead, node.transfer_leadership
     )
+    lagging = LaggingLeader(context, node.pending, outages, node.transfer_leadership)
+    node.lagging_leader = UnfitLeader(context, lagging.fault, lagging.can_lead, lagging.transfer)
+
+    def can_serve(id: str) -> bool:
+        # A voter with a backlog would give the leadership back.
+        return outages.can_lead(id) and not node.reports.has_backlog(id)
+
     upgrades = node.versions.upgrades
     node.unmigrated_leader = UnfitLeader(
         context,
         upgrades.unmigrated_fields,
-        lambda id: upgrades.runs_active_schema(id) and outages.can_lead(id),
+        lambda id: upgrades.runs_active_schema(id) and can_serve(id),
         node.transfer_leadership,
     )
 
@@ -458,7 +466,7 @@ def _build_transfers(node: Components, outages: Outages) -> None:
             and is_current
             and report.is_fit
             and not (report.condition.unindexed_rows or report.condition.index_fault)
-            and outages.can_lead(id)
+            and can_serve(id)
         )
 
     if node.indexing is not None:
@@ -576,4 +584,4 @@ class PeerEvents:
 
     def down(self, peer: str) -> None:
         """See `IPeerEvents`."""
-        self._turns.post(ev.PeerDown(peer))
+        self._turns.post(ev.PeerDown(peer, self._node.turn.applying.has_backlog()))

@@ -112,6 +112,7 @@ class Components:
     copied_state: CopiedState
     replay: StartReplay
     unfit_leader: UnfitLeader
+    lagging_leader: UnfitLeader
     unmigrated_leader: UnfitLeader
     slowness: SlownessWatch
     slow_calls: SlowCalls
@@ -191,6 +192,7 @@ class Components:
                 self.versions.update()
                 self.self_check.memory.update()
                 self.unfit_leader.update()
+                self.lagging_leader.update()
                 if replica.chain is not None:
                     self.unmigrated_leader.update()
                     self._update_migration()
@@ -226,24 +228,26 @@ class Components:
             self.migration_backup.update()
 
     def _preferred_successor(self) -> str | None:
-        """Return a voter that needs no migration to serve, or None if the core may choose."""
+        """Return a voter that can serve sooner than others, or None if the core may choose."""
         server = self.context.server
-        if self.replica.chain is None or not isinstance(leader := server.state, Leader):
+        if not isinstance(leader := server.state, Leader):
             return None
         voters = server.configuration.voters & leader.progress.keys()
-        ready = list(filter(self.versions.upgrades.runs_active_schema, voters))
-        if len(ready) == len(voters):
-            return None
-        return best_voter(leader, filter(self.self_check.outages.can_lead, ready)) or None
+        connected = filter(self.network.is_connected, voters)
+        able = list(filter(self.self_check.outages.can_lead, connected))
+        able = [id for id in able if not self.reports.has_backlog(id)] or able
+        if self.replica.chain is not None:
+            able = list(filter(self.versions.upgrades.runs_active_schema, able)) or able
+        return None if len(able) == len(voters) else best_voter(leader, able) or None
 
     def transfer_leadership(
         self, target: str | None, seconds: float, transfer_targets: Sequence[str] = ()
     ) -> Deferred[str]:
         """Transfer leadership, and fire with the new leader's id.
 
-        The new leader is `target`. If that is None, it is the most up-to-date voter, during a
-        deploy preferably one with the previous release. If `transfer_targets` are given, the
-        transfer fails as soon as none of them is connected.
+        The new leader is `target`. If that is None, it is the most up-to-date voter, preferably
+        one that has applied its log, and during a deploy one with the previous release. If
+        `transfer_targets` are given, the transfer fails as soon as none of them is connected.
         """
         if target is None:
             target = self._preferred_successor()

@@ -104,3 +104,11 @@ def test_a_follower_without_leader_leases_promises_nothing(bound, promise):
     """E12: it may vote as soon as its leader is down."""
     server = follower("b", clock_drift_bound=bound)
     assert answer(hear(server, "a", append((1, 1)))).promise_seconds == promise
+
+
+@pytest.mark.parametrize(("id", "share"), [("b", 0.405), ("e", 0.705)])
+def test_voters_with_a_backlog_campaign_after_all_others(id, share):
+    """E12: such a leader would answer nothing until it has applied its log."""
+    server = follower(id, members=FIVE)
+    step(server, PeerDown("a", has_backlog=True))
+    assert (server.leader_id, waits(server)) == (None, pytest.approx(share))

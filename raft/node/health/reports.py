@@ -115,6 +115,8 @@ class NodeReport(msgspec.Struct, frozen=True):
     has_expired: bool = False
     """Whether the sender's certificate has expired."""
     clock: ClockReport | None = None
+    has_backlog: bool = False
+    """Whether the sender would have many entries to apply before it could serve as the leader."""
 
     def __post_init__(self) -> None:
         # Nodes before release 0.3 report the expiry only as this sentence.
@@ -212,6 +214,10 @@ class Reports:
             seconds = max(MISSED, server.options.election_timeout_seconds)
             return server.now - server.state.progress[id].alive_at < seconds
         return id not in self._told or self.ticks - self._led_tick <= MISSED
+
+    def has_backlog(self, id: str) -> bool:
+        """Return whether member `id` has reported that it has many entries to apply."""
+        return id in self.newest and self.newest[id].has_backlog
 
     def querying(self) -> list[str]:
         """Return the members that are in a slow query, according to a recent report."""

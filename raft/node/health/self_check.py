@@ -185,6 +185,7 @@ class SelfCheck:
             self.slow_calls.last and self.slow_calls.recent,
             self.rows and self.rows.report(),
             self._background_work(),
+            context.replica.last_applied,
             *(self._turn.log.has_damaged_file, self._authorities()),
             *(outages.current(), outages.has_expired(), outages.client_port.failure),
         )
@@ -228,6 +229,7 @@ class SelfCheck:
             is_conclusive=self.outages.client_port.is_conclusive,
             last_applied=self._context.replica.last_applied,
             has_expired=self.outages.has_expired(),
+            has_backlog=self._turn.applying.has_backlog(),
         )
         if server.role is Role.LEADER:
             report = self.reports.as_leader(

@@ -233,6 +233,13 @@ class Reads:
         self.local = waiting
         return found
 
+    def fail_confirmed(self, error: RaftError) -> None:
+        """Fail the confirmed reads, which wait for entries to be applied."""
+        confirmed, self.confirmed = self.confirmed, []
+        for *_, waiting in confirmed:
+            for batch in waiting:
+                self.answers.put(batch, error)
+
     def fail_all(self, error: RaftError) -> None:
         """Fail all pending reads with `error`."""
         groups = [self.queued, self.leased, self.local, *self.asked.values()]

@@ -30,6 +30,9 @@ ANSWER_SECONDS: Final = 0.02
 POSTPONED_ENTRIES: Final = 16
 """How many committed entries a follower collects during sequential writes before applying them."""
 
+BACKLOG_HEARTBEATS: Final = 2
+"""A follower's state is up to one heartbeat old even if it applies everything at once."""
+
 APPLY_BYTES: Final = 256 * 1024
 NOTHING_BEGUN: Final = (0, 0, b"", 0)
 
@@ -216,6 +219,14 @@ class Applying:
             return replica.answers(batch.queries, may_work, True)
         finally:
             runner.deadline = UNKNOWN_DEADLINE
+
+    def has_backlog(self) -> bool:
+        """Return whether the state machine is lagging behind this node's own committed log."""
+        server = self.context.server
+        return self.snapshots.installing.is_active or (
+            server.apply_end - self.context.replica.last_applied > POSTPONED_ENTRIES
+            and self.age_seconds() > BACKLOG_HEARTBEATS * server.options.heartbeat_seconds
+        )
 
     def age_seconds(self) -> float:
         """Return the seconds since the state was last known to be current, or infinity."""

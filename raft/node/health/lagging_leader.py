@@ -1,0 +1,57 @@
+"""A new leader that has yet to apply its log transfers the leadership to a voter that has.
+
+An election compares logs, and not how much of them is applied. But a leader answers nothing until
+it has applied the first entry of its term. The leadership moves only to a voter that has applied
+that entry, so it stays where it is while all voters are behind.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from attrs import frozen
+from twisted.internet.defer import Deferred
+
+from raft.core.outputs import Refusal
+from raft.core.roles import Leader
+from raft.node.context import NodeContext
+from raft.node.health.outages import Outages
+from raft.node.requests.pending import PendingRequests
+from raft.node.requests.refusals import refusal
+
+
+@frozen
+class LaggingLeader:
+    """The fault, the targets and the transfer of an `UnfitLeader` for that rule."""
+
+    context: NodeContext
+    pending: PendingRequests
+    outages: Outages
+    transfer_leadership: Callable[[str, float], Deferred[str]]
+
+    def fault(self) -> str:
+        """Return what this leader has to apply before it can serve, or ""."""
+        server = self.context.server
+        # The other voters do not wait for a migration's outcome, but they would as leaders.
+        if not isinstance(server.state, Leader) or self.outages.limit.awaits_majority():
+            return ""
+        count = min(server.state.first_index, server.apply_end) - 1
+        count -= self.context.replica.last_applied
+        return f"it has yet to apply {count:,} entries of earlier leaders" if count > 0 else ""
+
+    def can_lead(self, id: str) -> bool:
+        """Return whether voter `id` has applied this leader's first entry, and could serve."""
+        leader = self.context.server.state
+        report = self.outages.reports.newest.get(id)
+        if not isinstance(leader, Leader) or report is None:
+            return False
+        return (report.last_applied or 0) >= leader.first_index and self.outages.can_lead(id)
+
+    def transfer(self, target: str, seconds: float) -> Deferred[str]:
+        """Transfer the leadership, and then redirect the reads that wait for the backlog."""
+        return self.transfer_leadership(target, seconds).addCallback(self._redirect_reads)
+
+    def _redirect_reads(self, leader: str) -> str:
+        self.pending.reads.fail_confirmed(refusal(self.context.server, Refusal.LOST_LEADERSHIP))
+        self.context.turns.schedule()
+        return leader
