@@ -1,9 +1,11 @@
 """The three tiers of tests. `tests/conftest.py` loads this module as a plugin.
 
 quick   `tox`: what takes under 50 ms and needs no real clock, and the tests of the sentinels.
-CI      `.ci/run`: every test that is not marked `deep`.
+CI      `.ci/run`: every test that is not deep.
 deep    `tox -m deep`: also all seeds, models, crash states and injected bugs, the settled subjects,
         and random examples for Hypothesis.
+
+A test is deep only if its function or its case has the mark `deep`, or is named in `deep.txt`.
 
 A test is quick unless it has another mark, returns a Deferred to the real reactor, or is listed in
 `not_quick.txt`. `pytest --update-tiers` measures the tests and rewrites that list.
@@ -30,77 +32,17 @@ from tests.mutants.sentinels import SENTINELS
 
 TESTS = Path(__file__).parent
 LIST = TESTS / "not_quick.txt"
+DEEP_LIST = TESTS / "deep.txt"
 QUICK_SECONDS = 0.05
 OTHER_TIERS = {"deep", "slow"}
 PROCESSES = 3
 """The shares of the files differ in duration, so two processes would leave a core idle."""
 FAILOVER = "integration/test_failover.py"
-TRANSCRIPT = "tests/integration/test_transcripts.py::test_the_document_is_what_happens"
-SETTLED = (
-    # The tools for measurements and fault injection.
-    "tests/test_benchmarks.py",
-    "tests/bench/test_bench.py",
-    "tests/bench/test_restarts.py",
-    "tests/integration/test_bench_running.py",
-    "tests/chaos/test_directions.py",
-    "tests/chaos/test_faults.py",
-    f"{TRANSCRIPT}[docs/reference/chaos.md]",
-    # The simulators' own tools, and the checkers for hand-written state machines.
-    "tests/mutants/test_living.py",
-    "tests/simulation/test_acts.py",
-    "tests/simulation/test_long_run.py",
-    "tests/testing/test_checker_models.py",
-    "tests/testing/test_determinism.py",
-    "tests/testing/test_linearizability.py",
-    "tests/testing/test_sim_cluster.py",
-    # Searches through all damage to a file.
-    "tests/storage/test_faults.py",
-    "tests/storage/test_repair.py",
-    # Long searches and logs, beside the directed tests of the same subjects.
-    "tests/coordination/test_invariants.py",
-    "tests/simulation/test_exhaustive.py",
-    "tests/simulation/test_sql.py",
-    "tests/storage/test_long_log.py",
-    # Pipes, and processes without descriptors.
-    "tests/cli/test_backup_streams.py",
-    "tests/integration/test_file_descriptors.py",
-    # Process tests of what other tests cover within one process.
-    "tests/coordination/test_processes.py",
-    "tests/integration/test_directories.py",
-    "tests/integration/test_divergence.py",
-    "tests/integration/test_membership.py",
-    "tests/integration/test_operations.py",
-    "tests/integration/test_poison.py",
-    "tests/integration/test_rescue_under_load.py",
-    "tests/integration/test_sqlite_processes.py",
-    # Further examples under faults. CI does the same to the subscription service.
-    "tests/objects/test_applications.py::test_bookings_survive",
-    "tests/objects/test_tickets.py::test_each_order_is_paid_or_expires",
-    # The operator's procedures. CI runs `test_operator.py` and `test_rescue.py`.
-    "tests/integration/test_runbooks.py::test_each_symptom",
-    f"{TRANSCRIPT}[docs/howto/encryption.md]",
-    f"{TRANSCRIPT}[docs/howto/lost-majority.md]",
-    f"{TRANSCRIPT}[docs/howto/membership.md]",
-    f"{TRANSCRIPT}[docs/howto/sqlite.md]",
-    # `test_howto_testing.py` runs the same example.
-    f"{TRANSCRIPT}[docs/howto/testing.md]",
-    # Processes of txraft 0.1 and 0.2.
-    "tests/integration/test_going_back.py",
-    "tests/integration/test_replay_from_0_1.py",
-    "tests/integration/test_takeover.py",
-    # The frozen classes, `Replicated` and `Coordinated`.
-    "tests/objects/test_commands.py",
-    "tests/objects/test_coordinated.py",
-    "tests/objects/test_coordinated_nodes.py",
-    "tests/objects/test_coordinated_sockets.py",
-    "tests/objects/test_coordinated_values.py",
-    "tests/objects/test_generated.py",
-    "tests/objects/test_migrations.py",
-    "tests/objects/test_nodes.py",
-    "tests/objects/test_validators.py",
-    "tests/objects/test_widening.py",
+STARTS_FIRST = (
+    "tests/integration/test_runbooks.py"
+    "::test_a_cluster_is_upgraded_taken_back_and_upgraded_for_good"
 )
-"""The files and tests whose subjects rarely change. CI runs only the quick ones and `KILLERS`."""
+"""It takes a minute or more. At the end of a run, the other workers would be idle meanwhile."""
 KILLERS = {each.killer.partition("[")[0] for each in SENTINELS}
 POLLERS = {"subprocess", "raft.testing.cluster.real_waits"}
 """One polls for an exit. The timer of the other can be due before a test begins."""
@@ -122,6 +64,24 @@ def ci_and_deep(values, in_ci, unpack=False):
 
 def function_of(item):
     return item.nodeid.partition("[")[0]
+
+
+def listed_as_deep():
+    lines = DEEP_LIST.read_text("utf-8").splitlines()
+    return {line for line in lines if line and not line.startswith("#")}
+
+
+def collected(names, *options):
+    """Return the functions and cases that pytest selects with `options` in the files of `names`."""
+    files = sorted({name.partition("::")[0] for name in names})
+    # Rewriting the assertions would take most of the time.
+    command = [sys.executable, "-m", "pytest", "--collect-only", "--verbosity=-1", "--assert=plain"]
+    run = subprocess.run(
+        [*command, *options, *files], cwd=TESTS.parent, capture_output=True, text=True
+    )
+    assert run.returncode == 0, run.stdout + run.stderr
+    cases = {line for line in run.stdout.splitlines() if "::" in line}
+    return cases | {case.partition("[")[0] for case in cases}
 
 
 def pytest_addoption(parser):
@@ -148,6 +108,9 @@ def pytest_configure(config):
 
 
 def has_real_clock(item):
+    # `run_quick` leaves this directory out, so an unmarked test there would run in no tier.
+    if item.path.parent.name == "integration":
+        return True
     marks = {mark.name for mark in item.iter_markers()}
     return bool(marks & {"integration", "real_clock"}) or hasattr(item.obj, "_pytest_twisted_mark")
 
@@ -157,9 +120,19 @@ def may_be_quick(item):
     return not (marks & OTHER_TIERS or has_real_clock(item) or hasattr(item.obj, "hypothesis"))
 
 
+def pytest_generate_tests(metafunc):
+    """Refuse `deep` on a module or class, where it would take each new test out of CI."""
+    if metafunc.definition.parent.get_closest_marker("deep"):
+        pytest.fail("mark single tests `deep`, and not their module or class", pytrace=False)
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config, items):
     """Mark each test's group, and leave out the deep ones unless they are asked for."""
+    deep_names = listed_as_deep()
+    for item in items:
+        if item.nodeid in deep_names or function_of(item) in deep_names:
+            item.add_marker("deep")
     if config.getoption("--update-tiers"):
         items[:] = filter(may_be_quick, items)
         return
@@ -167,10 +140,9 @@ def pytest_collection_modifyitems(config, items):
     for item in items:
         if may_be_quick(item) and function_of(item) not in listed:
             item.add_marker("quick")
-        elif item.nodeid.startswith(SETTLED) and function_of(item) not in KILLERS:
-            item.add_marker("deep")
         if has_real_clock(item):
             item.add_marker("real_clock")
+    items.sort(key=lambda item: item.nodeid != STARTS_FIRST)
     if not runs_deep(config):
         deep = [item for item in items if item.get_closest_marker("deep")]
         config.hook.pytest_deselected(items=deep)
