@@ -216,7 +216,6 @@ def test_after_two_lost_leaders_only_finalize_tries_again(start, tmp_path):
     assert shop.see("dict(self.prices)") == {"tea": 3}
 
 
-@pytest.mark.deep
 def test_a_hung_migration_is_given_up_unless_an_operator_waits(start):
     shop = start(call_timeout=0.5)
     shop.deploy(migrating("time.sleep(2)"))
@@ -245,14 +244,12 @@ def test_a_clean_stop_during_a_migration_is_no_lost_attempt(start):
         assert until(lambda: not shop.nodes[0].running, 30)
 
 
-@pytest.mark.deep
 def test_a_migration_that_outgrows_the_quota_halts_the_deploy(start):
     shop = start(3, quota_bytes=50_000)
     shop.deploy(migrating("self.prices.update((str(n), n) for n in range(999))"), shop.nodes[0])
     assert "its quota is 50,000" in shop.problem(shop.nodes[0], "rehearsal")
 
 
-@pytest.mark.deep
 def test_a_migration_whose_rows_would_not_fit_into_memory_is_refused(start):
     shop = start()
     source = migrating("self.prices.update((f'{n:4000}', n) for n in range(35_000))")

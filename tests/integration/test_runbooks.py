@@ -322,7 +322,6 @@ def test_each_symptom_is_shown_and_its_remedy_helps(operator: Operator) -> None:
     lose_the_majority(operator)
 
 
-@pytest.mark.deep
 def test_a_cluster_is_upgraded_taken_back_and_upgraded_for_good(
     operator: Operator, tmp_path: Path, releases: Path
 ) -> None:

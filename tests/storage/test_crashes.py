@@ -82,7 +82,6 @@ def test_any_order_of_saves_survives_any_crash(group, count_states):
     count_states(states, OF_SEEDS[group])
 
 
-@pytest.mark.deep
 @pytest.mark.slow
 def test_a_crash_after_a_crash_is_a_crash(count_states):
     """sc-F16: go on from what one crash left, and crash again."""
