@@ -1,11 +1,16 @@
-"""Each promise of the page of guarantees has a test that exists."""
+"""Each promise of the page of guarantees has a test that CI runs."""
 
 import re
 import tomllib
 from pathlib import Path
 
+import pytest
+
+from tests.tiers import collected
+
 TESTS = Path(__file__).parent
 LISTED = tomllib.loads((TESTS / "promises.toml").read_text("utf-8"))
+PROMISES = LISTED["guarantees"] | LISTED["guides"]
 PAGE = (TESTS.parent / "docs" / "explanation" / "guarantees.md").read_text("utf-8")
 REMEDY = "update tests/promises.toml"
 
@@ -32,8 +37,17 @@ def test_each_entry_stands_for_one_promise():
 
 
 def test_each_promise_has_tests_that_exist():
-    for promise, tests in (LISTED["guarantees"] | LISTED["guides"]).items():
+    for promise, tests in PROMISES.items():
         assert tests, f"{promise}: {REMEDY}"
         for path, name in (each.split("::") for each in tests):
             source = (TESTS / path).read_text("utf-8")
             assert f"def {name}(" in source, f"{promise}: {path} has no {name}; {REMEDY}"
+
+
+@pytest.mark.slow
+def test_each_promise_has_a_test_that_ci_runs():
+    """One case of a function is enough. `skipif` is allowed, because it depends on the host."""
+    named = {promise: {f"tests/{each}" for each in tests} for promise, tests in PROMISES.items()}
+    in_ci = collected(set().union(*named.values()), "-m", "not (skip or xfail)")
+    untested = [promise for promise, tests in named.items() if not tests & in_ci]
+    assert untested == [], f"take a test out of the deep tier, or {REMEDY}"
