@@ -8,18 +8,15 @@ import raft
 
 
 async def main(_reactor: object, directory: str) -> None:
-    members, nodes = [], []
+    nodes = []
     for name in ("a", "b", "c"):
         peers, clients = f"unix:{directory}/{name}.peers", f"unix:{directory}/{name}.clients"
         settings = raft.NodeSettings(name, f"{directory}/{name}", peers, clients)
         nodes.append(await raft.start_node(name, settings))
-        members.append(raft.Member(name, peer_address=peers, client_address=clients))
-    await raft.set_configuration("a", members, timeout=30)
+    await raft.set_configuration("a", ["a", "b", "c"], timeout=30)
     await nodes[0].when_leader()
 
-    leader = raft.leader("a")
-    assert leader is not None
-    await raft.write(leader, ["set", "colour", "green"], timeout=30)
+    await raft.write(raft.leader("a"), ["set", "colour", "green"], timeout=30)
     print(await raft.read("b", ["get", "colour"], timeout=30, consistency="linearizable"))
 
     index = raft.status("b")["last_applied"]

@@ -498,18 +498,12 @@ def columns(heads: Mapping[str, str], rows: list[dict[str, str]]) -> str:
     return table((heads[key] for key in keys), ([row[key] for key in keys] for row in rows))
 
 
+HEADLINE = ("W1", "W3n", "W4c")
+"""The README's workloads beside etcd: the best and the worst for writes, and the middle read."""
+
+
 def headline() -> str:
-    mix = measured()["orders"][0]
     rows = [
-        (
-            "a `Durable` class",
-            mix["what"],
-            mix["ours"],
-            f"PostgreSQL 15: {mix['theirs']}",
-            mix["rate"],
-        )
-    ]
-    rows += [
         (
             "key-value store",
             it["what"],
@@ -518,8 +512,11 @@ def headline() -> str:
             it["rate"],
         )
         for it in compared()
-        if it["beside"] == "etcd"
+        if it["beside"] == "etcd" and it["workload"] in HEADLINE
     ]
+    mix = measured()["orders"][0]
+    theirs = f"PostgreSQL 15: {mix['theirs']}"
+    rows.append(("a `Durable` class", mix["what"], mix["ours"], theirs, mix["rate"]))
     return table(("State machine", "Workload", "txraft", "The other system", "Ratio"), rows)
 
 
