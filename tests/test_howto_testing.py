@@ -54,7 +54,7 @@ def broken(diff: str, directory: Path) -> Any:
 
 def test_the_guide_shows_the_examples_as_they_are() -> None:
     blocks = re.findall(
-        r"```python\n(.*?)```", GUIDE.partition("## Test a whole cluster")[0], re.DOTALL
+        r"```python\n(.*?)```", GUIDE.partition("## Test with pytest-twisted")[0], re.DOTALL
     )
     assert blocks[-1] in TESTS
 

@@ -81,6 +81,16 @@ untyped_calls_exclude = twisted
 [mypy-context]
 implicit_reexport = True
 disable_error_code = empty-body
+[mypy-msgpack]
+ignore_missing_imports = True
+"""
+
+# pytest-twisted has no annotations, and strict mypy refuses an untyped decorator.
+PYTEST_TWISTED = """
+from collections.abc import Callable
+
+def ensureDeferred(test: Callable[..., object]) -> Callable[..., object]: ...
+def async_yield_fixture() -> Callable[[Callable[..., object]], object]: ...
 """
 
 
@@ -123,6 +133,7 @@ def main() -> int:
         for page in [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")]:
             write_blocks(page, directory)
         (directory / "context.py").write_text(CONTEXT)
+        (directory / "pytest_twisted.pyi").write_text(PYTEST_TWISTED)
         (directory / "mypy.ini").write_text(SETTINGS)
         return subprocess.call([sys.executable, "-m", "mypy", "."], cwd=directory)
 
