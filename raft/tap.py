@@ -133,8 +133,10 @@ class NodeProcess(MultiService):
         self.node = make_node(config, reactor, hold=hold)
         self.node.usage = own_usage
         self.node.components.owns_process = True
+        # Import these now, because Python's files may be inaccessible after --uid or --chroot.
+        importlib.import_module("twisted.internet.endpoints")
+        importlib.import_module("raft.transport.unix_sockets")
         if config.listen.http:
-            # Import these now, because Python's files may be inaccessible after --uid or --chroot.
             importlib.import_module("raft.ops.http")
         if config.listen.http_api:
             importlib.import_module("raft.ops.api.server")

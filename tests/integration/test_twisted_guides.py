@@ -9,7 +9,6 @@ import pwd
 import re
 import shlex
 import signal
-import stat
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -18,7 +17,6 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
-import raft
 from raft.testing.processes import twistd
 from tests.node.running import until
 from tests.transcripts import Command, Session, chunks, steps
@@ -35,15 +33,6 @@ def section(guide: str, heading: str) -> str:
 
 def blocks(text: str, wanted: str) -> list[str]:
     return ["\n".join(lines) for _, language, lines in chunks(text) if language == wanted]
-
-
-def twistd_for_another_user() -> list[str]:
-    """Return twistd; in a private environment, with the imports that it would do after `--uid`."""
-    files = [Path(module.__file__).resolve() for module in (os, pytest, raft)]
-    if all(each.stat().st_mode & stat.S_IXOTH for file in files for each in file.parents):
-        return twistd()
-    late = "import raft.transport.unix_sockets, twisted.internet.endpoints"
-    return [sys.executable, "-c", f"{late}; from twisted.scripts.twistd import run; run()"]
 
 
 def is_running(pid: int) -> bool:
@@ -102,7 +91,7 @@ async def test_the_daemon_runs_as_its_user(session: Session, pidfile: Path) -> N
         script = re.sub(r"/(etc|run|var/\w+)/raft", rf"{root}\g<0>", script)
         script = re.sub(r"(-o|--uid) raft", rf"\1 {user.pw_name}", script)
         script = re.sub(r"(-g|--gid) raft", rf"\1 {grp.getgrgid(user.pw_gid).gr_name}", script)
-        script = script.replace("/opt/raft/bin/twistd", shlex.join(twistd_for_another_user()))
+        script = script.replace("/opt/raft/bin/twistd", shlex.join(twistd()))
         # The session would take digits in a path for a port, but does not read this file.
         (root / "script").write_text(script)
         printed, code = await session.run("umask 022; sh -e script")
