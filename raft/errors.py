@@ -171,7 +171,10 @@ class Overloaded(NotApplied):
 
 
 class StorageFull(NotApplied):
-    """The disk has no space for new entries; reads still work."""
+    """The disk has no space for new entries; reads still work.
+
+    A node whose data directory was deleted or moved refuses writes with this error too.
+    """
 
     code = "STORAGE_FULL"
     _template = "out of storage: {}"

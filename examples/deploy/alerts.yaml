@@ -41,7 +41,7 @@ groups:
         expr: raft_storage_full == 1
         labels: {severity: critical}
         annotations:
-          summary: "The disk of {{ $labels.instance }} is full. Free some space."
+          summary: "The disk of {{ $labels.instance }} is full, or its data directory is gone. Run raft status."
       - alert: RaftMemoryShort
         expr: raft_problems{kind=~"quota|quota-full|low-memory"} > 0
         labels: {severity: warning}

@@ -170,7 +170,7 @@ def problems_in(rows: Sequence[Row]) -> list[dict[str, Any]]:
     reporting = [
         row for row in rows if "problems" in (row.status or {}) and row.address not in behind
     ]
-    reporting.sort(key=lambda row: (not row.leads, row.id not in members_of(row)))
+    reporting.sort(key=lambda row: (not row.leads, row.id not in members_of(row), _is_outside(row)))
     found = {(each["kind"], each["node"]): each for each in behind.values()}
     for row in reporting:
         for each in (row.status or {})["problems"]:
@@ -189,6 +189,14 @@ def problems_in(rows: Sequence[Row]) -> list[dict[str, Any]]:
     untrusted = {row.id for row in rows if row.is_untrusted}
     return seen_from_outside(
         list(found.values()), answered, errors, () if _leader(rows) else leaders, expired, untrusted
+    )
+
+
+def _is_outside(row: Row) -> bool:
+    """Return whether a node reports only why it takes no part, and nothing about the cluster."""
+    return any(
+        each["kind"] == "founding" or (each["kind"], each["node"]) == ("refused", row.id)
+        for each in (row.status or {})["problems"]
     )
 
 

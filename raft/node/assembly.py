@@ -31,6 +31,7 @@ from raft.node.health.clocks import Clocks
 from raft.node.health.isolation import Isolation
 from raft.node.health.lagging_leader import LaggingLeader
 from raft.node.health.log_repair import LogRepair
+from raft.node.health.lost_directory import DirectoryWatch
 from raft.node.health.outages import Outages
 from raft.node.health.reports import Reports
 from raft.node.health.row_checks import RowChecks
@@ -432,6 +433,7 @@ def _build_health_checks(node: Components) -> None:
         node.rehearsal,
         node.indexing,
     )
+    node.directory_watch = DirectoryWatch(context)
     _build_transfers(node, outages)
 
 

@@ -17,7 +17,7 @@ from twisted.logger import Logger
 from raft.core import outputs as out
 from raft.core.roles import Leader
 from raft.core.transfer import best_voter
-from raft.errors import NodeStopped, RaftError, Refused
+from raft.errors import NodeStopped, RaftError, Refused, StorageFull
 from raft.interfaces import IStorage
 from raft.node.context import NodeContext, Serving, TurnQueue
 from raft.node.frontend.client_service import ClientService
@@ -29,6 +29,7 @@ from raft.node.frontend.waiting_queries import WaitingQueries
 from raft.node.frontend.write_once import WriteOnce
 from raft.node.health.isolation import Isolation
 from raft.node.health.log_repair import LogRepair
+from raft.node.health.lost_directory import DirectoryWatch
 from raft.node.health.observers import Observers
 from raft.node.health.reports import Reports
 from raft.node.health.row_checks import RowChecks
@@ -110,6 +111,7 @@ class Components:
     divergence: DivergenceWatch
     checkpoints: CheckpointWriter
     copied_state: CopiedState
+    directory_watch: DirectoryWatch
     replay: StartReplay
     unfit_leader: UnfitLeader
     lagging_leader: UnfitLeader
@@ -204,6 +206,8 @@ class Components:
                 self.divergence.turned()
             if (now := self.clock()) >= self.slowness.due:
                 self.slowness.check(now - self.context.server.now)
+            if now >= self.directory_watch.due:
+                self.directory_watch.check(now)
             if now >= self.self_check.due:
                 self._update_migration()
                 self.self_check.run(now)
@@ -235,9 +239,9 @@ class Components:
         voters = server.configuration.voters & leader.progress.keys()
         connected = filter(self.network.is_connected, voters)
         able = list(filter(self.self_check.outages.can_lead, connected))
-        able = [id for id in able if not self.reports.has_backlog(id)] or able
         if self.replica.chain is not None:
             able = list(filter(self.versions.upgrades.runs_active_schema, able)) or able
+        able = self.reports.ahead_of_backlogs(able) or able
         return None if len(able) == len(voters) else best_voter(leader, able) or None
 
     def transfer_leadership(
@@ -258,6 +262,8 @@ class Components:
 
     def note_peers(self, peers: PeerStartHistories) -> None:
         """Durably record the start histories of the peers."""
+        if self.context.check_directory_lost():
+            raise StorageFull("the data directory was deleted or moved")
         if self.directory is not None:
             self.directory.note_peers(peers)
 

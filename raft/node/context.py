@@ -289,3 +289,20 @@ class NodeContext:
     def identity(self) -> Identity:
         """The identity that this node presents in handshakes."""
         return self.network.identity
+
+    @property
+    def is_directory_lost(self) -> bool:
+        """Whether the data directory was found deleted or moved. The storage is then `full`."""
+        # An application's own storage has neither this attribute nor `check_lost`.
+        return bool(getattr(self.storage, "is_lost", False))
+
+    def check_directory_lost(self) -> bool:
+        """Look for the data directory now, and return `is_directory_lost`."""
+        return bool(getattr(self.storage, "check_lost", bool)())
+
+    @property
+    def why_leader_is_full(self) -> str:
+        """The reason why this node, as a leader whose storage is `full`, takes no writes."""
+        if self.is_directory_lost:
+            return f"the data directory of the leader, {self.id}, was deleted or moved"
+        return f"the disk of the leader, {self.id}, is full"

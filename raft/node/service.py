@@ -14,6 +14,7 @@ All public calls are here, and delegate to `raft.node.components`.
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -88,7 +89,8 @@ DirectoryOpener = Callable[[str, str, str], DataDirectory]
 
 def _write_ahead_log(settings: NodeSettings, incarnation: str) -> IStorage:
     return WriteAheadLog(
-        settings.data_directory,
+        # An application may change its working directory later.
+        os.path.abspath(settings.data_directory),
         ReservedFiles(keyring=settings.keys),
         segment_size_bytes=settings.segment_size_bytes,
         incarnation=incarnation,

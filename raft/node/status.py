@@ -158,6 +158,7 @@ def _plain(node: Components, usage: Mapping[str, object]) -> dict[str, Any]:
 def _of_disk(node: Components) -> dict[str, object]:
     return {
         "storage_full": node.context.storage.full,
+        "directory_lost": node.context.is_directory_lost,
         "encryption_key": node.context.settings.keys.writing_id,
         "data_directory": node.context.settings.data_directory,
         "last_backup_at": node.backups.last_backup_at,

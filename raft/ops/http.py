@@ -276,6 +276,8 @@ class _Pages(Resource):
             reason = "it is not running"
         elif node.settings.hold:
             reason = "it runs with --hold, and applies no entries"
+        elif status.get("directory_lost"):
+            reason = f"its data directory {status['data_directory']} was deleted or moved"
         elif status.get("storage_full"):
             reason = f"there is no free disk space in {status['data_directory']}"
         elif status.get("removed"):

@@ -17,7 +17,7 @@ from shlex import quote
 from typing import Any, Final
 
 from raft.transport.endpoints import readable
-from raft.transport.rejections import RejectionKind
+from raft.transport.rejections import REJOIN, RejectionKind
 
 Facts = Mapping[str, Any]
 Problem = dict[str, Any]
@@ -76,6 +76,7 @@ KINDS: Final = {
     "diverged": ("critical", "{id} has wrong data"),
     "disputed": ("critical", "The nodes' data differ, and no majority agrees"),
     "changed-replay": ("critical", "The state of {id} changed when it was restarted"),
+    "directory-lost": ("critical", "The data directory of {id} was deleted or moved"),
     "disk-full": ("critical", "The disk of {id} is full"),
     "damaged-log": ("critical", "The log of {id} is damaged"),
     "damaged-database": ("critical", "The database of {id} is damaged"),
@@ -148,7 +149,20 @@ def problems(status: Facts) -> list[Problem]:
         if member.get("index_fault") and not is_gone:
             found.append(_index_fault(member))
         found += _of_gone(status, member) if is_gone else _of_running(status, member)
-    return sorted(found, key=lambda each: list(KINDS).index(each["kind"]))
+    return sorted(_feasible(found), key=lambda each: list(KINDS).index(each["kind"]))
+
+
+def _feasible(found: list[Problem]) -> list[Problem]:
+    """Return the problems without their membership changes, if those lack a majority."""
+    if all(each["kind"] != "no-majority" for each in found):
+        return found
+    later = "Members cannot change without a majority. Regain it first, and check the status again."
+
+    def without_changes(steps: list[dict[str, str]]) -> list[dict[str, str]]:
+        kept = [each for each in steps if not each["run"].startswith(("raft member", "raft join"))]
+        return steps if kept == steps else [*kept, {"say": later, "run": ""}]
+
+    return [{**each, "remedy": without_changes(each["remedy"])} for each in found]
 
 
 def seen_from_outside(
@@ -201,7 +215,7 @@ def seen_from_outside(
         elif id in untrusted and id not in explained:
             effect = "This command trusts the other nodes' certificates, but not its one."
             corrected.append(_problem("authority", id, effect, _ROTATION))
-    return sorted(corrected, key=lambda each: each["level"] != "critical")
+    return sorted(_feasible(corrected), key=lambda each: each["level"] != "critical")
 
 
 def verdict(status: Facts) -> str:
@@ -280,6 +294,23 @@ def _damaged_log(status: Facts, id: str) -> Problem:
     wait = "Keep it running, and start any stopped voter; one that has those entries takes over."
     save = "If none can but writes work, stop the clients, and restore a backup into a new cluster:"
     return _problem("damaged-log", id, effect, (wait, ""), (save, "raft backup FILE"))
+
+
+def _lost_directory(status: Facts, id: str) -> Problem:
+    effect = "It stores no new entries, and would start again without its data."
+    back = "If the directory was moved, move it back; no restart is needed. A copy does not do.", ""
+    intact = [it for it in status["members"] if it["id"] != id and not it.get("directory_lost")]
+    if sum(each["role"] == "voter" for each in intact) >= status["voters_needed"]:
+        replace = f"Otherwise keep it running, and start {NEW_NODE}", _replaced(status, id)
+        return _problem("directory-lost", id, effect, back, replace)
+    return _problem(
+        "directory-lost",
+        id,
+        effect,
+        back,
+        ("Otherwise stop no node before you have saved the state:", "raft backup FILE"),
+        ("Then start a new cluster with empty directories, and restore it:", "raft restore FILE"),
+    )
 
 
 def _damaged_database(id: str, others: str) -> Problem:
@@ -431,6 +462,8 @@ def _engines(status: Facts) -> dict[str, str]:
 
 
 def _members_remedy(status: Facts) -> str:
+    if any(each.get("directory_lost") for each in (status, *status["members"])):
+        return "Follow the steps for each node below."
     if any(each["state"] in GONE or each.get("storage_full") for each in status["members"]):
         return "Follow the steps for each node below. Writes then resume automatically."
     return "Run the same release of the state machine on all members."
@@ -438,7 +471,8 @@ def _members_remedy(status: Facts) -> str:
 
 def _must_join(status: Facts, id: str, member: Facts, others: str) -> Problem:
     """Return the problem of node `id`, which must join again according to `member`'s refusal."""
-    reason = member["refusal"]
+    # The remedy below replaces the one in the refusal, which may not be possible now.
+    reason = re.sub(f"[:;] {REJOIN}$", "", member["refusal"])
     joined = _joined(status, id, id)
     if id == status["id"]:
         joined = _joined({"members": [member]}, id, id)
@@ -446,9 +480,22 @@ def _must_join(status: Facts, id: str, member: Facts, others: str) -> Problem:
         ("Remove it from the cluster:", f"raft member remove {quote(id)}"),
         ("Start it with an empty data directory and without [[members]], and let it join:", joined),
     ]
-    # A recovery has removed it already.
-    remedy = steps[1:] if member["refusal_kind"] in _RECOVERIES else steps
-    return _problem("refused", id, _refusal_text(reason, others), *remedy)
+    if member["refusal_kind"] in _RECOVERIES:
+        # A recovery has removed it already.
+        del steps[0]
+    elif id == status["id"] and not _may_have_majority(status):
+        say = (
+            "Too few voters seem to have their data, and then only `raft recover` helps "
+            "(docs/howto/lost-majority.md). Ask a node that has it:"
+        )
+        steps = [(say, f"raft status --endpoint {_address({'members': [member]})}")]
+    return _problem("refused", id, _refusal_text(reason, others), *steps)
+
+
+def _may_have_majority(status: Facts) -> bool:
+    """Return whether the voters that do not accept this node's wrong directory are a majority."""
+    voters = [each for each in status["members"] if each["role"] == "voter"]
+    return sum(not each.get("connected") for each in voters) > len(voters) // 2
 
 
 def left_behind(status: Facts, recovered: Facts) -> Problem:
@@ -743,6 +790,8 @@ def _recovery(status: Facts) -> tuple[str, str]:
     """Return the first step of a recovery. No node is named while another may have more entries."""
     id, directory = status["id"], quote(status["data_directory"])
     others = [each for each in status["members"] if each["id"] != id]
+    if status.get("directory_lost"):
+        return f"put back the directory of {id}, or restore a backup into a new cluster.", ""
     # Beyond three members, a second one can survive without being enough for a majority.
     if len(others) > 2 or any(
         each["state"] not in GONE or each["role"] != "voter" for each in others
@@ -837,7 +886,9 @@ def _of_running(status: Facts, member: Facts) -> Iterator[Problem]:
     id = member["id"]
     # A node's own status is more recent than its row in the member list.
     own = status if id == status["id"] else member
-    if own["storage_full"]:
+    if own.get("directory_lost"):
+        yield _lost_directory(status, id)
+    elif own["storage_full"]:
         say = "Enlarge the disk, or delete files outside the data directory; no restart is needed."
         free = say, ""
         yield _problem(

@@ -72,7 +72,8 @@ KEYS: Final[Mapping[str, str]] = {
     "set-aside or unknown. From the members' reports, or null: `behind_entries`, `behind_seconds`, "
     "`diverged_index`, `sync_seconds` and `stall_seconds` (medians of 10 s), `slow`, `log_bytes`, "
     "`snapshot_index`, `snapshot_bytes`, `snapshot_error`, `uptime_seconds`, `storage_full`, "
-    "`machine_held`, `slow_call` (one that is running, or that ended in the last minute), "
+    "`directory_lost`, `machine_held`, "
+    "`slow_call` (one that is running, or that ended in the last minute), "
     "`low_memory`, `log_damaged`, `database_damaged`, `quota_bytes` (the quota that the member "
     "wants), `signed_by` and `trusts` (as in `tls`). For a `Durable` class also `long_calls` (the "
     "queries and migrations that are running in threads, each like `slow_call`), `migration` "
@@ -168,7 +169,8 @@ KEYS: Final[Mapping[str, str]] = {
     "stalled_count": "Connections that were closed because they made no progress for too long.",
     "connection_refused_count": "Connections that were refused.",
     "log_left_out_count": "Log lines that were suppressed by rate limiting.",
-    "storage_full": "Whether the disk has no space for new entries.",
+    "storage_full": "Whether the disk has no space for new entries, or `directory_lost` is true.",
+    "directory_lost": "Whether the data directory was deleted, moved or replaced since the start.",
     "data_directory": "The data directory.",
     "last_backup_at": "When the last complete backup from this node was taken, in seconds since "
     "1970, or 0.",

@@ -39,8 +39,8 @@ class IRepairableStateMachine(Interface):
     def _damage_in(error: BaseException) -> str:
         """Return the damage that has caused `error`, or "" if it has another cause."""
 
-    def _damage_check() -> IDamageCheck:
-        """Return a check of the committed state. The caller must run or cancel it."""
+    def _damage_check() -> IDamageCheck | None:
+        """Return a check of the committed state to run or cancel, or None if its files are gone."""
 
     def _mark_damaged(error: BaseException) -> None:
         """Make `open` fail with the damage in `error`, also after a restart; may raise OSError."""

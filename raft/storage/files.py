@@ -38,6 +38,7 @@ NO_DESCRIPTOR = (errno.EMFILE, errno.ENFILE)
 NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 FULL = (*NO_SPACE, *NO_DESCRIPTOR)
 """Errors that mean a lack of space or descriptors. The files themselves are intact [RULES D4]."""
+MISSING = (FileNotFoundError, NotADirectoryError)
 
 
 class Files(Protocol):

@@ -42,7 +42,16 @@ from raft.errors import BadConfiguration, InvariantViolated, RaftError, StorageD
 from raft.formats.encryption import ENCRYPTED, ChunkCipher, NotAuthentic
 from raft.formats.records import BadRecord, decode_configuration, encode_configuration
 from raft.interfaces import ISnapshotWriter, SnapshotMeta
-from raft.storage.files import NO_DESCRIPTOR, Files, failure, keys_of, read_all, sync, write_all
+from raft.storage.files import (
+    MISSING,
+    NO_DESCRIPTOR,
+    Files,
+    failure,
+    keys_of,
+    read_all,
+    sync,
+    write_all,
+)
 from raft.storage.remedy import REPLACE_NODE
 
 FORMAT_VERSION = 1
@@ -311,13 +320,13 @@ class SnapshotFiles:
             try:
                 self.files.sync_directory(self.directory)
             except OSError as error:
-                if error.errno not in NO_DESCRIPTOR:
+                if error.errno not in NO_DESCRIPTOR and not isinstance(error, MISSING):
                     raise
 
     def failed(self, path: str, error: OSError) -> RaftError:
-        """Return the error to raise. Unless the disk is merely full, also fail the storage."""
+        """Return the error to raise. If the disk itself has failed, also fail the storage."""
         converted = failure(path, error, "writing a snapshot")
-        if not isinstance(converted, StorageFull):
+        if not isinstance(converted, StorageFull) and not isinstance(error, MISSING):
             self.poison(converted)
         return converted
 

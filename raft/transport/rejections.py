@@ -18,6 +18,8 @@ from raft.transport.boxes import Box, encode_box
 
 TEXT_CHARACTERS: Final = 500
 
+REJOIN = "remove the member and let it join again with an empty directory"
+
 
 class RejectionKind(StrEnum):
     """What is wrong with a connection. The values are sent, and appear in the status."""

@@ -51,6 +51,7 @@ PROBLEMS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "failed": ({"role": "stopped", "failure": "a sync failed"}, {}),
     "diverged": ({"voters_up": 2}, {"state": "set-aside", "diverged_index": 7}),
     "disputed": ({"disputed": [["a"], ["b"]], "disputed_index": 7}, {}),
+    "directory-lost": ({}, {"storage_full": True, "directory_lost": True}),
     "disk-full": ({}, {"storage_full": True}),
     "damaged-log": ({}, {"log_damaged": True}),
     "damaged-database": ({"voters_up": 2}, {"state": "unreachable", "database_damaged": True}),

@@ -89,7 +89,7 @@ from raft.machines.sqlite.parameters import Parameters, Statement
 from raft.machines.sqlite.portability import doubtful_definitions
 from raft.machines.sqlite.queries import Queries
 from raft.machines.sqlite.rules import may_command, refuse_words
-from raft.machines.sqlite.snapshots import snapshot_of
+from raft.machines.sqlite.snapshots import copy_of, snapshot_of
 from raft.machines.sqlite.statements import ResultBudget, checked_parameters, run, run_portably
 from raft.replica.backups import IBackupCheckingStateMachine
 from raft.replica.checksums import IChecksummedStateMachine, IChecksumView
@@ -587,7 +587,7 @@ class SQLiteDatabase:
         file would grow forever, so above `WAL_BYTES` a new view waits for the others to end.
         """
         queries = _open(self._queries)
-        if wal_of(self.path).stat().st_size > WAL_BYTES:
+        if not queries.is_lost and wal_of(self.path).stat().st_size > WAL_BYTES:
             done, frame_count = self._checkpoint()
             if done < frame_count and queries.view_count:
                 return None
@@ -596,9 +596,9 @@ class SQLiteDatabase:
     def checksum_view(self) -> IChecksumView | None:
         """Return a view of the currently committed rows, for comparison with other nodes.
 
-        Returns None while the database is closed or is being restored.
+        Returns None while the database is closed, is being restored, or was deleted.
         """
-        if self._database is None or self._database.in_transaction:
+        if self._database is None or self._database.in_transaction or _open(self._queries).is_lost:
             return None
         return ChecksumView(self.path, WAL_BYTES)
 
@@ -627,8 +627,8 @@ class SQLiteDatabase:
         finding = damage.finding_in(error)
         return finding and f"the database {self.path} is damaged ({finding})"
 
-    def _damage_check(self) -> IDamageCheck:
-        return damage.PageCheck(self.path)
+    def _damage_check(self) -> IDamageCheck | None:
+        return None if _open(self._queries).is_lost else damage.PageCheck(self.path)
 
     def _mark_damaged(self, error: BaseException) -> None:
         damage.write_mark(self._directory, damage.finding_in(error))
@@ -640,6 +640,8 @@ class SQLiteDatabase:
 
     def snapshot(self) -> Iterator[bytes]:
         """Return an iterator over the bytes of the database file, as it is committed now."""
+        if _open(self._queries).is_lost:
+            return copy_of(_open(self._database))
         return snapshot_of(self.path, self._checkpoint)
 
     def restore(self, chunks: Iterator[bytes]) -> None:

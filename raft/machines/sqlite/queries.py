@@ -10,6 +10,7 @@ blocks no write.
 from __future__ import annotations
 
 import math
+import os
 import re
 import secrets
 import sqlite3
@@ -174,11 +175,20 @@ class Queries:
         """Open the database at `path`."""
         self._path = path
         self._small = _Reader(path, is_small=True)
+        self._file = path.stat()
         self._pauses = 0
         self._limit_small()
         self._idle: list[_Reader] = []
         self._is_closed = False
         self.view_count = 0
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the file was deleted or moved, so that a new connection would not open it."""
+        try:
+            return not os.path.samestat(self._file, self._path.stat())
+        except (FileNotFoundError, NotADirectoryError):
+            return True
 
     def _limit_small(self) -> None:
         # The limits hold for the schema's own texts too, whenever SQLite reads them again.
@@ -213,6 +223,10 @@ class Queries:
 
     def view(self, most_steps: int | None) -> ReadView:
         """Return a view of the committed rows, with a limit of `most_steps` for each query."""
+        if not self._idle and self.is_lost:
+            raise CommandError(
+                "sql", "SQLITE_CANTOPEN: the database was deleted or moved; see raft status"
+            )
         reader = self._idle.pop() if self._idle else _Reader(self._path)
         try:
             view = ReadView(self, reader, most_steps)

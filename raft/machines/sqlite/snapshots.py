@@ -10,12 +10,15 @@ if there is one, and otherwise the page in the database file.
 from __future__ import annotations
 
 import os
+import sqlite3
 import struct
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import BinaryIO, Final
 
+from raft.machines.sqlite.damage import check_pages
 from raft.machines.sqlite.files import close_unused_descriptors, connection, descriptor_of, wal_of
 
 CHUNK_BYTES: Final = 256 * 1024
@@ -39,6 +42,28 @@ def snapshot_of(path: Path, checkpoint: Checkpoint) -> Iterator[bytes]:
     chunks = _chunks(path, checkpoint)
     next(chunks)
     return chunks
+
+
+def copy_of(database: sqlite3.Connection) -> Iterator[bytes]:
+    """Like `snapshot_of`, for a database that only its open connections can still read.
+
+    This blocks while it makes a temporary copy, and checks the pages of that.
+    """
+    chunks = _copied_chunks(database)
+    next(chunks)
+    return chunks
+
+
+def _copied_chunks(database: sqlite3.Connection) -> Generator[bytes, None, None]:
+    with TemporaryDirectory(prefix="raft-sqlite-") as directory:
+        path = Path(directory, "copy")
+        with closing(sqlite3.connect(path)) as copy:
+            database.backup(copy)
+            check_pages(copy)
+        with path.open("rb") as file:
+            yield b""
+            while chunk := file.read(CHUNK_BYTES):
+                yield chunk
 
 
 def _chunks(path: Path, checkpoint: Checkpoint) -> Generator[bytes, None, None]:

@@ -31,6 +31,7 @@ from raft.node.recovery.restorations import Restorations
 from raft.node.requests.answers import TOO_LARGE, Outcome, pack_outcome
 from raft.node.requests.reads import ReadBatch
 from raft.node.requests.refusals import elsewhere
+from raft.node.snapshots.snapshots import explained
 from raft.numbering import OpenedSession, SessionCall
 from raft.security.names import Principal
 from raft.transport.boxes import Box
@@ -196,7 +197,12 @@ class ClientService:
 
     def take_snapshot(self) -> Deferred[int]:
         """Take a snapshot, and fire with its last index."""
-        return self.node.take_snapshot()
+
+        async def take() -> int:
+            with explained(self.requests.context.id):
+                return await self.node.take_snapshot()
+
+        return Deferred.fromCoroutine(take())
 
     def skip(self, index: int, timeout_seconds: float) -> Deferred[int]:
         """Make all nodes skip the command of entry `index`."""

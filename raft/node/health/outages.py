@@ -67,9 +67,11 @@ class Outages:
     def own_fault(self) -> str:
         """Return why this node could not serve clients as their leader, or "" if it could.
 
-        The possible reasons are a full disk, the setting `hold`, a damaged log, an expired
-        certificate, and a client port that cannot be reached.
+        The possible reasons are a lost directory, a full disk, the setting `hold`, a damaged log,
+        an expired certificate, and a client port that cannot be reached.
         """
+        if self.context.is_directory_lost:
+            return "its data directory was deleted or moved"
         if self.context.storage.full:
             return "its disk is full"
         if self.context.settings.hold:
@@ -189,7 +191,7 @@ class Outages:
     def storage_obstacle(self) -> str:
         """Return why this leader can commit no entry, if that is known in advance, or else ""."""
         if self.context.storage.full:
-            return f"the disk of the leader, {self.context.id}, is full"
+            return self.context.why_leader_is_full
         return self._without_majority(self.reports.away())
 
     def _refusal_of_writes(self) -> str:
@@ -212,7 +214,8 @@ class Outages:
         faults = dict.fromkeys(unreachable, "is unreachable")
         for id, report in self.reports.newest.items():
             if context.storage.full if id == context.id else report.condition.storage_full:
-                faults.setdefault(id, "has a full disk")
+                is_lost = report.condition.directory_lost
+                faults.setdefault(id, "has lost its directory" if is_lost else "has a full disk")
         voters = configuration.voters | configuration.outgoing
         if configuration.majority(voters - faults.keys()):
             return ""

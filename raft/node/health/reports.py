@@ -70,6 +70,7 @@ class Condition(msgspec.Struct, frozen=True):
     rehearsal_warning: str = ""
     unindexed_rows: int = 0
     index_fault: str = ""
+    directory_lost: bool = False
 
 
 class RowsReport(msgspec.Struct, frozen=True):
@@ -218,6 +219,15 @@ class Reports:
     def has_backlog(self, id: str) -> bool:
         """Return whether member `id` has reported that it has many entries to apply."""
         return id in self.newest and self.newest[id].has_backlog
+
+    def ahead_of_backlogs(self, ids: list[str]) -> list[str]:
+        """Return those of `ids` that have applied more than each of them that has a backlog.
+
+        To have no backlog is not enough, because that member may lack the entries altogether.
+        """
+        applied = {id: self.newest.get(id, NodeReport()).last_applied or 0 for id in ids}
+        furthest = max((applied[id] for id in ids if self.has_backlog(id)), default=-1)
+        return [id for id in ids if applied[id] > furthest]
 
     def querying(self) -> list[str]:
         """Return the members that are in a slow query, according to a recent report."""

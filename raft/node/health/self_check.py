@@ -147,6 +147,8 @@ class SelfCheck:
         context, server = self._context, self._context.server
         if context.settings.hold:
             return "it runs with --hold and applies nothing"
+        if context.is_directory_lost:
+            return f"its data directory {context.settings.data_directory} was deleted or moved"
         if context.storage.full:
             return f"there is no space left in {context.settings.data_directory}"
         if self.outages.has_expired():
@@ -251,6 +253,7 @@ class SelfCheck:
             snapshot_bytes=snapshots.policy.size_bytes,
             uptime_seconds=int(now - self._started_at),
             storage_full=context.storage.full,
+            directory_lost=context.is_directory_lost,
             machine_held=context.settings.hold,
             snapshot_error=snapshots.last_error[:ERROR_CHARACTERS]
             .encode(errors="replace")

@@ -151,6 +151,8 @@ class CheckpointWriter:
                 self.stored_index = checkpoint.last_index
 
     def _current(self) -> Checkpoint | None:
+        if self.context.is_directory_lost:
+            return None
         # With `hold` the log is not replayed, so the stored checkpoint is the later one.
         return None if self.context.settings.hold else self.context.replica.checkpoint()
 

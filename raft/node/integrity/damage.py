@@ -97,7 +97,7 @@ class DamageSearch:
             self._running = self.context.calls.run("query", self.machine._damage_check)
         except Exception:
             self._ended(Failure())
-        else:
+        if self._running is not None:
             self.in_thread(self._running.run).addBoth(self._ended)
 
     def _ended(self, result: object) -> None:

@@ -24,6 +24,7 @@ from raft.storage.directory.starts import PeerStartHistories
 from raft.transport.handshake import Handshake
 from raft.transport.peer.network import PeerNetwork
 from raft.transport.rejections import (
+    REJOIN,
     Rejection,
     RejectionKind,
 )
@@ -137,8 +138,6 @@ class ClonedDirectories:
 
 
 _log = Logger()
-
-REJOIN = "remove the member and let it join again with an empty directory"
 
 
 @define(eq=False)

@@ -17,10 +17,11 @@ from raft.node.context import NodeContext
 from raft.node.members.bootstrap import BootstrapWatch, new_cluster_id
 from raft.node.members.checks import check_founders
 from raft.node.members.connections import Connections
-from raft.node.members.directory_checks import REJOIN, ClonedDirectories, KnownStarts
+from raft.node.members.directory_checks import ClonedDirectories, KnownStarts
 from raft.transport.handshake import Handshake
 from raft.transport.peer.network import PeerNetwork
 from raft.transport.rejections import (
+    REJOIN,
     Rejection,
     RejectionKind,
 )

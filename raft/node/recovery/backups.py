@@ -14,13 +14,17 @@ from contextlib import suppress
 from typing import Any, Final
 
 from attrs import Factory, define
+from twisted.internet.defer import Deferred
 
+from raft.core.outputs import Refusal
 from raft.errors import NotFound, Overloaded, StorageDamaged, StorageFull
 from raft.formats.backup_file import BackupMeta, BackupWriter, decode_meta, encode_meta
 from raft.interfaces import SnapshotMeta
 from raft.node.context import NodeContext, Serving
+from raft.node.recovery.state_stream import StateStream
 from raft.node.requests.pending import PendingRequests
-from raft.node.snapshots.snapshots import Snapshots
+from raft.node.requests.refusals import refusal
+from raft.node.snapshots.snapshots import Snapshots, explained
 
 CHUNK_BYTES: Final = 256 * 1024
 IDLE_SECONDS: Final = 60.0
@@ -30,9 +34,9 @@ MOST_TRIES: Final = 5
 
 @define(eq=False)
 class Source:
-    """The snapshot file of one backup that is being read."""
+    """The snapshot of one backup that is being read."""
 
-    chunks: Iterator[bytes]
+    chunks: Iterator[bytes] | StateStream
     timer: Any
     taken_at: int
     number: int = 0
@@ -47,10 +51,15 @@ class Source:
         """Whether all chunks have been requested, including the empty one after the last."""
         return self.number > 0 and not self.last
 
-    def next_chunk(self) -> bytes:
-        """Read and return the next chunk, or b"" at the end. This blocks."""
+    async def next_chunk(self, in_thread: Callable[..., Deferred[Any]]) -> bytes:
+        """Read and return the next chunk, or b"" at the end."""
+        if isinstance(self.chunks, StateStream):
+            return await self.chunks.read(CHUNK_BYTES)
+        return bytes(await in_thread(self._read_file, self.chunks))
+
+    def _read_file(self, file: Iterator[bytes]) -> bytes:
         chunks, size = [self.held], len(self.held)
-        while size < CHUNK_BYTES and (chunk := next(self.chunks, None)) is not None:
+        while size < CHUNK_BYTES and (chunk := next(file, None)) is not None:
             chunks.append(chunk)
             size += len(chunk)
         joined = b"".join(chunks)
@@ -102,11 +111,14 @@ class Backups:
         if self.context.storage.full and self.context.server.leader_id != self.context.id:
             # A follower with a full disk stores no entries, so it would never reach the index that
             # the backup needs.
+            if self.context.is_directory_lost:
+                raise refusal(self.context.server, Refusal.NOT_LEADER)
             raise StorageFull(f"the disk of {self.context.id} is full")
         self._beginning += 1
         try:
             wanted = await self.pending.confirmed_index(deadline)
-            meta, chunks = await self._snapshot(wanted)
+            with explained(self.context.id):
+                meta, chunks = await self._snapshot(wanted)
         finally:
             self._beginning -= 1
         name = secrets.token_hex(8)
@@ -127,8 +139,11 @@ class Backups:
             int(time.time()),
         )
 
-    async def _snapshot(self, wanted: int) -> tuple[SnapshotMeta, Iterator[bytes]]:
+    async def _snapshot(self, wanted: int) -> tuple[SnapshotMeta, Iterator[bytes] | StateStream]:
         """Take a snapshot that includes entry `wanted`, and return its metadata and its chunks."""
+        if self.context.check_directory_lost():
+            stream = StateStream(self.snapshots)
+            return stream.meta, stream
         for _ in range(MOST_TRIES):
             # A snapshot that was already in progress may be too old.
             index = await self.snapshots.take()
@@ -169,8 +184,7 @@ class Backups:
 
     async def _read(self, source: Source) -> bytes:
         try:
-            chunk: Any = await self.snapshots.threads.call(source.next_chunk)
-            return bytes(chunk)
+            return await source.next_chunk(self.snapshots.threads.call)
         except StorageDamaged:
             # Replace the damaged snapshot, so that the next backup can succeed.
             self.snapshots.take_anew()

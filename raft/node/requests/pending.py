@@ -257,7 +257,7 @@ class PendingRequests:
         # A node that does not lead redirects to the leader, whose disk may not be full.
         leads = type(context.server.state) is Leader
         if leads and context.storage.full:
-            full = StorageFull(f"the disk of the leader, {context.id}, is full")
+            full = StorageFull(context.why_leader_is_full)
             self._refuse([batch for batch in queued if not batch.frees_log], full)
             queued = [batch for batch in queued if batch.frees_log]
         elif leads and self.is_behind:

@@ -8,7 +8,8 @@ thread, a few milliseconds at a time, and written in another thread. The modules
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any
 
 from attrs import Factory, define, field
@@ -20,8 +21,9 @@ from twisted.python.failure import Failure
 
 from raft.core import events as ev
 from raft.core import outputs as out
-from raft.errors import NodeStopped, NotFound, Overloaded, RestoreInProgress
+from raft.errors import NodeStopped, NotFound, Overloaded, RaftError, RestoreInProgress, StorageFull
 from raft.formats.records import Kind, encode_sessions
+from raft.interfaces import SnapshotMeta
 from raft.node.context import NodeContext
 from raft.node.integrity.agreement import Agreement
 from raft.node.log.node_log import NodeLog
@@ -39,6 +41,26 @@ _log = Logger()
 
 ENTRY_SECONDS = 3.0
 """The timeout of the empty entry that gives a replacement snapshot a new index."""
+
+Write = Callable[[bytes], Deferred[Any]]
+
+
+@contextmanager
+def explained(id: str) -> Iterator[None]:
+    """Log an exception from the state machine's `snapshot`, and raise an error for a client.
+
+    The exception's text may contain stored data, so only its class is named.
+    """
+    try:
+        yield
+    except (RaftError, CancelledError):
+        raise
+    except Exception as error:
+        _log.failure("The state machine failed to take a snapshot")
+        raise RaftError(
+            f"the state machine's snapshot() raised {type(error).__name__} on {id}; the log of "
+            "that node has the traceback"
+        ) from error
 
 
 class _Abandoned(Exception):
@@ -235,12 +257,7 @@ class Snapshots:
 
     async def _take(self) -> int:
         context = self.context
-        self._check_running()
-        if self.installing.is_active:
-            raise Overloaded(
-                "the leader's snapshot is being restored on this node; take a snapshot when that "
-                "is done"
-            )
+        self._check_readable()
         if context.replica.last_applied <= context.server.snapshot_index:
             if not context.server.snapshot_index:
                 raise NotFound(
@@ -250,29 +267,15 @@ class Snapshots:
         meta, chunks = context.calls.run("snapshot", context.replica.snapshot)
         writer, size_bytes, self._open = None, 0, chunks
         try:
-            if (machine := context.replica.damage.machine) is not None:
-                self._check = context.calls.run("snapshot", machine._damage_check)
+            self._begin_check()
             writer = context.storage.create_snapshot(meta)
-            while (chunk := self._next_chunk(chunks)) is not None:
-                if chunk:
-                    await self.threads.call(writer.write, chunk)
-                    size_bytes += len(chunk)
-                else:
-                    await self._next_turn()
-                self._check_running()
-            if self._check is not None:
-                # The pages were copied unread, and may go to other nodes and backups [RULES V7].
-                await self.threads.call(self._check.run)
+            size_bytes = await self._copy(chunks, partial(self.threads.call, writer.write))
             await self.threads.call(writer.commit)
             self._check_running()
         except Exception as error:
             if writer is not None:
                 await self.threads.call(writer.abort)
-            with suppress(CancelledError):
-                while not self.abandon():
-                    await self._next_turn()
-            # A cancellation means that the node has stopped, and then one more step is the last.
-            self.abandon()
+            await self._abandon_in_steps()
             if not isinstance(error, _Abandoned):
                 raise
         if meta.index > context.server.snapshot_index:
@@ -281,6 +284,67 @@ class Snapshots:
             self.policy.taken(size_bytes, self._by_policy)
             self.taken_count += 1
         return max(meta.index, context.server.snapshot_index)
+
+    def stream(self, write: Write) -> tuple[SnapshotMeta, Deferred[int]]:
+        """Pass a snapshot to `write` and store nothing, for a node that has lost its directory.
+
+        The Deferred fires when the snapshot is complete. A failure of `write` abandons it.
+        """
+        self._check_readable()
+        if self.is_taking:
+            raise Overloaded("another snapshot or backup is being taken; try again later")
+        meta, chunks = self.context.calls.run("snapshot", self.context.replica.snapshot)
+        self.is_taking = True
+        self._open = chunks
+
+        async def copy() -> int:
+            try:
+                with explained(self.context.id):
+                    self._begin_check()
+                    return await self._copy(chunks, write)
+            except Exception:
+                await self._abandon_in_steps()
+                raise
+            finally:
+                # Callers of `take` may have come meanwhile, and there is no new file for them.
+                lost = StorageFull("the data directory was deleted or moved")
+                self._taken(Failure(lost) if self._askers else 0)
+
+        return meta, Deferred.fromCoroutine(copy())
+
+    def _check_readable(self) -> None:
+        self._check_running()
+        if self.installing.is_active:
+            raise Overloaded(
+                "the leader's snapshot is being restored on this node; take a snapshot when that "
+                "is done"
+            )
+
+    def _begin_check(self) -> None:
+        if (machine := self.context.replica.damage.machine) is not None:
+            self._check = self.context.calls.run("snapshot", machine._damage_check)
+
+    async def _copy(self, chunks: Iterator[bytes], write: Write) -> int:
+        """Pass the state machine's chunks to `write`, and return their size in bytes."""
+        size_bytes = 0
+        while (chunk := self._next_chunk(chunks)) is not None:
+            if chunk:
+                await write(chunk)
+                size_bytes += len(chunk)
+            else:
+                await self._next_turn()
+            self._check_running()
+        if self._check is not None:
+            # The pages were copied unread, and may go to other nodes and backups [RULES V7].
+            await self.threads.call(self._check.run)
+        return size_bytes
+
+    async def _abandon_in_steps(self) -> None:
+        with suppress(CancelledError):
+            while not self.abandon():
+                await self._next_turn()
+        # A cancellation means that the node has stopped, and then one more step is the last.
+        self.abandon()
 
     def _next_chunk(self, chunks: Iterator[bytes]) -> bytes | None:
         if self._open is not chunks:

@@ -15,12 +15,14 @@ D1  Each write is one frame, chained to the previous frame and written only afte
 D2  A truncation is a record of its own. Saves are acknowledged by ticket, never by index.
 D3  After the first failed write or fsync, the node acknowledges nothing more.
 D4  A full disk is detected when the next segment is created, while space is still reserved for
-    terms and votes. Writes are then refused, but reads and elections continue.
+    terms and votes. Writes are then refused, but reads and elections continue. The same holds while
+    the log's files are deleted, moved or replaced, which the node checks once per second.
 D5  No response depends on data that is only in the page cache.
 """
 
 from __future__ import annotations
 
+import os
 from collections import deque
 from collections.abc import Callable, Iterator
 from queue import SimpleQueue
@@ -31,10 +33,10 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from raft.core.outputs import HardState
-from raft.errors import BadConfiguration, InvariantViolated, StorageDamaged
+from raft.errors import BadConfiguration, InvariantViolated, StorageDamaged, StorageFull
 from raft.interfaces import ISnapshotWriter, IStorage, Recovered, SnapshotMeta
 from raft.runtime.defaults import SEGMENT_SIZE_BYTES
-from raft.storage.files import Files, failure
+from raft.storage.files import Files, RealFiles, failure
 from raft.storage.reserve import ReservedFiles
 from raft.storage.snapshots import SnapshotFiles
 from raft.storage.wal.recovery import REMEDY, Recovery
@@ -97,8 +99,18 @@ class WriteAheadLog:
 
     @property
     def full(self) -> bool:
-        """Whether the disk has no space for the next segment [RULES D4]."""
-        return self._writer is not None and self._writer.full
+        """Whether the disk has no space for the next segment, or the log `is_lost` [RULES D4]."""
+        writer = self._writer
+        return writer is not None and (writer.full or writer.presence.is_lost)
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the last check has found the log's files deleted, moved or replaced."""
+        return self._writer is not None and self._writer.presence.is_lost
+
+    def check_lost(self) -> bool:
+        """Look for the log's files now, and return `is_lost`."""
+        return self._writer is not None and not self._stopping and self._writer.check_lost()
 
     @property
     def room_bytes(self) -> int:
@@ -180,6 +192,9 @@ class WriteAheadLog:
                 "storage must be recovered once, then started once; this is a bug"
             )
         self._call_from_thread, self._saved, self._failed = call_from_thread, saved, failed
+        if isinstance(self.files, RealFiles):
+            identity = os.path.join(self.directory, "identity")
+            self._writer.presence.begin(self._writer.segment, [identity])
         self._thread = self._make_writer(
             self._writer,
             self._snapshots,
@@ -255,10 +270,14 @@ class WriteAheadLog:
             with writer.lock:
                 return writer.reader.read(start, end, limit_bytes)
         except OSError as error:
+            if self.check_lost():
+                raise KeyError(start) from error
             raise failure(writer.segment.path, error, "reading the log") from error
 
     def create_snapshot(self, meta: SnapshotMeta) -> ISnapshotWriter:
         """Begin a snapshot file. A full disk raises StorageFull, and the log remains usable."""
+        if self.check_lost():
+            raise StorageFull(f"the data directory {self.directory} was deleted or moved")
         return self._snapshots.create(meta)
 
     def open_snapshot(self, index: int) -> tuple[SnapshotMeta, Iterator[bytes]]:

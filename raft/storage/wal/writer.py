@@ -7,6 +7,7 @@ guards the segment index. The lock is held only briefly, never during a write or
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable, Generator, Iterable
 from threading import Lock
 
@@ -17,6 +18,7 @@ from raft.errors import InvariantViolated, StorageFailed
 from raft.formats.encryption import ADDED_BYTES
 from raft.storage.files import (
     FULL,
+    MISSING,
     NO_DESCRIPTOR,
     NO_SPACE,
     Files,
@@ -36,6 +38,7 @@ from raft.storage.wal.marks import (
     encode_segment,
     encode_truncate,
 )
+from raft.storage.wal.presence import Presence
 from raft.storage.wal.reading import EntryReader
 from raft.storage.wal.segments import HEADER_BLOCK_BYTES, Segment
 
@@ -103,6 +106,9 @@ class LogWriter:
     reader: EntryReader = field(init=False)
     added_bytes: int = field(default=0, init=False)
     """The number of bytes that encryption adds to a non-empty frame."""
+    presence: Presence = field(factory=Presence, init=False)
+    _dropped_path: str = field(default="", init=False)
+    """The file of a segment that has left the index, until it is deleted."""
     _owes_sync: bool = False
     """Whether the directory still needs an fsync after the deletion of a segment."""
     _preparing: Generator[None, None, Segment] | None = None
@@ -120,6 +126,11 @@ class LogWriter:
     def segment(self) -> Segment:
         """The segment that is being written."""
         return self.segment_index.segments[-1]
+
+    def check_lost(self) -> bool:
+        """Check whether the log's files were deleted or moved. Any thread may call this."""
+        with self.lock:
+            return bool(self.segment_index.segments) and self.presence.check(self.segment)
 
     def write(self, saves: Iterable[Save]) -> None:
         """Make the saves durable: one frame for all that fit together [RULES D1, E1].
@@ -214,12 +225,18 @@ class LogWriter:
         Returns whether more work can be done right away. A full disk is not an error here: it sets
         `full`, and a later call retries [RULES D4].
         """
+        if self.check_lost():
+            # The files at these paths, if any, may belong to another node.
+            return False
         removes = self.segment_index.removable
         try:
             if removes:
                 self._remove_oldest()
             elif self.spare is None:
                 self._prepare()
+        except MISSING:
+            # The directory is being deleted. To stop now could end the last copy of the state.
+            return False
         except OSError as error:
             # A failed fsync must never be retried [RULES D3].
             if error.errno not in (NO_DESCRIPTOR if removes else FULL):
@@ -263,7 +280,7 @@ class LogWriter:
             try:
                 self._prepare()
             except OSError as error:
-                if error.errno not in NO_SPACE:
+                if error.errno not in NO_SPACE and not isinstance(error, MISSING):
                     raise
                 self._record_full(error)
                 if not self.wait_for_space():
@@ -366,6 +383,8 @@ class LogWriter:
         return offset
 
     def _prepare(self) -> None:
+        if self.presence.is_lost:
+            raise FileNotFoundError(errno.ENOENT, "it was deleted or moved", self.directory)
         if self._preparing is None:
             self._preparing = segments.prepare(
                 self.files,
@@ -388,13 +407,21 @@ class LogWriter:
     def _remove_oldest(self) -> None:
         if self._owes_sync:
             self._sync_removal()
-        oldest, kept = self.segment_index.segments[:2]
-        term = self.term_at(max(kept.start, self.segment_index.first) - 1)
-        with self.lock:
-            self.segment_index.drop_segment(term)
-            self.reader.close(oldest)
+        if not self._dropped_path:
+            oldest, kept = self.segment_index.segments[:2]
+            term = self.term_at(max(kept.start, self.segment_index.first) - 1)
+            with self.lock:
+                self.segment_index.drop_segment(term)
+                self.reader.close(oldest)
+            self._dropped_path = oldest.path
         # Delete one file at a time, oldest first: a crash must never leave a gap in the segments.
-        self.files.unlink(oldest.path)
+        try:
+            self.files.unlink(self._dropped_path)
+        except MISSING:
+            # A directory that was moved may come back with this file.
+            if self.check_lost():
+                raise
+        self._dropped_path = ""
         self._owes_sync = True
         self._sync_removal()
 

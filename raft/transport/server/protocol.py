@@ -340,7 +340,8 @@ class ClientServer(ThrottledConnection):
             self._answer(_error_box(ask, error.code.encode(), describe_error(error).decode()))
         else:
             # The text of an unexpected exception may contain secrets, so it is not sent.
-            self._answer(_error_box(ask, b"ERROR", '{"message": "the node failed at this"}'))
+            text = '{"message": "the node had an unexpected error; its log has the traceback"}'
+            self._answer(_error_box(ask, b"ERROR", text))
 
     def _answer(self, box: bytes, is_of_write: bool = False) -> None:
         if not self.is_open:

@@ -146,7 +146,7 @@ class Evaluation:
         if leader.transfer or leader.is_leaving:
             return refusal(context.server, out.Refusal.TRANSFER_IN_PROGRESS)
         if context.storage.full:
-            return StorageFull(f"the disk of the leader, {context.id}, is full")
+            return StorageFull(context.why_leader_is_full)
         return None
 
     def _room_bytes(self) -> int:
