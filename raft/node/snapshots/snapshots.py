@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager, suppress
-from functools import partial
 from typing import Any
 
 from attrs import Factory, define, field
@@ -269,7 +268,7 @@ class Snapshots:
         try:
             self._begin_check()
             writer = context.storage.create_snapshot(meta)
-            size_bytes = await self._copy(chunks, partial(self.threads.call, writer.write))
+            size_bytes = await self._copy(chunks, lambda it: self.threads.call(writer.write, it))
             await self.threads.call(writer.commit)
             self._check_running()
         except Exception as error:
