@@ -65,9 +65,9 @@ def a_suspicion_ends_the_promise(patch: pytest.MonkeyPatch) -> None:
     """A leader that is taken for down may live, and read by its lease [RULES E12]."""
     peer_down = failover.peer_down
 
-    def forgetting(server: Server, peer: str) -> None:
+    def forgetting(server: Server, peer: str, has_backlog: bool) -> None:
         if peer == server.leader_id:
             server.heard_at = -math.inf
-        peer_down(server, peer)
+        peer_down(server, peer, has_backlog)
 
     patch.setattr(failover, "peer_down", forgetting)
