@@ -14,10 +14,14 @@ from twisted.internet.defer import Deferred
 
 from raft.core.outputs import Refusal
 from raft.core.roles import Leader
+from raft.formats.records import Kind
 from raft.node.context import NodeContext
 from raft.node.health.outages import Outages
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.refusals import refusal
+
+_SAFE_TO_RETRY = (Kind.REGISTER, Kind.KEEP_ALIVE, Kind.SESSION_COMMAND)
+"""A write without a session goes on waiting, because only this node can return its result."""
 
 
 @frozen
@@ -48,10 +52,11 @@ class LaggingLeader:
         return (report.last_applied or 0) >= leader.first_index and self.outages.can_lead(id)
 
     def transfer(self, target: str, seconds: float) -> Deferred[str]:
-        """Transfer the leadership, and then redirect the reads that wait for the backlog."""
-        return self.transfer_leadership(target, seconds).addCallback(self._redirect_reads)
+        """Transfer the leadership, and then redirect the requests that wait for the backlog."""
+        return self.transfer_leadership(target, seconds).addCallback(self._redirect)
 
-    def _redirect_reads(self, leader: str) -> str:
+    def _redirect(self, leader: str) -> str:
         self.pending.reads.fail_confirmed(refusal(self.context.server, Refusal.LOST_LEADERSHIP))
+        self.pending.writes.give_up_by(self.context.clock(), _SAFE_TO_RETRY)
         self.context.turns.schedule()
         return leader

@@ -8,7 +8,7 @@ its last command is applied. No state is kept per command.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from itertools import chain
 from typing import Final
 
@@ -207,10 +207,13 @@ class Writes:
                 ),
             )
 
-    def give_up_by(self, deadline: float) -> None:
-        """Shorten the deadlines of the appended batches to `deadline`, after leadership is lost."""
+    def give_up_by(self, deadline: float, kinds: Container[int] | None = None) -> None:
+        """Shorten the deadlines of the appended batches to `deadline`, after leadership is lost.
+
+        If `kinds` are given, batches of other kinds keep their deadlines.
+        """
         for batch in (*self.appended, *self.replaced):
-            if batch.deadline > deadline:
+            if batch.deadline > deadline and (kinds is None or batch.kind in kinds):
                 batch.deadline = deadline
                 self.deadlines.add(deadline, batch)
 

@@ -3,6 +3,7 @@
 import pytest
 
 from raft.machines.echo import Echo
+from raft.machines.kv import KeyValueStore
 from raft.node.upgrades.apply_limit import ApplyLimit
 from raft.testing import InProcessCluster
 
@@ -61,8 +62,22 @@ def test_a_leader_with_a_backlog_passes_on_the_leadership_and_its_callers(
     write_backlog(cluster, count)
     cluster.run(cluster.nodes["n3"].transfer_leadership("n1"))
     cluster.crash("n3")
-    assert cluster.run(getattr(cluster.client(), call)("next", 30), 3) == "next"
-    assert cluster.leader == "n2"
+    waiting = getattr(cluster.client(), call)("next", 30)
+    cluster.until(lambda: cluster.leader == "n2", 3)
+    assert cluster.run(waiting, 0.3) == "next"
+
+
+def test_a_write_that_waited_for_the_backlog_is_applied_once(behind):
+    with InProcessCluster(KeyValueStore) as cluster:
+        client, leader = cluster.client(), cluster.nodes[cluster.leader]
+        slow = next(id for id in cluster.nodes if id != leader.id)
+        cluster.run(client.write(["append", "k", 1]))
+        cluster.advance(2)
+        behind.add(slow)
+        cluster.run(client.write(["append", "k", 2]))
+        cluster.run(leader.transfer_leadership(slow))
+        assert cluster.run(client.write(["append", "k", 3], 30), 3) == 3
+        assert cluster.run(client.read(["get", "k"])) == [1, 2, 3]
 
 
 def test_the_leadership_stays_until_a_voter_has_caught_up(cluster, behind):
