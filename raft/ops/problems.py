@@ -298,7 +298,7 @@ def _damaged_log(status: Facts, id: str) -> Problem:
 
 def _lost_directory(status: Facts, id: str) -> Problem:
     effect = "It stores no new entries, and would start again without its data."
-    back = "If the directory was moved, move it back; no restart is needed. A copy does not do.", ""
+    back = "If it was moved, move the original back, not a copy; no restart is needed.", ""
     intact = [it for it in status["members"] if it["id"] != id and not it.get("directory_lost")]
     if sum(each["role"] == "voter" for each in intact) >= status["voters_needed"]:
         replace = f"Otherwise keep it running, and start {NEW_NODE}", _replaced(status, id)

@@ -115,6 +115,12 @@ def test_the_only_node_with_good_data_is_never_told_to_drop_it(refusal: PeerRefu
     assert not re.search(r"remove a|a\.toml|twistd", told)
 
 
+def test_a_survivor_without_its_directory_is_not_told_to_stop_and_recover() -> None:
+    refusal = PeerRefusal(WIPED, is_by_peer=False)
+    status = without_majority(refusal, refusal) | {"directory_lost": True}
+    assert "raft recover" not in commands_for(status)
+
+
 def test_no_side_of_two_recoveries_is_told_to_drop_its_data() -> None:
     refusal = PeerRefusal(_left_behind("old+one", "old+two"), is_by_peer=True)
     assert "raft join" not in commands_for(without_majority(refusal, refusal))

@@ -303,6 +303,7 @@ class Snapshots:
                     return await self._copy(chunks, write)
             except Exception:
                 await self._abandon_in_steps()
+                self._check_running()
                 raise
             finally:
                 # Callers of `take` may have come meanwhile, and there is no new file for them.

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 
 from raft import RaftClient
 from raft.core.options import Options
-from raft.errors import Overloaded, RaftError, StorageFull
+from raft.errors import NodeStopped, Overloaded, RaftError, StorageFull
 from raft.machines.kv import KeyValueStore
 from raft.machines.sqlite import SQLiteDatabase
 from raft.node.health import lost_directory
@@ -165,3 +165,32 @@ async def test_a_backup_names_the_exception_of_its_snapshot(nodes, logged_errors
     assert "secret" not in str(caught.value)
     assert not list(nodes.path.glob("*saved*"))
     assert len(logged_errors.flush(TypeError)) == 1
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_requested_snapshot_names_its_exception(nodes, logged_errors):
+    (node,) = await nodes.found("a", machine=FailsLate())
+    client = RaftClient(address_of(node.client_port))
+    error = await outcome(client.take_snapshot("a", 8))
+    await client.close()
+    assert "snapshot() raised TypeError on a" in str(error)
+    assert len(logged_errors.flush(TypeError)) == 1
+
+
+class NeverEnds(KeyValueStore):
+    def snapshot(self):
+        while True:
+            yield b""
+
+
+@pytest_twisted.ensureDeferred
+async def test_an_endless_backup_blocks_neither_reads_nor_the_stop(nodes):
+    (node,) = await nodes.found("a", machine=NeverEnds())
+    await node.write(["set", "k", 1])
+    await lose(nodes, node)
+    saving = node.backup(str(nodes.path / "saved"))
+    await until(lambda: any(each.is_busy for each in node.backups._open.values()))
+    assert await node.read(["get", "k"]) == 1
+    await node.stopService()
+    assert isinstance(await outcome(saving), NodeStopped)
+    assert not list(nodes.path.glob("*saved*"))
