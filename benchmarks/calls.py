@@ -19,7 +19,7 @@ import time
 from twisted.internet import task
 
 import raft
-from raft import api
+from raft.node import registry
 
 COUNTER = itertools.count()
 WRITES = 200
@@ -32,7 +32,7 @@ def count(frame, event, argument) -> None:
 
 
 async def write_calls(name: str) -> float:
-    leader = await api._nodes[name].when_leader()
+    leader = await registry.nodes[name].when_leader()
     before = next(COUNTER)
     try:
         await raft.write(leader, ["set", "key", 1])
@@ -49,7 +49,7 @@ async def idle_calls(reactor) -> float:
 
 async def main(reactor) -> None:
     names = await raft.test_cluster()
-    for node in api._nodes.values():
+    for node in registry.nodes.values():
         node.storage._thread.wait.most_seconds = 1.0
     sys.setprofile(count)
     idle, timers = [], []

@@ -61,7 +61,6 @@ Peer = str | tuple[str, str]
 TIMEOUT_SECONDS = 3.0
 LONGEST_SECONDS = 86_400
 
-_nodes = registry.nodes
 _tls: ClientTls | None = None
 """The TLS settings for remote nodes, as set by `use`."""
 
@@ -92,7 +91,7 @@ def start_node(
             together with a `RaftService`.
         RaftError: the data directory cannot be used.
     """
-    if name in _nodes:
+    if name in registry.nodes:
         return fail(BadConfiguration(f"a node named {name!r} already runs in this process"))
 
     def start() -> RaftService:
@@ -108,7 +107,7 @@ def start_node(
                 "make_node(..., machine=...), and leave it out here"
             )
         # The state machine may use the name while the start replays the log.
-        _nodes[name] = node
+        registry.nodes[name] = node
         try:
             node.startService()
         except BaseException:
@@ -121,8 +120,8 @@ def start_node(
 
 
 def _forget(name: str, node: RaftService, ended: object) -> object:
-    if _nodes.get(name) is node:
-        del _nodes[name]
+    if registry.nodes.get(name) is node:
+        del registry.nodes[name]
     return ended
 
 

@@ -15,7 +15,7 @@ import pytest_twisted
 from twisted.internet.utils import getProcessOutputAndValue
 
 import raft
-from raft import api
+from raft.node import registry
 from raft.testing.ports import free_base_port
 from raft.testing.processes import PORTS_ABOVE
 from tests.node.running import until
@@ -66,7 +66,7 @@ def test_the_guide_shows_the_upgraded_counter_as_it_is() -> None:
 async def test_the_client_talks_to_a_running_cluster(tmp_path: Path) -> None:
     names = await raft.test_cluster()
     try:
-        ports: Any = [api._nodes[name].client_port for name in names]
+        ports: Any = [registry.nodes[name].client_port for name in names]
         endpoints = [f"tcp:127.0.0.1:{port.getHost().port}" for port in ports]
         printed = await run(tmp_path, str(EXAMPLES / "client.py"), *endpoints)
         assert printed.splitlines() == ["hello", "swapped"]

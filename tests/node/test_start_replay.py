@@ -34,7 +34,6 @@ class Asking(Adder):
 def named(monkeypatch):
     """Start each node through `start_node`. It knows its node before that if `early` is set."""
     monkeypatch.setattr("raft.node.registry.nodes", nodes := {})
-    monkeypatch.setattr("raft.api._nodes", nodes)
     start, options = RaftService.startService, {"early": True}
 
     def start_named(node):
