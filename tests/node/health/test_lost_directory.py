@@ -27,6 +27,13 @@ def nodes(tmp_path, monkeypatch):
     pytest_twisted.blockon(Deferred.fromCoroutine(nodes.stop()))
 
 
+def delete(path):
+    # A thread of the node may create its checkpoint after the directory has been listed.
+    shutil.rmtree(path, ignore_errors=True)
+    if path.exists():
+        shutil.rmtree(path)
+
+
 def empty(path, pattern="**/*"):
     for each in path.glob(pattern):
         if each.is_file():
@@ -38,7 +45,7 @@ def replace_with_copy(path):
 
 
 LOSSES = {
-    "deleted": shutil.rmtree,
+    "deleted": delete,
     "emptied": empty,
     "copied": replace_with_copy,
     "log": lambda path: empty(path, "*.wal"),
