@@ -170,7 +170,7 @@ KEYS: Final[Mapping[str, str]] = {
     "connection_refused_count": "Connections that were refused.",
     "log_left_out_count": "Log lines that were suppressed by rate limiting.",
     "storage_full": "Whether the disk has no space for new entries, or `directory_lost` is true.",
-    "directory_lost": "Whether the data directory was deleted, moved or replaced since the start.",
+    "directory_lost": "Whether the last check found the data directory deleted, moved or replaced.",
     "data_directory": "The data directory.",
     "last_backup_at": "When the last complete backup from this node was taken, in seconds since "
     "1970, or 0.",
