@@ -5,6 +5,7 @@ import re
 import resource
 import time
 from contextlib import closing, suppress
+from functools import partial
 from http.client import HTTPConnection
 
 import pytest
@@ -250,8 +251,29 @@ def test_a_migration_that_outgrows_the_quota_halts_the_deploy(start):
     assert "its quota is 50,000" in shop.problem(shop.nodes[0], "rehearsal")
 
 
+def migrate_within_500_mib(shop, row_count):
+    source = migrating(f"self.prices.update((f'{{n:4000}}', n) for n in range({row_count}))")
+    limits = partial(resource.setrlimit, resource.RLIMIT_DATA, (500 << 20,) * 2)
+    shop.deploy(source, shop.nodes[0], limits=limits)
+
+
 def test_a_migration_whose_rows_would_not_fit_into_memory_is_refused(start):
     shop = start()
-    source = migrating("self.prices.update((f'{n:4000}', n) for n in range(35_000))")
-    shop.deploy(source, limits=lambda: resource.setrlimit(resource.RLIMIT_DATA, (500 << 20,) * 2))
+    # Three copies of these rows would fit. The estimate exceeds the whole limit, so the
+    # result does not depend on how many threads the node has started.
+    migrate_within_500_mib(shop, 32_000)
     assert "storing its rows needs about" in shop.problem(shop.nodes[0], "migration")
+    shop.deploy(FIRST)
+    assert shop.see("dict(self.prices)") == {"tea": "3", "gone": "0"}
+
+
+def test_a_migration_whose_rows_fit_into_limited_memory_is_stored(start):
+    shop = start()
+    migrate_within_500_mib(shop, 12_000)
+    assert until(lambda: shop.see("len(self.prices)") == 12_001, 30), shop.nodes[0].log
+
+
+def test_a_rehearsal_refuses_what_the_switch_would_refuse_for_lack_of_memory(start):
+    shop = start(3)
+    migrate_within_500_mib(shop, 22_500)
+    assert "storing its rows needs about" in shop.problem(shop.nodes[0], "rehearsal")

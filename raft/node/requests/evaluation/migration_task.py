@@ -35,8 +35,11 @@ from raft.runtime.collector import without_full_collections
 _log = Logger()
 
 NODE_BYTES: Final = 96 << 20
-COPIES: Final = 3
-"""A node holds a migration's rows as entries, as staged parts, and as rows."""
+COPIES: Final = 4
+"""A node holds a migration's rows as entries, as staged parts and as rows, and needs buffers too.
+
+The log's cache comes on top of that.
+"""
 _NAME: Final = "$migration"
 
 
@@ -115,14 +118,12 @@ class MigrationTask:
         """
         if (threads := self.limits.threads) is None or self.limits.is_awaited():
             return ""
-        needed, spare = COPIES * migrated.written_bytes, self._spare_bytes
-        if is_rehearsal:
-            needed += migrated.written_bytes
-        else:
-            # The memory that a rehearsal has freed may still count as used.
-            spare = max(
-                spare, threads.gauge.limit_bytes - self.machine.quota.used_bytes - NODE_BYTES
-            )
+        written = migrated.written_bytes
+        needed = COPIES * written + min(written, self.context.settings.bounds.cache_bytes)
+        # The memory that a rehearsal has freed may still be measured as used.
+        expected = threads.gauge.limit_bytes - self.machine.quota.used_bytes - NODE_BYTES
+        estimates = self._spare_bytes, max(expected, 0)
+        spare = min(estimates) if is_rehearsal else max(estimates)
         if needed <= spare:
             return ""
         return (
