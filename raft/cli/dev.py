@@ -80,9 +80,7 @@ def dev(machine: str, directory: Path, base_port: int) -> None:
     (config := directory / "dev.toml").write_text(text, encoding="utf-8")
     _say(f"Clients connect to 127.0.0.1:{clients}. The status page is http://127.0.0.1:{http}/.")
     _say(f"The data is in {directory}; delete that directory to begin anew.")
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with suppress(KeyboardInterrupt):
-        _Supervisor(config, _source_directories(machine)).run()
+    _Supervisor(config, _source_directories(machine)).run()
 
 
 def _say(text: str) -> None:
@@ -133,15 +131,24 @@ class _Supervisor:
 
     config: Path
     directories: list[Path]
+    _signals: int = 0
 
     def run(self) -> None:
+        """Run until Ctrl-C or SIGTERM."""
         sources = self._sources()
-        while True:
+        signal.signal(signal.SIGTERM, self._count_signal)
+        if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
+            signal.signal(signal.SIGINT, self._count_signal)
+        while not self._signals:
             modes, node = _terminal_modes(), self._start()
             try:
                 sources = self._await_change(node, sources)
             finally:
-                _stop(node, modes)
+                self._stop(node, modes)
+
+    def _count_signal(self, *_: object) -> None:
+        # An exception would be lost if the signal arrived in a finalizer or in a hook of `fork`.
+        self._signals += 1
 
     def _start(self) -> subprocess.Popen[bytes]:
         return subprocess.Popen(  # noqa: S603
@@ -151,6 +158,26 @@ class _Supervisor:
             start_new_session=True,
             preexec_fn=partial(_die_with, os.getpid()),
         )
+
+    def _stop(self, node: subprocess.Popen[bytes], modes: list[Any] | None) -> None:
+        """Stop the node; kill it after `STOP_SECONDS`, or at a further signal."""
+        signals = min(self._signals, 1)
+        deadline = time.monotonic() + STOP_SECONDS
+        node.terminate()
+        while self._signals == signals and time.monotonic() < deadline:
+            with suppress(subprocess.TimeoutExpired):
+                node.wait(POLL_SECONDS)
+                return
+        # A command may be in an endless loop, or in a debugger that has turned the echo off.
+        node.kill()
+        node.wait()
+        if modes and _terminal_modes():
+            termios.tcsetattr(0, termios.TCSANOW, modes)
+
+    def _sleep(self, seconds: float) -> None:
+        deadline = time.monotonic() + seconds
+        while not self._signals and (left := deadline - time.monotonic()) > 0:
+            time.sleep(min(left, POLL_SECONDS))
 
     def _sources(self) -> dict[str, tuple[int, int]]:
         found = {}
@@ -163,9 +190,12 @@ class _Supervisor:
     def _await_change(
         self, node: subprocess.Popen[bytes], before: dict[str, tuple[int, int]]
     ) -> dict[str, tuple[int, int]]:
-        """Return the state of the sources once they have changed, and the editor has finished."""
+        """Return the state of the sources once they have changed, and the editor has finished.
+
+        A signal ends the wait.
+        """
         is_running, last = True, before
-        while True:
+        while not self._signals:
             began = time.monotonic()
             if (found := self._sources()) == last != before:
                 path, _ = min(found.items() ^ before.items())
@@ -178,7 +208,8 @@ class _Supervisor:
                 is_running = False
             last = found
             # A large tree must not keep a core busy.
-            time.sleep(max(POLL_SECONDS, 5 * (time.monotonic() - began)))
+            self._sleep(max(POLL_SECONDS, 5 * (time.monotonic() - began)))
+        return before
 
 
 def _terminal_modes() -> list[Any] | None:
@@ -187,17 +218,3 @@ def _terminal_modes() -> list[Any] | None:
         if os.tcgetpgrp(0) == os.getpgrp():
             return termios.tcgetattr(0)
     return None
-
-
-def _stop(node: subprocess.Popen[bytes], modes: list[Any] | None) -> None:
-    node.terminate()
-    try:
-        node.wait(STOP_SECONDS)
-    except (subprocess.TimeoutExpired, KeyboardInterrupt) as error:
-        # A command may be in an endless loop, or in a debugger that has turned the echo off.
-        node.kill()
-        node.wait()
-        if modes and _terminal_modes():
-            termios.tcsetattr(0, termios.TCSANOW, modes)
-        if isinstance(error, KeyboardInterrupt):
-            raise

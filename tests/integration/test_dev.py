@@ -94,7 +94,48 @@ def test_the_debugger_logging_and_linked_packages_work(tmp_path):
             assert client.write(["add"]) == 0
             (shared / "prices.py").touch()
             assert until(lambda: "prices.py has changed" in output.read_text(), 30)
-        finally:
             process.terminate()
+            assert process.wait(30) == 0
+        finally:
+            process.kill()
     assert "\n(Pdb) 42" in output.read_text()
     assert "[hall#INFO] adding 1" in output.read_text()
+
+
+def dev_after(setup, directory):
+    """Run `raft dev kv` in a process that first executes `setup`; return its exit code and log."""
+    program = f"import os, signal, sys\nfrom raft.cli import dev\n{setup}\ndev.dev()"
+    port = free_base_port(1, (0, 1000, 2000))
+    words = [sys.executable, "-c", program, "kv", "--base-port", str(port)]
+    ran = subprocess.run(words, cwd=directory, capture_output=True, text=True, timeout=60)
+    return ran.returncode, ran.stderr
+
+
+@pytest.mark.parametrize("name", ["SIGINT", "SIGTERM"])
+def test_a_signal_during_the_start_of_the_node_is_not_lost(tmp_path, name):
+    setup = (
+        "signal.signal(signal.SIGINT, signal.default_int_handler)\n"
+        f"os.register_at_fork(after_in_parent=lambda: signal.raise_signal(signal.{name}))"
+    )
+    code, log = dev_after(setup, tmp_path)
+    assert code == 0
+    assert "Traceback" not in log
+
+
+@pytest.mark.parametrize(
+    ("on_sigterm", "seconds"),
+    [("signal.SIG_IGN", 0.1), ("interrupt", 600)],
+    ids=["after a while", "by a second signal"],
+)
+def test_a_node_that_does_not_stop_is_killed(tmp_path, on_sigterm, seconds):
+    node = (
+        "import os, signal, time\n"
+        "def interrupt(*_): os.kill(os.getppid(), signal.SIGTERM)\n"
+        f"signal.signal(signal.SIGTERM, {on_sigterm})\n"
+        "interrupt()\n"
+        "for _ in range(1200): time.sleep(0.1)"
+    )
+    setup = f"dev._TWISTD = sys.executable, '-c', {node!r}\ndev.STOP_SECONDS = {seconds}"
+    code, log = dev_after(setup, tmp_path)
+    assert code == 0
+    assert "Traceback" not in log
