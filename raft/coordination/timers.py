@@ -41,7 +41,7 @@ def schedule(
         if every is not None:
             raise BadCommand("give either every or cron")
         start = None if at is None else _seconds(at)
-        command = ["cron", name, cron, _checked_zone(cron, zone, at), start, operation]
+        command = ["cron", name, *_checked_cron(cron, zone, at), start, operation]
     except BadCommand as error:
         return fail(error)
     return Deferred.fromCoroutine(_write_cron(access, command))
@@ -53,8 +53,10 @@ def _seconds(at: object) -> float:
     return at.timestamp()
 
 
-def _checked_zone(cron: object, zone: object, at: datetime | None) -> str:
-    """Return the IANA name of a cron timer's zone, which defaults to that of `at`, or to UTC.
+def _checked_cron(cron: object, zone: object, at: datetime | None) -> tuple[str, str]:
+    """Return a cron timer's expression and IANA zone, which defaults to that of `at`, or to UTC.
+
+    A nickname is replaced by its fields, because a leader of txraft 0.4 knows only those.
 
     Raises `BadCommand` if the zone or the expression `cron` is invalid, or if no date matches.
     """
@@ -67,12 +69,13 @@ def _checked_zone(cron: object, zone: object, at: datetime | None) -> str:
     if not isinstance(cron, str):
         raise BadCommand(f"cron is {cron!r}; give a string such as '0 9 * * MON-FRI'")
     try:
-        first = CronDates.parse(cron, name).after(0)
+        dates = CronDates.parse(cron, name)
+        first = dates.after(0)
     except ValueError as error:
         raise BadCommand(str(error)) from None
     if first is None:
         raise BadCommand(f"cron is {cron!r}; no date matches it")
-    return name
+    return dates.expression, name
 
 
 async def _write_cron(access: Access, command: Sequence[object]) -> int:

@@ -163,6 +163,29 @@ def test_a_program_schedules_by_cron_as_soon_as_the_cluster_is_there(
     assert cluster.run(c.queue("jobs").get()).due == datetime(2027, 7, 1, 9, tzinfo=BERLIN)
 
 
+@pytest.mark.parametrize(
+    ("nickname", "first"),
+    [
+        ("@hourly", "2027-07-01 09:00"),
+        ("@daily", "2027-07-02"),
+        (" @Midnight ", "2027-07-02"),
+        ("@weekly", "2027-07-04"),
+        ("@monthly", "2027-08-01"),
+        ("@yearly", "2028-01-01"),
+        ("@annually", "2028-01-01"),
+    ],
+)
+def test_a_nickname_is_stored_as_the_fields_that_every_release_knows(
+    cluster: InProcessCluster, nickname: str, first: str
+) -> None:
+    cluster.date = datetime(2027, 7, 1, 8, 30, tzinfo=BERLIN)
+    cluster.run(cluster.coordination().schedule("t", cron=nickname, zone=BERLIN, operation=JOB))
+    cluster.advance(2)
+    ((_, due, stored, *_),) = cluster.run(cluster.client().read(["timers", 1]))
+    assert due == datetime.fromisoformat(first).replace(tzinfo=BERLIN).timestamp()
+    assert len(stored["cron"].split()) == 5
+
+
 def test_dates_that_make_no_sense_are_named(cluster: InProcessCluster) -> None:
     c, daily = cluster.coordination(), "0 9 * * *"
     for text, dates in [
@@ -170,7 +193,8 @@ def test_dates_that_make_no_sense_are_named(cluster: InProcessCluster) -> None:
         ("either every or cron", {"every": 5, "cron": daily}),
         ("zone applies only to cron", {"at": cluster.date, "every": DAY, "zone": BERLIN}),
         ("Bad hour", {"cron": "0 25 * * *"}),
-        ("number of fields", {"cron": "@daily"}),
+        ("number of fields", {"cron": "daily"}),
+        ("'@reboot'; give five fields, or one of @hourly", {"cron": "@reboot"}),
         ("cron is 9", {"cron": 9}),
         ("no date matches", {"cron": "0 0 */30 2 MON#5"}),
         *(("IANA", {"cron": daily, "zone": bad}) for bad in ("Mars", "Europe", "../x", "", 1)),

@@ -26,6 +26,16 @@ HORIZON_SECONDS: Final = 50 * 366 * 86_400
 NEAR_SECONDS: Final = 2 * 86_400
 """No zone changes its offset twice within this time, or by more than this."""
 
+NICKNAMES: Final = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
+
 _EPOCH: Final = datetime.fromisoformat("1970-01-01")
 _SECOND: Final = timedelta(seconds=1)
 
@@ -45,6 +55,11 @@ class CronDates:
     @classmethod
     def parse(cls, expression: str, zone: str) -> CronDates:
         """Parse an expression and a zone. Raise ValueError with the remedy if one is invalid."""
+        if (nickname := expression.strip().lower()).startswith("@"):
+            if nickname not in NICKNAMES:
+                known = ", ".join(NICKNAMES)
+                raise ValueError(f"cron is {expression!r}; give five fields, or one of {known}")
+            expression = NICKNAMES[nickname]
         try:
             dates = cls(expression, ZoneInfo(zone))
         except (ZoneInfoNotFoundError, ValueError, OSError, TypeError, RecursionError) as error:
