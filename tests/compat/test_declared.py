@@ -47,3 +47,22 @@ def test_they_continue_after_a_restore():
         assert cluster.run(cluster.client().read(["state"])) == [2] * 5 + [1, 2, 3]
         with pytest.raises(WouldReplace):
             cluster.run(cluster.client().restore(str(FIXTURE)))
+
+
+class Renewing(App):
+    rows: Table[int, int] = Table(dict.fromkeys((0, 1, 9), 0))
+    FAILING = ()
+
+    @command
+    def count(self, key: int) -> None:
+        self.rows[key] += 1 // (key not in self.FAILING)
+        self.rows[key + 5] = 0
+
+
+def test_a_restored_pass_leaves_out_the_row_that_it_has_added():
+    """In this backup, a pass has added the row 5 and waits at the row 1."""
+    with InProcessCluster(Renewing, nodes=1) as cluster:
+        cluster.date = START
+        cluster.run(cluster.client().restore(str(FIXTURE.with_name("pass-rows-1.bin"))))
+        cluster.advance(70)
+        assert cluster.run(cluster.client().read(["state"])) == [1, 1, 0, 0, 1, 0]

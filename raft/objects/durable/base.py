@@ -164,9 +164,10 @@ def start_pass(
 ) -> bool:
     """In a command, start to run `command` once for each key of a table, in the background.
 
-    The pass goes in short slices, in the order of the keys, up to the key that is now the last. A
-    `Refusal` skips a row. After any other exception the row gets a timer of its own, and the pass
-    goes on. `Durable.cancel_timer` ends the pass and those timers.
+    The pass goes in short slices, in the order of the keys, up to the key that is now the last. It
+    leaves out the rows that it has added itself. A `Refusal` skips a row. After any other exception
+    the row gets a timer of its own, and the pass goes on. `Durable.cancel_timer` ends the pass and
+    those timers.
 
     Args:
         name: the name of its timer, at most 480 bytes.

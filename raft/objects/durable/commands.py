@@ -28,6 +28,7 @@ from raft.isolation.calls import Call, CallAborted
 from raft.isolation.placement import UNKNOWN_DEADLINE
 from raft.objects.coordination import VERBS, checked_name, checked_seconds, is_for_coordination
 from raft.objects.durable import hold
+from raft.objects.durable.added_rows import AddedRows
 from raft.objects.durable.data import Data, change_in
 from raft.objects.durable.dated_timers import REACH, DatedTimers
 from raft.objects.durable.due_migrations import Holding, held_fields, unfilled_tables
@@ -114,7 +115,10 @@ class Commands:
         self.job_classes = JobClasses(served.hidden._raft_job_classes, served.kind)
         self.claims = TimerClaims(self.timers, served.hidden)
         self.schedules = Schedules(served.schedules, self.timers, served.hidden._raft_schedules)
-        self.passes = Passes(served.unit, served.fields, self.timers, served.hidden._raft_passes)
+        added = AddedRows(served.hidden._raft_pass_rows)
+        self.passes = Passes(
+            served.unit, served.fields, self.timers, served.hidden._raft_passes, added
+        )
         self.timer_runs = TimerRuns(self)
         self._indexes = served.indexes if served.indexes.definitions else None
         self.clock: Callable[[], float] = float

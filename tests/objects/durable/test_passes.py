@@ -7,7 +7,7 @@ import pytest
 from raft.cli.timers import _shortened
 from raft.errors import BadConfiguration
 from raft.internal_interfaces import MigrationFailed
-from raft.objects.durable import passes
+from raft.objects.durable import added_rows, passes
 from raft.objects.timers import CANCEL, LIST
 from tests.node.deployment import Deployment
 from tests.objects.durable.releases import Release, module_of, with_keywords
@@ -117,6 +117,81 @@ def test_a_pass_waits_after_too_many_bad_rows_and_is_cancelled_with_them(monkeyp
         assert cluster.unbilled() == [1, 3, 7, 9, 11]
         assert cluster.write([CANCEL, "billing"])
         assert list(cluster.timers()) == ["billing/other"]
+
+
+@pytest.mark.parametrize(("most_failing", "nights"), [(10_000, 6), (8, 4)])
+def test_bad_rows_stop_later_passes_only_at_the_limit_of_failing_timers(
+    monkeypatch, most_failing, nights
+):
+    monkeypatch.setattr(passes, "MOST_SET_ASIDE", 4)
+    monkeypatch.setattr(passes, "MOST_FAILING_TIMERS", most_failing)
+    with Billing(3, {0: "1 / 0", 1: "1 / 0"}) as cluster:
+        started = []
+        for night in range(6):
+            started += [night] * cluster.begin(night)
+            cluster.advance(2)
+        assert cluster.read(["rows"]) == {0: [], 1: [], 2: list(range(nights))}
+        cluster.do("self.faults.clear()")
+        cluster.advance(70)
+        assert [sorted(each) for each in cluster.read(["rows"]).values()] == [started] * 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", ci_and_deep(range(20), 2))
+def test_a_pass_leaves_out_its_own_rows_through_restarts(seed):
+    keys = random.Random(seed).sample(range(1000), 400)
+    old, new = keys[:200], keys[200:]
+    faults = {key: f"self.owed[{added}] = []" for key, added in zip(old, new, strict=True)}
+    with Billing(0, faults, nodes=3) as cluster:
+        cluster.do(f"self.owed.update((key, []) for key in {old})")
+        cluster.begin()
+        while len(cluster.read(["rows"])) < 250:
+            cluster.advance(0.001)
+        assert "billing" in cluster.timers()
+        cluster.install(cluster.leader)
+        cluster.advance(100)
+        assert (cluster.unbilled(), cluster.timers()) == (sorted(new), {})
+        cluster.do("assert not self._machine.passes.added.positions")
+
+
+@pytest.mark.parametrize(
+    ("faults", "unbilled"),
+    [
+        ({0: "self.owed[2] = self.owed.pop(2)"}, []),
+        ({0: "del self.owed[2]", 1: "self.owed[2] = []"}, [2]),
+        ({0: "del self.owed[2]; raise Closed", 1: "self.owed[2] = []"}, [0]),
+    ],
+)
+def test_a_row_is_added_only_if_it_was_absent_before_that_call(faults, unbilled):
+    with Billing(4, faults) as cluster:
+        cluster.begin()
+        cluster.advance(1)
+        assert cluster.unbilled() == unbilled
+
+
+def test_a_pass_leaves_out_what_the_retry_of_one_of_its_rows_has_added(monkeypatch):
+    monkeypatch.setattr(passes, "MOST_SET_ASIDE", 1)
+    with Billing(2, {0: "1 / 0", 1: "1 / 0"}) as cluster:
+        cluster.do("self.owed[9] = []; self.begin(7)")
+        cluster.advance(2)
+        cluster.do("self.faults[0] = 'self.owed[5] = []'")
+        cluster.advance(130)
+        assert cluster.unbilled() == [1, 5]
+
+
+def test_the_next_pass_visits_the_rows_that_a_cancelled_one_has_added(monkeypatch):
+    monkeypatch.setattr(added_rows, "DELETED_KEYS", 3)
+    faults = {0: "self.owed.update((n, []) for n in range(2, 9))"}
+    with Billing(2, faults | {1: "self.cancel_timer('billing')"}) as cluster:
+        cluster.do("self.owed[9] = []; self.begin(7)")
+        cluster.advance(1)
+        cluster.do("assert len(self._machine.passes.added.positions) == 4")
+        cluster.do("del self.owed[0], self.owed[1]; self.begin(7)")
+        cluster.advance(1)
+        assert cluster.unbilled() == []
+        cluster.do("self.begin(7)")
+        cluster.advance(1)
+        cluster.do("assert not self._machine.passes.added.positions")
 
 
 def test_each_row_has_its_own_index_and_can_end_the_pass():
