@@ -219,6 +219,8 @@ class Unit(CallSite):
                 continue
             with suppress(Misfit):
                 if _is_unchanged(place[0], row, self._content(place[0], row, Dumping())):
+                    if place[0].has_private:
+                        _report_private(place[0], row)
                     self._drop(rows, place)
         self._most_rows = max(KEPT_ROWS, 2 * len(rows))
 
@@ -407,11 +409,10 @@ class Unit(CallSite):
 
 def _report_private(field: Field, row: Row) -> None:
     """Report a changed private attribute. It may be a cache, so the command does not fail."""
-    try:
-        check.compare(row.value, field.decode(row.stored))
-    except Exception:
+    for name in check.changed_private(row.value, field.decode(row.stored)):
         report_once(
-            f"A command has changed a private attribute in {field.place}, which is not stored"
+            f"A command has changed {name}, a private attribute in {field.place}, which is not "
+            "stored; make it a field, unless it is a cache"
         )
 
 

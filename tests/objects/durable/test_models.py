@@ -226,3 +226,27 @@ def test_a_lost_zone_and_a_private_attribute_are_reported_once(caplog):
         release.do("self.rows[1] = Row(at=datetime.now(BERLIN))").do("self.rows[1]._seen = 1")
     zone, private = caplog.messages
     assert ("time zone" in zone, "private attribute in rows" in private) == (True, True)
+
+
+@pytest.mark.parametrize("base", ["(BaseModel)", "(BaseModel, frozen=True)"])
+@pytest.mark.parametrize(
+    ("kind", "value", "path"),
+    [("Row", "Row()", ""), ("dict[str, list[Row]]", "{'a': [Row(), Row()]}", "['a'][1]")],
+)
+def test_each_private_attribute_that_is_changed_in_place_is_named(caplog, base, kind, value, path):
+    report_once.cache_clear()
+    code = source("n: int = 0", "_cache: int = 0", "_same: int = 0", "_tags: list = []", base=base)
+    release = Release(code.replace("Table[int, Row]", f"Table[int, {kind}]"))
+    release.do(f"self.rows[1] = {value}").do("self.rows[1]")
+    assert caplog.messages == []
+    release.do(f"row = self.rows[1]{path}; row._cache = 1; row._tags.append(1)")
+    assert [each.split()[4] for each in caplog.messages] == ["Row._cache,", "Row._tags,"]
+
+
+def test_a_long_scan_reports_a_private_attribute_of_a_row_that_it_forgets(caplog, monkeypatch):
+    report_once.cache_clear()
+    monkeypatch.setattr("raft.objects.durable.unit.KEPT_ROWS", 2)
+    release = Release(source("n: int = 0", "_seen: int = 0"))
+    release.do("self.rows.update((key, Row()) for key in range(9))")
+    release.do("self.rows[0]._seen = 1; sum(row.n for row in self.rows.values())")
+    assert "Row._seen" in caplog.text

@@ -7,7 +7,8 @@ that NaN or a time in the repeated hour of daylight saving time equals its copy.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from datetime import datetime
 from decimal import Decimal
 from typing import Any, Final
@@ -177,6 +178,29 @@ def _compare_hidden(given: Any, found: Any) -> None:
         if name not in private or not _is_same(each, private[name]):
             remedy = "declare it, or keep such values in a dict field"
             raise Misfit(f"{name[:100]} is no field of {type(given).__name__}", remedy)
+
+
+def changed_private(given: Any, found: Any) -> Iterator[str]:
+    """Yield `Class._name` for each private attribute that differs in values with equal fields."""
+    pairs: Iterable[tuple[Any, Any]] = ()
+    if isinstance(given, Mapping) and isinstance(found, Mapping):
+        pairs = zip(given.values(), found.values(), strict=False)
+    elif isinstance(given, (*_SEQUENCES, set, frozenset)) and isinstance(found, Iterable):
+        pairs = zip(given, found, strict=False)
+    elif (described := record_class(type(given))) is not None:
+        pairs = (
+            (getattr(given, at, None), getattr(found, at, None)) for at in described.attributes
+        )
+        own = private_values(given)
+        other = private_values(found)
+        for name in own | other:
+            # An attribute may be absent on one side, or be an array, whose comparison raises.
+            with suppress(Exception):
+                if _is_same(own[name], other[name]):
+                    continue
+            yield f"{type(given).__name__}.{name}"
+    for pair in pairs:
+        yield from changed_private(*pair)
 
 
 def _is_same(given: Any, found: Any) -> bool:

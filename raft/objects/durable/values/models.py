@@ -42,7 +42,8 @@ class ModelRecord(Record):
         self.model = model
         self.classes = (cls, model.origin)
         self.allows_extras = model.allows_extras
-        self.is_mutable |= model.allows_extras
+        # Even a frozen model accepts an assignment to a private attribute.
+        self.is_mutable |= model.allows_extras or bool(model.private_names)
         self._bits: dict[str, int] = {}
 
     def fill(self, slots: list[Slot]) -> None:
