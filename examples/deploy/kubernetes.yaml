@@ -114,7 +114,9 @@ spec:
             httpGet: {path: /health/ready, port: https, scheme: HTTPS}
             periodSeconds: 2
           resources:
-            requests: {cpu: "1", memory: 512Mi}
+            # The node derives its quota from this limit: 2Gi allow about 900 MiB of state.
+            requests: {cpu: "1", memory: 2Gi}
+            limits: {memory: 2Gi}
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false

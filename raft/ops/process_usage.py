@@ -12,6 +12,7 @@ from pathlib import Path
 from attrs import frozen
 
 from raft.errors import NodeFailed
+from raft.ops.data_limit import DATA_LIMIT
 
 _TICKS = os.sysconf("SC_CLK_TCK")
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
@@ -74,16 +75,20 @@ def available_bytes() -> float:
     except (OSError, ValueError):
         return math.inf
     # These limits count more than the resident memory, such as the stacks of threads.
-    for kind, used in (resource.RLIMIT_AS, pages[0]), (resource.RLIMIT_DATA, pages[5]):
-        if (limit := resource.getrlimit(kind)[0]) > 0:
+    for limit, used in zip(_ulimits(), (pages[0], pages[5]), strict=True):
+        if limit > 0:
             free = min(free, limit - int(used) * _PAGE_BYTES)
     return free
 
 
+def _ulimits() -> tuple[int, int]:
+    """Return `ulimit -v` and `ulimit -d`, in bytes."""
+    return resource.getrlimit(resource.RLIMIT_AS)[0], DATA_LIMIT.configured_bytes()
+
+
 def memory_limit_bytes(root: Path = Path("/")) -> int:
     """Return the least of the host's memory, the cgroups' limits, `ulimit -d` and `ulimit -v`."""
-    limits = [os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES]
-    limits += (resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_DATA, resource.RLIMIT_AS))
+    limits = [os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES, *_ulimits()]
     for path in _cgroup_limit_files(root):
         # A group without a limit has no such file, or the word "max" in it.
         with suppress(OSError, ValueError):
@@ -108,10 +113,11 @@ def _cgroup_limit_files(root: Path) -> Iterator[Path]:
     for line in lines:
         controllers, _, name = line.partition(":")[2].partition(":")
         if controllers in ("", "memory"):
-            file = "memory.limit_in_bytes" if controllers else "memory.max"
+            # Beyond `memory.high` the kernel stalls the process, and does not kill it.
+            files = ["memory.limit_in_bytes"] if controllers else ["memory.max", "memory.high"]
             group = Path(name.lstrip("/"))
             for each in (group, *group.parents):
-                yield root / "sys/fs/cgroup" / controllers / each / file
+                yield from (root / "sys/fs/cgroup" / controllers / each / file for file in files)
 
 
 def own_usage() -> dict[str, object]:

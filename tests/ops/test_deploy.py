@@ -175,6 +175,12 @@ def test_the_pods_meet_the_restricted_security_standard() -> None:
         assert context["capabilities"] == {"drop": ["ALL"]}
 
 
+def test_a_pod_has_a_memory_limit_and_reserves_all_of_it() -> None:
+    *_, pods = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
+    resources = pods["spec"]["template"]["spec"]["containers"][0]["resources"]
+    assert resources["limits"]["memory"] == resources["requests"]["memory"]
+
+
 def test_the_image_gets_every_source_that_the_package_is_built_from() -> None:
     copied = " ".join(re.findall(r"(?m)^COPY (.*) /source", (DEPLOY / "Containerfile").read_text()))
     assert {"raft", "twisted", "pytest_txraft.py", "setup.py"} <= set(copied.split())

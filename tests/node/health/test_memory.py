@@ -50,6 +50,8 @@ def test_the_automatic_quota_leaves_room(limit: int, inherited: int, quota: int)
     ("groups", "files"),
     [
         ("0::/a/b\n", {"a/b/memory.max": "max\n", "a/memory.max": "5000\n"}),
+        ("0::/a\n", {"a/memory.max": "9000\n", "a/memory.high": "5000\n"}),
+        ("0::/a\n", {"a/memory.max": "5000\n", "a/memory.high": "max\n"}),
         ("0::/\n", {"memory.max": "5000\n"}),
         ("7:cpu:/x\n4:memory:/outside/a\n", {"memory/memory.limit_in_bytes": "5000\n"}),
     ],
