@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import glob
 import os
 import secrets
@@ -51,13 +50,20 @@ def _refuse_existing(path: str) -> None:
         raise BadConfiguration(f"{path} exists already: name another file, or remove that one")
 
 
+def _lock(fd: int) -> None:
+    # Callers import this module too, and Windows has no fcntl.
+    import fcntl
+
+    fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
 def _make_locked(path: str) -> int:
     """Create and lock a file, so that no other process deletes it as abandoned."""
     while True:
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         with contextlib.suppress(OSError):
             # On a file system without locks, no other process deletes the file either.
-            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            _lock(fd)
         if os.fstat(fd).st_nlink:
             return fd
         # Another writer of the same path deleted the file before it was locked.
@@ -70,7 +76,7 @@ def _remove_abandoned(path: str) -> None:
         with contextlib.suppress(OSError):
             fd = os.open(abandoned, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
             try:
-                fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                _lock(fd)
                 os.unlink(abandoned)
             finally:
                 os.close(fd)
