@@ -335,6 +335,7 @@ def test_memory_that_poses_as_a_disk_is_told() -> None:
     assert "synced to ext4" in durability({"filesystem": "ext4", "fdatasync_p50_ms": 0.2})
 
 
+@pytest.mark.skipif(not Path("/proc/self").exists(), reason="needs /proc")
 def test_the_system_is_asked_for_what_processes_use(tmp_path: Path) -> None:
     used = usage(os.getpid())
     assert used is not None

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import random
 import sqlite3
-import sys
 from contextlib import closing
 from pathlib import Path
 
@@ -124,7 +123,7 @@ def open_files(directory: Path) -> list[str]:
     return [each for each in found if each.startswith(str(directory))]
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+@pytest.mark.skipif(not os.path.isdir("/proc/self/fd"), reason="needs /proc")
 @pytest.mark.parametrize("pieces", [0, 1, 3])
 def test_a_snapshot_that_is_given_up_holds_nothing(node: Node, pieces: int) -> None:
     fill(node, 100)

@@ -232,9 +232,8 @@ def test_the_log_keeps_descriptors_back(tmp_path):
     files = ReservedFiles()
     taken = []
     try:
-        resource.setrlimit(
-            resource.RLIMIT_NOFILE, (len(os.listdir("/proc/self/fd")) + 40, limit[1])
-        )
+        taken.extend(os.dup(0) for _ in range(40))
+        resource.setrlimit(resource.RLIMIT_NOFILE, (max(taken) + 1, limit[1]))
         with contextlib.suppress(OSError):
             while True:
                 taken.append(os.dup(0))
