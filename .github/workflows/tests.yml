@@ -26,6 +26,7 @@ jobs:
           - { environment: py312-quick, python: "3.12" }
           - { environment: py313-quick, python: "3.13" }
           - { environment: py314-quick, python: "3.14" }
+          - { environment: py315-quick, python: "3.15" }
           - { environment: py313-quick, python: "3.13", system: macos-latest }
     runs-on: ${{ matrix.system || 'ubuntu-latest' }}
     timeout-minutes: 30

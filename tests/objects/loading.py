@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import sys
 import types
+from importlib.abc import Loader
+from importlib.machinery import ModuleSpec
+from importlib.util import module_from_spec
 from itertools import count
 from typing import Any
 
@@ -18,8 +21,13 @@ from raft.objects import *
 _numbers = count()
 
 
+def new_module(name: str) -> types.ModuleType:
+    """Return an empty module. From CPython 3.15 on, `linecache` warns of one without a loader."""
+    return module_from_spec(ModuleSpec(name, Loader()))
+
+
 def load(source: str) -> Any:
-    module = types.ModuleType(f"tests.objects.made{next(_numbers)}")
+    module = new_module(f"tests.objects.made{next(_numbers)}")
     sys.modules[module.__name__] = module
     exec(compile(IMPORTS + source, module.__name__, "exec", dont_inherit=True), vars(module))
     return module

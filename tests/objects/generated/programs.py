@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from itertools import count
 
 from tests.objects.generated.annotations import Enum, Record, Scalar, Types
+from tests.objects.loading import new_module
 
 HEAD = """
 import enum
@@ -205,7 +206,7 @@ class Program:
         return f"{HEAD}STORED = {stored!r}\n{classes}{base}{''.join(methods)}{self.more}"
 
     def load(self) -> types.ModuleType:
-        module = types.ModuleType(f"tests.objects.generated.made{next(_numbers) % 8}")
+        module = new_module(f"tests.objects.generated.made{next(_numbers) % 8}")
         sys.modules[module.__name__] = module
         exec(compile(self.source(), module.__name__, "exec", dont_inherit=True), vars(module))
         return module
