@@ -26,4 +26,10 @@ jobs:
         with:
           python-version: "3.11"
       - run: python -m pip install tox
+      - name: Allow the user namespaces in which the runbooks are tested
+        if: runner.os == 'Linux'
+        run: sudo sysctl --ignore --write kernel.apparmor_restrict_unprivileged_userns=0
       - run: tox -e ${{ matrix.environment }}
+        env:
+          # With this variable the runbooks fail where they would be skipped.
+          RAFT_NEEDS_NAMESPACES: "1"

@@ -7,6 +7,7 @@ is written here is the faults, and the steps that a page gives in words.
 from __future__ import annotations
 
 import json
+import os
 import re
 import shlex
 import subprocess
@@ -146,17 +147,18 @@ class Operator:
 
 @pytest.fixture
 def operator(tmp_path: Path) -> Iterator[Operator]:
+    end = pytest.fail if os.environ.get("RAFT_NEEDS_NAMESPACES") == "1" else pytest.skip
     try:
         site = Site.made_in(tmp_path)
     except NoNamespaces as error:
-        pytest.skip(f"needs iproute2, and user and network namespaces: {error}")
+        end(f"needs iproute2, and user and network namespaces: {error}")
     made = Operator(site)
     try:
         try:
             for number in (1, 2, 3):
                 site.boot(number)
         except NoNamespaces as error:
-            pytest.skip(f"needs mount and pid namespaces: {error}")
+            end(f"needs mount and pid namespaces: {error}")
         (made.desk.directory / "examples").symlink_to(ROOT / "examples")
         yield made
     finally:
