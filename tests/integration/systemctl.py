@@ -65,7 +65,8 @@ def main(words: list[str]) -> None:
         case ["restart", unit]:
             stop(unit)
             start(unit, blocks)
-        case ["reload", unit]:
+        # Without --no-block, systemd would wait for a node that is not ready.
+        case ["reload", unit] if not blocks:
             os.kill(pid_of(unit), signal.SIGHUP)
         case _:
             sys.exit(f"this stand-in cannot {' '.join(words)}")
