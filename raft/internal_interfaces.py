@@ -14,7 +14,9 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from raft.isolation.calls import Call, CallAborted
+    from raft.isolation.pauses import Pauses
     from raft.isolation.placement import Placement
+    from raft.isolation.threads import CallThreads
 
 NO_CALL: Final = 'expected ["name", {"argument": value}]'
 """The detail with which a class refuses a request of another form, as those of coordination."""
@@ -203,6 +205,9 @@ class CommandRunner(Protocol):
             CallAborted: it was interrupted. Drop the fork, and `refuse` it on the next one.
         """
 
+    def interrupted(self, call: Call, words: Any) -> None:
+        """Note that a command was interrupted. It may have changed the `words` that it ran with."""
+
     def refuse(self, words: Any, error: CommandError | CallAborted) -> Ran:
         """Let a command fail with `error` instead of running it. The result has no guard."""
 
@@ -362,8 +367,10 @@ class IOutcomeMachine(ITimerMachine):
     def running_call() -> Call:
         """Return the call that runs in the reactor's thread, or `NO_CALL`. Any thread may ask."""
 
-    def use_placement(placement: Placement) -> None:
-        """Take what decides which queries are long. Without it, none is."""
+    def isolate(
+        clock: Callable[[], float], threads: CallThreads | None, pauses: Pauses
+    ) -> list[Placement]:
+        """Take the node's threads and pauses, and return the placement of each query."""
 
     def migration(context: RunContext) -> MigrationWork:
         """Prepare the due migrations on a copy of the applied state."""

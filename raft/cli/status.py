@@ -11,7 +11,8 @@ from raft.cli.all_nodes import Row, gather, members_of
 from raft.cli.cluster_options import DEFAULT_ENDPOINTS, Cluster, cluster_options
 from raft.cli.json_output import to_json
 from raft.cli.tables import print_table, say
-from raft.ops.problems import describe_call, left_behind, problems, seen_from_outside, verdict
+from raft.ops.call_problems import describe_call
+from raft.ops.problems import left_behind, problems, seen_from_outside, verdict
 from raft.transport.endpoints import readable
 
 FAILING = 1

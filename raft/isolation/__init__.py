@@ -6,7 +6,8 @@
     memory      notices a call that is about to fill the memory
     threads     runs long queries and migrations in other threads
     placement   decides which queries those are
-    outside_state  notices a query that cannot begin again
+    pauses      refuses the calls that keep blocking or crashing the node
+    crashes     tells the next process in which call this one has ended
 
 Nothing here is replicated, and nothing here touches a hand-written state machine.
 """

@@ -23,6 +23,7 @@ import msgspec
 from twisted.logger import Logger
 
 from raft.errors import CommandError, CommandFailed
+from raft.runtime.application_log import report_call
 
 _log = Logger()
 
@@ -32,6 +33,10 @@ MEMORY_ERROR: Final = "by a MemoryError"
 PACED_ROWS: Final = 8
 """The number of rows between two calls of `Call.pace`."""
 
+_LOCKING_MODULES: Final = (
+    *("logging", "threading", "queue", "contextlib"),
+    *("multiprocessing.queues", "multiprocessing.synchronize"),
+)
 _NO_LINE: Final = "its end"
 _LIBRARIES: Final = (*map(sysconfig.get_path, ("stdlib", "purelib", "platlib")), "<")
 
@@ -61,6 +66,7 @@ class Call(msgspec.Struct, eq=False, gc=False):
         touched: the hashes of the rows that it has touched, once it is suspected of a loop.
         pace: lets a query give way to other work.
         paced_from: when `pace` was first called.
+        holds_gil: whether it has kept other threads from running, as a regex does.
     """
 
     name: str
@@ -76,6 +82,7 @@ class Call(msgspec.Struct, eq=False, gc=False):
     touched: set[int] | None = None
     pace: Callable[[Call], None] | None = None
     paced_from: float | None = None
+    holds_gil: bool = False
 
     @property
     def lacks_memory(self) -> bool:
@@ -139,6 +146,9 @@ class CallAborted(Exception):
         """Name the method and its line."""
         text = "The {kind} {event}. It was at {line}, and has changed nothing"
         _log.warn(text, kind=self.call.kind, event=str(self), line=self.call.line)
+        # An error tracker groups records by their format, so that names the method.
+        subject = f"The {self.call.kind} {self.call.name}()".replace("%", "%%")
+        report_call(subject + " was interrupted %s, at %s", self.call.reason, self.call.line)
 
 
 class CallSite:
@@ -179,7 +189,13 @@ class CallSite:
         """Count a row, and raise `Interrupt` if the call must end."""
         self.progress += 1
         if self.progress >= self.call.check_at:
-            self.call.check(self.progress, (table, key, is_write))
+            # A timer may add rows without end, and a finite one is retried [RULES A3].
+            is_progress = self.call.kind != "timer" or not self.is_added(table, key)
+            self.call.check(self.progress, (table, key, is_write) if is_progress else None)
+
+    def is_added(self, table: Hashable, key: bytes) -> bool:
+        """Return whether a row did not exist before the running call."""
+        return False
 
 
 def package_of(frame: FrameType) -> str:
@@ -187,9 +203,18 @@ def package_of(frame: FrameType) -> str:
     return str(frame.f_globals.get("__name__")).partition(".")[0]
 
 
-def may_raise_in(frame: FrameType) -> bool:
-    """Return whether an exception from outside would leave no lock or shared state broken."""
-    is_logging = frame.f_globals.get("__name__") == "logging"
+def may_raise_in(frame: FrameType, is_overdue: bool) -> bool:
+    """Return whether an exception from outside would leave no lock or shared state broken.
+
+    A handler of `logging` may itself hang. So an interrupt that `is_overdue` is raised there too,
+    though not in the code of its locks and queues.
+    """
+    is_logging = any(
+        package_of(it) == "logging" for it, _ in within_call(traceback.walk_stack(frame))
+    )
+    if is_logging and is_overdue:
+        is_locking = frame.f_globals.get("__name__") in _LOCKING_MODULES
+        is_logging = is_locking and frame.f_code.co_name != "wait"
     # An exception in a finalizer is only printed.
     is_finalizer = frame.f_code.co_name in ("__del__", "weakref_cb")
     return not (is_logging or is_finalizer) and package_of(frame) not in (

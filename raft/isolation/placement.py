@@ -2,25 +2,22 @@
 
 This module enforces these rules:
 
-A8  A query that has read rows for 10 ms begins again in a thread, on a copy of the state, and ends
-    when its caller leaves. One that may have changed a cache is completed. A method that has
-    blocked the reactor starts in a thread, until it has been quick for a while.
-A10  A query or migration whose exception may be due to its thread runs once more in the reactor's.
+A8  A query leaves the reactor's thread only if it can change nothing outside the fields, or has
+    `thread=True`. Once it has read rows for 10 ms, it begins again in a thread, on a copy of the
+    state. A method that has blocked the reactor without holding the GIL starts in a thread, until
+    it has been quick for a while.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import Final
+from typing import Final, Protocol
 
 from attrs import Factory, define
 from twisted.logger import Logger
 
-from raft.errors import RaftError
 from raft.isolation.calls import Call
-from raft.isolation.outside_state import Fingerprints, changed_name, fingerprints
-from raft.isolation.threads import CallThreads
 
 _log = Logger()
 
@@ -31,140 +28,106 @@ SLOW_SECONDS: Final = 0.1
 LOGGED_SECONDS: Final = 1.0
 REMEMBERED_REQUESTS: Final = 32
 
-_ERRORS_OF_DATA: Final = (
-    *(ArithmeticError, AssertionError, AttributeError, LookupError, NameError, OSError),
-    *(RecursionError, StopIteration, TypeError, ValueError),
-)
-
 
 class NeedsReactor(Exception):
-    """A call has failed in a thread, and must run again in the reactor's thread."""
+    """The result of a call in a thread may be wrong, so it must run again in the reactor's."""
 
 
-def _names_threads(error: BaseException) -> bool:
-    """Return whether an exception is like those of SQLite, `signal` or a `threading.local`."""
-    causes = filter(None, (error, error.__cause__, error.__context__))
-    texts = [each for cause in causes for each in cause.args if type(each) is str]
-    marks = ("same thread", "main thread", "in thread", "different thread", "_thread._local")
-    return isinstance(error, NeedsReactor) or any(it in text for text in texts for it in marks)
+class Sharing(Protocol):
+    """What a query shares with other calls. `obstacle` says why it must not move, or is empty."""
 
+    obstacle: str
 
-def may_be_due_to_thread(error: BaseException, seconds: float) -> bool:
-    """Return whether a call that has raised after `seconds` should run in the reactor [RULES A10].
-
-    A long call with a bug would block the node, so it is not repeated after a usual error.
-    """
-    if _names_threads(error):
-        return True
-    is_usual = isinstance(error, _ERRORS_OF_DATA) and seconds > SLOW_SECONDS
-    return not (is_usual or isinstance(error, RaftError))
+    def changed_variable(self) -> str:
+        """Return the name of a variable that has changed since `obstacle` was found, or ""."""
 
 
 @define(eq=False)
 class Placement:
-    """What one node has learnt about its queries. Without `threads`, all run in the reactor."""
+    """What one node knows about one query.
 
+    Attributes:
+        thread: the keyword of `@query`. It becomes false once a thread has proved wrong.
+        search: examines the query's code, and the present values of the variables that it uses.
+        advice: why the query has kept other calls waiting, and when it last did.
+    """
+
+    name: str
+    thread: bool | None
+    search: Callable[[], Sharing]
     clock: Callable[[], float]
-    threads: CallThreads | None
-    instance: object
-    _long: dict[str, dict[int, None]] = Factory(dict)
-    """For each method, the hashes of the arguments with which it has lately been long."""
-    _blocking: dict[str, int] = Factory(dict)
-    """How many quick runs in a thread a method needs before it may use the reactor again."""
-    _confined: set[str] = Factory(set)
-    """The methods that have failed because of their thread."""
-    _trials: dict[str, tuple[int, type]] = Factory(dict)
-    """The request of a method that is to run once in the reactor, and its error in a thread."""
-    _own_errors: set[tuple[str, type]] = Factory(set)
-    """The exceptions that a method has raised in the reactor too."""
-    _filling: set[str] = Factory(set)
-    """The methods that were seen to fill a cache."""
-    _outside: dict[str, Fingerprints] = Factory(dict)
-    """For each method, what it can change outside the fields, from before one of its calls."""
-    _logged_seconds: dict[str, float] = Factory(dict)
-    """For each method, the duration from which it is logged again."""
-    _tried: tuple[Call, type] | None = None
+    sharing: Sharing | None = None
+    advice: tuple[str, float] = ("", -math.inf)
+    _obstacle: str = ""
+    _long: dict[int, None] = Factory(dict)
+    """The hashes of the arguments with which it has lately been long."""
+    _quick_runs_needed: int = 0
+    """How many quick runs in a thread it needs before it may use the reactor again."""
+    _logged_seconds: float = LOGGED_SECONDS
 
     def needs_thread(self, call: Call, arguments: object) -> bool:
         """Return whether a query should not even begin in the reactor, or else prepare it."""
-        name = call.name
-        is_trial = name in self._trials and self._trials[name][0] == hash(repr(arguments))
-        if is_trial or name in self._confined or self.threads is None:
-            # A query whose deadline is unknown is then queued, and comes back with it.
-            if is_trial and call.deadline != UNKNOWN_DEADLINE:
-                self._tried = call, self._trials.pop(name)[1]
-            return call.deadline == UNKNOWN_DEADLINE
-        call.pace = self._end_if_long
-        if name in self._blocking or (
-            name in self._long and hash(repr(arguments)) in self._long[name]
-        ):
-            return True
-        if name not in self._outside:
-            self._outside[name] = fingerprints(self.instance, name)
-        return False
+        if self.thread is None:
+            is_long = self._quick_runs_needed or (self._long and _key(arguments) in self._long)
+            if is_long or self.sharing is None:
+                self._search_if_needed()
+            if not self._obstacle:
+                call.pace = self._end_if_long
+                return bool(is_long)
+        # A query whose deadline is unknown is queued, and comes back with it.
+        return self.thread or call.deadline == UNKNOWN_DEADLINE
+
+    def _search_if_needed(self) -> None:
+        if self.thread is None and (self.sharing is None or self.sharing.changed_variable()):
+            self.sharing = self.search()
+            self._obstacle = self.sharing.obstacle
 
     def _end_if_long(self, call: Call) -> None:
         if call.paced_from is None:
             call.paced_from = self.clock()
         elif self.clock() - call.paced_from > QUICK_SECONDS and not call.reason:
-            before = self._outside.pop(call.name)
-            if variable := changed_name(before, fingerprints(self.instance, call.name)):
-                self._keep_in_reactor(call, variable)
+            self._search_if_needed()
+            if self._obstacle:
+                call.pace = None
             else:
                 call.interrupt(MOVED)
 
-    def _keep_in_reactor(self, call: Call, variable: str) -> None:
-        call.pace = None
-        call.check_at = math.inf
-        if call.name not in self._filling:
-            self._filling.add(call.name)
-            _log.warn(
-                "The long query {name}() may have changed {variable}, so it cannot begin again in "
-                "a thread, and all other calls wait for this one",
-                name=call.name,
-                variable=variable,
-            )
-
-    def moved(self, call: Call, arguments: object) -> None:
+    def moved(self, arguments: object) -> None:
         """Remember a query that has given up in the reactor [RULES A8]."""
-        requests = self._long.setdefault(call.name, {})
-        requests[hash(repr(arguments))] = None
-        if len(requests) > REMEMBERED_REQUESTS:
-            requests.pop(next(iter(requests.copy())), None)
+        self._long[_key(arguments)] = None
+        if len(self._long) > REMEMBERED_REQUESTS:
+            self._long.pop(next(iter(self._long.copy())), None)
 
     def blocked(self, call: Call, seconds: float) -> None:
-        """Remember a query that has kept the reactor for `seconds` [RULES A8]."""
-        if seconds > SLOW_SECONDS:
-            self._blocking[call.name] = int(seconds / QUICK_SECONDS)
+        """Learn from a query that has kept the reactor for `seconds` [RULES A8]."""
+        self._search_if_needed()
+        if self._obstacle:
+            text = f"{self.name}() stays in the reactor's thread, because it {self._obstacle}"
+            if text != self.advice[0]:
+                _log.warn(
+                    "The long query {text}. All other calls wait for it. If it is safe beside "
+                    "them, mark it with @query(thread=True), and otherwise with thread=False",
+                    text=text,
+                )
+            self.advice = text, self.clock()
+        elif not call.holds_gil:
+            self._quick_runs_needed = int(seconds / QUICK_SECONDS)
 
-    def ran_in_thread(self, call: Call, arguments: object) -> None:
+    def ran_in_thread(self, seconds: float, arguments: object) -> None:
         """Learn from a query that has ended in a thread, and log it if it has become slow."""
-        if (seconds := call.seconds) > self._logged_seconds.get(call.name, LOGGED_SECONDS):
-            self._logged_seconds[call.name] = 2 * seconds
-            _log.info("The query {name}() took {seconds:.1f} s", name=call.name, seconds=seconds)
-        if call.seconds < QUICK_SECONDS:
-            self._long.get(call.name, {}).pop(hash(repr(arguments)), None)
-        if call.seconds < SLOW_SECONDS and (count := self._blocking.pop(call.name, 0)) > 1:
-            self._blocking[call.name] = count - 1
+        if seconds > self._logged_seconds:
+            self._logged_seconds = 2 * seconds
+            _log.info("The query {name}() took {seconds:.1f} s", name=self.name, seconds=seconds)
+        if seconds < QUICK_SECONDS:
+            self._long.pop(_key(arguments), None)
+        if seconds < SLOW_SECONDS:
+            self._quick_runs_needed = max(0, self._quick_runs_needed - 1)
 
-    def confines(self, call: Call, arguments: object, error: BaseException) -> bool:
-        """Return whether a query that has raised in a thread is now to run in the reactor."""
-        if _names_threads(error):
-            self._confined.add(call.name)
-            _log.warn(
-                "The query {name}() uses something that works in one thread only ({error}). So it "
-                "runs in the reactor's thread, and all other calls wait for it",
-                name=call.name,
-                error=str(error) if isinstance(error, NeedsReactor) else type(error).__name__,
-            )
-            return True
-        is_known = (call.name, type(error)) in self._own_errors
-        if is_known or not may_be_due_to_thread(error, call.seconds):
-            return False
-        self._trials[call.name] = hash(repr(arguments)), type(error)
-        return True
+    def keep_in_reactor(self, obstacle: str) -> None:
+        """Let the query use no thread again."""
+        self.thread = False
+        self._obstacle = obstacle
 
-    def raised_in_reactor(self, call: Call, error: BaseException) -> None:
-        """Remember an exception for which the thread was not the cause."""
-        if self._tried == (call, type(error)):
-            self._own_errors.add((call.name, type(error)))
+
+def _key(arguments: object) -> int:
+    return hash(repr(arguments))

@@ -80,6 +80,7 @@ class CallThreads:
                 self._watch(call, thread, must_end)
                 self._end(call, thread)
         finally:
+            self.gauge.restrict(call, None)
             del self.running[call]
         if call.line:
             errors.clear()
@@ -101,6 +102,7 @@ class CallThreads:
                     break
                 if reason := OUT_OF_MEMORY if growth.is_fatal() else must_end():
                     call.interrupt(reason)
+                self.gauge.restrict(call, growth.ceiling_bytes)
 
     def _end(self, call: Call, thread: threading.Thread) -> None:
         """End an interrupted call, or leave its thread behind [RULES A9]."""
@@ -108,7 +110,7 @@ class CallThreads:
         thread.join(0 if call.reason == OUT_OF_MEMORY else GRACE_SECONDS)
         while thread.is_alive() and time.monotonic() < deadline:
             is_first = not call.line
-            has_raised = _raise_in(thread, call)
+            has_raised = _raise_in(thread, call, time.monotonic() > deadline - GRACE_SECONDS)
             thread.join(GRACE_SECONDS if is_first and has_raised else POLL_SECONDS / 10)
         if thread.is_alive():
             call.line = call.line or call.line_in(sys._current_frames().get(thread.ident or 0))
@@ -140,17 +142,21 @@ class CallThreads:
 
 
 def _owner_of(turn: int, calls: list[Call]) -> Call:
-    """Give most turns to a new call, or else to the most urgent. Equal shares would fail all."""
+    """Give most turns to a new call, or else to the most urgent. Equal shares would fail all.
+
+    Calls of an endless method accumulate, so those of a method with fewer calls go first.
+    """
     number, rest = divmod(turn, TURNS_PER_ROUND)
     if not rest:
         return calls[number % len(calls)]
-    return min(calls, key=lambda each: (each.seconds > NEW_SECONDS, each.deadline))
+    names = [each.name for each in calls]
+    return min(calls, key=lambda it: (it.seconds > NEW_SECONDS, names.count(it.name), it.deadline))
 
 
-def _raise_in(thread: threading.Thread, call: Call) -> bool:
+def _raise_in(thread: threading.Thread, call: Call, is_overdue: bool) -> bool:
     """Raise `Interrupt` in another thread if its present line allows that; return whether."""
     frame = sys._current_frames().get(thread.ident or 0)
-    if frame is None or not may_raise_in(frame):
+    if frame is None or not may_raise_in(frame, is_overdue):
         return False
     line = call.line or call.line_in(frame)
     # The thread may have gone on meanwhile.

@@ -4,9 +4,9 @@ This module enforces these rules:
 
 A2  No time limit ends a command while its caller waits.
 A3  Once nobody waits, a command or timer is interrupted after `call_timeout`, unless it still
-    reaches rows that it has not touched. `busy_timeout` is the limit for a query, for a method
-    that was interrupted in the last ten minutes, and for a call that touches no row while the
-    other voters are about to elect a leader.
+    reaches rows that it has not touched. For a timer, only rows that existed before it count.
+    `busy_timeout` is the limit for a query, for a method that was interrupted in the last ten
+    minutes, and for a call that touches no row while the other voters are about to elect a leader.
 A4  Each retry of an interrupted timer has three times the limits, so that a finite one completes.
     The pause before it is 1, 4, 16 and more times the last run.
 A7  If a call still runs twice `busy_timeout` after its interrupt, a node that has its own process
@@ -35,6 +35,8 @@ PASSES: Final = 3
 """A call may go over known rows for this many times as long as it has taken to reach them."""
 CLEANUP_SECONDS: Final = 0.5
 """How long the `finally` clauses of an interrupted call may run before the next interrupt."""
+GIL_SECONDS: Final = 0.8 * signals.CPU_SECONDS
+"""A call that could not be watched for this long is taken to hold the GIL."""
 LEAST_SIGNALS: Final = 20
 """A node does not exit after fewer, since its process may only have been suspended."""
 MOST_RETRIES: Final = 8
@@ -77,6 +79,7 @@ class _Watched:
     interrupted_at: float = math.inf
     raised_at: float = -math.inf
     signal_count: int = 0
+    checked_at: float = 0.0
 
 
 @define(eq=False)
@@ -110,6 +113,7 @@ class CallWatch:
     def stop(self) -> None:
         """Use the signal no more."""
         signals.unsubscribe(self._signalled)
+        self.gauge.restrict(self, None)
 
     def line(self) -> str:
         """Return the application's line that is running."""
@@ -118,10 +122,12 @@ class CallWatch:
     def check(self) -> bool:
         """Examine the running call, from another thread; return whether it is being interrupted."""
         if (watched := self._judge()) is None:
+            self.gauge.restrict(self, None)
             return False
         call = watched.call
         if watched.growth.is_fatal():
             call.interrupt(OUT_OF_MEMORY)
+        self.gauge.restrict(self, None if call.has_returned else watched.growth.ceiling_bytes)
         if not call.reason:
             return False
         watched.interrupted_at = min(watched.interrupted_at, call.seconds)
@@ -137,6 +143,7 @@ class CallWatch:
         """Return the last call that was watched, or `NO_CALL`, once the reactor has left it."""
         call = NO_CALL if self._watched is None else self._watched.call
         self._watched = None
+        self.gauge.restrict(self, None)
         if call.line:
             self._interrupted_at[call.name] = self.clock()
         return call
@@ -146,7 +153,8 @@ class CallWatch:
             return
         if call.line and watched.raised_at < 0:
             watched.raised_at = call.seconds
-        if may_raise_in(frame) and call.seconds >= watched.raised_at + CLEANUP_SECONDS:
+        is_overdue = call.seconds > watched.interrupted_at + CLEANUP_SECONDS
+        if call.seconds >= watched.raised_at + CLEANUP_SECONDS and may_raise_in(frame, is_overdue):
             if call.line:
                 raise signals.RepeatedInterrupt
             call.raise_interrupt(frame)
@@ -159,7 +167,10 @@ class CallWatch:
         if (watched := self._watched) is None or watched.call is not call:
             # The process may have been suspended in a healthy call, so one look is not enough.
             watched = self._watched = _Watched(call, Growth(self.gauge))
+            watched.checked_at = call.seconds
             return watched
+        call.holds_gil |= call.seconds - watched.checked_at > GIL_SECONDS
+        watched.checked_at = call.seconds
         if not (call.reason or call.has_returned) and (
             cause := self._cause(watched, stuck_seconds)
         ):
@@ -175,8 +186,13 @@ class CallWatch:
             stuck_seconds >= limits.busy_seconds * call.limit_factor and self.is_replaceable()
         )
         if call.kind in ("query", "index"):
-            # One that can begin again in another thread need not cost an election.
-            is_over = (is_stuck and call.pace) if is_awaited else call.seconds >= short_seconds
+            is_over = not is_awaited and call.seconds >= short_seconds
+            if call.pace is not None:
+                # One that can begin again in another thread need not cost an election.
+                is_over |= is_stuck and not call.holds_gil
+            elif call.kind == "query":
+                # It may be filling a cache, which an interrupt would leave half full.
+                is_over &= _repeats_rows(watched, short_seconds, short_seconds) or is_stuck
             return "in which the node could answer no other request" if is_over else ""
         if call.kind == "migration":
             is_over = not is_awaited and stuck_seconds >= limits.call_seconds

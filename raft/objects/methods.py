@@ -40,6 +40,9 @@ class Refusal(Refused):
 class Remote:
     """The base of all proxies."""
 
+    _raft_finishing: Any = None
+    """The `Finishing` of the item that its commands remove, if there is one."""
+
     def _call(self, name: str, /, *args: object, **named: object) -> Any:
         raise NotImplementedError
 
@@ -77,6 +80,7 @@ class Method(Generic[P, R]):
         self.is_command = is_command
         self.name = ""
         self._raft_recurrence: Recurrence | None = None
+        self._raft_thread: bool | None = None
         self.repaired_cells: list[tuple[CellType, type]] = []
         self._raft_owner: type | None = None
         self._first_owner: type | None = None
@@ -137,6 +141,9 @@ class Method(Generic[P, R]):
         if instance is None:
             return self
         if isinstance(instance, Remote):
+            if instance._raft_finishing is not None and self.is_command:
+                # A coroutine that is never awaited runs no code that could record this.
+                instance._raft_finishing.expect(self.name)
             return partial(instance._call, self._name_for(instance))
         return partial(self._call_here, instance)
 
@@ -279,9 +286,39 @@ def command(
     return marked if function is None else marked(function)
 
 
-def query(function: Callable[Concatenate[Any, P], R]) -> Method[P, R]:
-    """Mark a method that only reads. It runs on one node, and sees all completed commands."""
-    return Method(function, is_command=False)
+@overload
+def query(function: Callable[Concatenate[Any, P], R]) -> Method[P, R]: ...
+
+
+@overload
+def query(
+    *, thread: bool | None = None
+) -> Callable[[Callable[Concatenate[Any, P], R]], Method[P, R]]: ...
+
+
+def query(
+    function: Callable[Concatenate[Any, P], R] | None = None, *, thread: bool | None = None
+) -> Method[P, R] | Callable[[Callable[Concatenate[Any, P], R]], Method[P, R]]:
+    """Mark a method that only reads. It runs on one node, and sees all completed commands.
+
+    Args:
+        function: the method.
+        thread: with True, each call on a `Durable` class runs in a thread, beside other calls.
+            With False, none does. By default a long call does, if it can change nothing outside
+            the fields.
+    """
+    if isinstance(function, bool) or not isinstance(thread, bool | None):
+        raise TypeError("write @query, @query(thread=True) or @query(thread=False)")
+
+    def marked(function: Callable[Concatenate[Any, P], R]) -> Method[P, R]:
+        method = Method(function, is_command=False)
+        method._raft_thread = thread
+        return method
+
+    # A warning of `Method` names the line two frames above it.
+    if function is not None and thread is None:
+        return Method(function, is_command=False)
+    return marked if function is None else marked(function)
 
 
 def subclasses(kind: type[Refusal] = Refusal) -> Iterator[type[Refusal]]:

@@ -12,7 +12,9 @@ from typing import Any, Final
 
 from attrs import Factory, define
 
-from raft.ops.problems import Facts, describe_call, problems, summary, verdict
+from raft.ops.call_problems import describe_call
+from raft.ops.problem_kinds import Facts
+from raft.ops.problems import problems, summary, verdict
 from raft.ops.status_keys import APPLICATION_LISTS
 
 EVENT_SECONDS: Final = 3600.0

@@ -24,7 +24,7 @@ from prometheus_client.registry import Collector
 
 from raft.core.outputs import Change, Role, RoleChanged
 from raft.ops.application_metrics import application_metrics
-from raft.ops.problems import KINDS
+from raft.ops.problem_kinds import KINDS
 from raft.ops.shown import ShownNode
 from raft.ops.status_keys import KEYS
 from raft.release import VERSION

@@ -14,17 +14,15 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from itertools import permutations, product
 from shlex import quote
-from typing import Any, Final
+from typing import Final
 
+from raft.ops.call_problems import call_problems
+from raft.ops.problem_kinds import KINDS, Facts, Problem
+from raft.ops.problem_kinds import problem as _problem
 from raft.transport.endpoints import readable
 from raft.transport.rejections import REJOIN, RejectionKind
 
-Facts = Mapping[str, Any]
-Problem = dict[str, Any]
-
 BEHIND_SECONDS: Final = 2.0
-SLOW_CALL_SECONDS: Final = 1.0
-"""A slow call below this duration is shown as an event on the page, but not as a problem."""
 INDEXING_ROWS: Final = 20_000
 """A node indexes fewer rows within about a second."""
 QUOTA_WARNING_SHARE: Final = 0.75
@@ -64,59 +62,6 @@ _OUTAGE_REMEDIES: Final = {
 """The remedy for each kind of outage that is not caused by the members."""
 _RECOVERIES: Final = (RejectionKind.LEFT_BEHIND, RejectionKind.RECOVERED)
 GONE: Final = ("unreachable", "set-aside")
-
-KINDS: Final = {
-    "no-majority": ("critical", "Writes and reads have stopped"),
-    "founding": ("critical", "The new cluster is waiting for its first members"),
-    "split": ("critical", "{id} is serving as a second cluster"),
-    "refused": ("critical", "{id} is refused by the cluster"),
-    "outage": ("critical", "Writes and reads fail"),
-    "no-writes": ("critical", "Writes fail; reads work"),
-    "failed": ("critical", "{id} has stopped serving"),
-    "diverged": ("critical", "{id} has wrong data"),
-    "disputed": ("critical", "The nodes' data differ, and no majority agrees"),
-    "changed-replay": ("critical", "The state of {id} changed when it was restarted"),
-    "directory-lost": ("critical", "The data directory of {id} was deleted or moved"),
-    "disk-full": ("critical", "The disk of {id} is full"),
-    "damaged-log": ("critical", "The log of {id} is damaged"),
-    "damaged-database": ("critical", "The database of {id} is damaged"),
-    "unusable-fields": ("critical", "Calls that use some fields of the class fail"),
-    "quota-full": ("critical", "The state has reached its quota"),
-    "held": ("critical", "{id} applies no entries: it runs with --hold"),
-    "expired": ("critical", "The certificate of {id} has expired"),
-    "removed": ("warning", "{id} was removed from the cluster"),
-    "no-cluster": ("warning", "{id} belongs to no cluster yet"),
-    "election": ("warning", "No leader: an election is in progress"),
-    "unreachable": ("warning", "{id} is unreachable"),
-    "cut-off": ("warning", "{id} is running, but the other nodes cannot reach it"),
-    "ticks-paused": ("warning", "Ticks are paused, because one was skipped"),
-    "switch-paused": ("warning", "The version switch is paused, because it was skipped"),
-    "migration": ("warning", "A migration has failed or is refused, so the switch did not happen"),
-    "rehearsal": ("warning", "{id} is not ready, because its migration would fail"),
-    "shrinking": ("warning", "The migration that {id} has rehearsed removes rows"),
-    "migrating": ("warning", "{id} is running a migration"),
-    "index-fault": ("warning", "An index of {id} does not work"),
-    "indexing": ("warning", "{id} is building its indexes"),
-    "index-rows": ("warning", "Some rows do not fit an index"),
-    "timers-held": ("warning", "Timers and jobs are held since a restore"),
-    "limit": ("warning", "A limit is nearly or fully used"),
-    "backlog": ("warning", "Jobs are waiting for workers"),
-    "timers": ("warning", "Timers are failing"),
-    "jobs": ("warning", "Jobs have failed"),
-    "engines": ("warning", "The nodes run different versions of SQLite"),
-    "quota": ("warning", "The state is nearing its quota"),
-    "low-memory": ("warning", "{id} is short of memory"),
-    "slow-disk": ("warning", "The disk of {id} is slow"),
-    "slow-call": ("warning", "The state machine of {id} is slow"),
-    "slow-reactor": ("warning", "The process of {id} is slow"),
-    "behind": ("warning", "{id} is behind"),
-    "snapshot": ("warning", "{id} cannot take a snapshot"),
-    "authority": ("warning", "{id} and other nodes do not trust the same CA"),
-    "expires": ("warning", "The certificate of {id} expires soon"),
-    "reload": ("warning", "{id} cannot load its new certificates"),
-    "no-spare": ("warning", "The cluster tolerates no node failure"),
-}
-"""The level and the title of each kind of problem, the worst first."""
 
 
 def problems(status: Facts) -> list[Problem]:
@@ -247,13 +192,6 @@ def summary(status: Facts) -> str:
     return f"The cluster tolerates the failure of {'one node' if spare == 1 else f'{spare} nodes'}."
 
 
-def describe_call(call: Facts) -> str:
-    """Name a slow call into a state machine, with its duration and index."""
-    verb = "has run for" if call["is_running"] else "took"
-    verb = "was interrupted after" if call.get("was_interrupted") else verb
-    return f"{call['method']}() {verb} {call['seconds']:.2f} s at index {call['index']:,}"
-
-
 def quota_problem(status: Facts) -> Problem | None:
     """Return a `Problem` if the state's size is near or at its quota, and otherwise None."""
     # Nodes of earlier releases have no such keys.
@@ -328,13 +266,6 @@ def _damaged_database(id: str, others: str) -> Problem:
         ),
         ("If the damage returns, see docs/howto/troubleshooting.md.", ""),
     )
-
-
-def _problem(kind: str, id: str, effect: str, *remedy: tuple[str, str]) -> Problem:
-    level, title = KINDS[kind]
-    steps = [{"say": say, "run": run} for say, run in remedy]
-    fields = {"kind": kind, "node": id, "level": level, "title": title.format(id=id)}
-    return {**fields, "effect": effect, "remedy": steps}
 
 
 def _outside(status: Facts) -> Problem | None:
@@ -590,7 +521,7 @@ def _indexing(member: Facts) -> Problem:
 
 def _index_rows(indexes: list[Facts]) -> Problem:
     texts = {
-        "failed_rows": "{} leaves out {:,} row(s) for which its function fails.",
+        "failed_rows": "{} has {:,} row(s) for which its function fails.",
         "duplicates": "{} is unique, but has {:,} duplicate(s).",
     }
     return _problem(
@@ -902,16 +833,7 @@ def _of_running(status: Facts, member: Facts) -> Iterator[Problem]:
         yield _problem(
             "held", id, "It serves no writes or reads until it is restarted without --hold.", start
         )
-    # Nodes of earlier releases have no such key.
-    if (call := member.get("slow_call")) and call["seconds"] >= SLOW_CALL_SECONDS:
-        yield _problem(
-            "slow-call",
-            id,
-            f"{describe_call(call)}. The node answers no request during such a call.",
-            (f"The log of {id} names its line; correct the code there.", "")
-            if call.get("was_interrupted")
-            else ("If this recurs, divide the work into smaller commands or queries.", ""),
-        )
+    yield from call_problems(member)
     if own["storage_full"]:
         # Failed snapshots and lag are consequences of the full disk, so they are not reported
         # separately.

@@ -78,10 +78,12 @@ KEYS: Final[Mapping[str, str]] = {
     "wants), `signed_by` and `trusts` (as in `tls`). For a `Durable` class also `long_calls` (the "
     "queries and migrations that are running in threads, each like `slow_call`), `migration` "
     "(rehearsing, rehearsed, running, or empty), `rehearsal_error`, `rehearsal_warning`, "
+    "`blocking_queries` (why long ones have lately stayed in the reactor's thread), "
+    "`paused_calls` (each with `method`, `calls` and the `seconds` that are left), "
     "`index_fault` (why the look-ups of an index fail, or empty) and "
     "`unindexed_rows` (while calls would wait for its indexes, or else 0).",
     "indexes": "The indexes of a `Durable` class, each with `name`, `table`, `entries`, "
-    "`size_bytes`, `quota_share`, `failed_rows` (left out, because its function raises) and "
+    "`size_bytes`, `quota_share`, `failed_rows` (for which its function fails) and "
     "`duplicates`.",
     "tables": "Its tables, each with `name`, `rows`, `size_bytes` and `quota_share` (1 for the "
     "whole quota, or null without one).",

@@ -47,6 +47,10 @@ class App(Durable):
     @query
     def see(self, code: str):
         return eval(code, {**globals(), "self": self})
+
+    @query(thread=True)
+    def see_in_thread(self, code: str):
+        return self.see(code)
 """
 
 
@@ -151,10 +155,34 @@ def test_a_call_that_fills_the_memory_fails_while_its_caller_waits(start):
     shop = start(limits=lambda: resource.setrlimit(resource.RLIMIT_DATA, (400 << 20,) * 2))
     with pytest.raises(CommandError, match="running out of memory"):
         shop.do("self.visits = 7; fill_memory()")
-    for _ in ("in the reactor", "in a thread"):
+    for method in ("see", "see_in_thread"):
         with pytest.raises(CommandError, match="running out of memory"):
-            shop.client.read(["see", {"code": "fill_memory()"}])
+            shop.client.read([method, {"code": "fill_memory()"}])
     assert shop.see("self.visits") == 0
+
+
+def test_a_call_that_keeps_crashing_is_named_and_paused_until_a_deploy(start):
+    shop = start()
+    (node,) = shop.nodes
+    code = "import resource as r; r.setrlimit(r.RLIMIT_CORE, (0, 0)); os.abort()"
+
+    def crash():
+        with (
+            BlockingClient(shop.cluster.addresses, timeout_seconds=2) as client,
+            suppress(RaftError),
+        ):
+            client.write(["do", {"code": code}])
+        return not node.running
+
+    for _ in range(2):
+        assert until(crash, 30)
+        shop.deploy(FIRST)
+        assert "The last process of this node ended during do()" in node.log
+    with pytest.raises(CommandError, match="repeatedly ended the process"):
+        shop.do(code)
+    shop.do("self.visits = 1")
+    shop.deploy(FIRST.replace("def wait_for", "os.abort = int\ndef wait_for"))
+    shop.do(code)
 
 
 def test_a_wrong_migration_halts_the_deploy_until_its_row_is_corrected(start):

@@ -25,6 +25,7 @@ from concurrent.futures import ThreadPoolExecutor
 from time import sleep
 DATABASE, LOCAL, GO, BEGUN = sqlite3.connect(":memory:"), threading.local(), threading.Event(), []
 LOCAL.rate = 2
+RATES = {"tea": 1}
 
 def hang():
     with (pair := socket.socketpair())[0], pair[1]:
@@ -45,6 +46,22 @@ class App(Durable):
         self.helper, self._cache = Helper(self, self.cents), {}
 
     @query
+    def total(self, pause: float = 0.001) -> int:
+        return sum(sleep(pause) or RATES["tea"] * each for each in self.cents.values())
+
+    @query
+    def forecast(self) -> None:
+        sleep(0.25)
+
+    @query(thread=False)
+    def kept(self) -> int:
+        return self.total()
+
+    @query
+    def doubled(self) -> int:
+        return self.total() * DATABASE.execute("select ?", [LOCAL.rate]).fetchone()[0]
+
+    @query(thread=True)
     def report(self, code: str, waits: bool = False) -> Any:
         for _ in self.cents:
             sleep(0.001)
@@ -57,15 +74,26 @@ class App(Durable):
 
 class App:
     def __init__(self, nodes):
-        self.nodes, self.module = nodes, module_of(SOURCE)
+        self.nodes, self.module = nodes, module_of(SOURCE, keeps_source=True)
+        self.in_threads = []
 
     async def start(self, **settings):
         options = Options(
             heartbeat_seconds=0.05, election_timeout_seconds=0.3, busy_timeout_seconds=0.3
         )
-        settings |= {"options": options, "call_timeout_seconds": 0.3, "timeout_seconds": 20}
+        settings = {
+            "options": options,
+            "call_timeout_seconds": 0.3,
+            "timeout_seconds": 20,
+        } | settings
         (self.node,) = await self.nodes.found("a", machine=self.module.App(), **settings)
         await self.do("self.cents.update(dict.fromkeys(range(120), 1))")
+
+    async def problem(self, kind):
+        def found():
+            return [it["effect"] for it in self.node.status()["problems"] if it["kind"] == kind]
+
+        return (await until(found))[0]
 
     def do(self, code, *timeout):
         return self.node.write(["do", {"code": code}], *timeout)
@@ -79,7 +107,14 @@ async def app(tmp_path, monkeypatch):
     monkeypatch.setattr(watch, "CLEANUP_SECONDS", 0.05)
     monkeypatch.setattr(threads, "GRACE_SECONDS", 0.05)
     settings = sys.getswitchinterval(), gc.get_threshold()
-    yield (found := App(Nodes(tmp_path)))
+    found, run = App(Nodes(tmp_path)), threads.CallThreads.run
+
+    def noting(self, call, *rest):
+        found.in_threads.append(call.name)
+        return run(self, call, *rest)
+
+    monkeypatch.setattr(threads.CallThreads, "run", noting)
+    yield found
     found.module.GO.set()
     found.module.DATABASE.close()
     await found.nodes.stop()
@@ -195,21 +230,69 @@ async def test_a_method_is_refused_while_too_many_of_its_threads_hang(app, monke
 async def test_a_query_that_has_blocked_the_reactor_starts_in_a_thread(app):
     await app.start()
     for _ in range(2):
-        await app.node.read(["see", {"code": "sleep(0.25) or threading.current_thread().name"}])
-    assert app.module.SEEN == ["MainThread", "raft see"]
+        await app.node.read(["forecast"])
+    assert app.in_threads == ["forecast"]
 
 
-@pytest.mark.parametrize(
-    "code",
-    [
-        "DATABASE.execute('select 2').fetchone()[0]",
-        "LOCAL.rate",
-        "sum(ThreadPoolExecutor(1).map(self.cents.get, (0, 1)))",
-    ],
-)
 @pytest_twisted.ensureDeferred
-async def test_a_query_that_needs_the_reactor_stays_there(app, code):
+async def test_only_a_query_that_shares_nothing_moves_by_itself(app, logged_texts):
     await app.start()
+    assert [await app.node.read([it]) for it in ("total", "kept", "doubled")] == [120, 120, 240]
+    app.module.RATES["tea"] = 3
+    assert await app.node.read(["total"]) == 360
+    assert app.in_threads == ["total", "total"]
+    assert not any("kept() stays" in each for each in logged_texts)
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_query_runs_again_if_other_code_changes_its_variable_meanwhile(app):
+    await app.start()
+    total = app.node.read(["total", {"pause": 0.02}])
+    running = app.node.components.isolation.threads.running
+    await until(lambda: any(each.seconds > 0.1 for each in list(running)))
+    app.module.RATES["tea"] = 2
+    assert await total == 240
+    assert "reads RATES, which other code changes" in await app.problem("blocking-query")
+
+
+@pytest_twisted.ensureDeferred
+async def test_one_method_leaves_a_thread_to_the_others(app):
+    await app.start()
+    reports = [app.report("1", waits=True) for _ in range(6)]
+    await until(lambda: len(app.module.BEGUN) >= 3)
+    assert await app.node.read(["total"]) == 120
+    assert app.in_threads == ["report"] * 3 + ["total"]
+    app.module.GO.set()
+    assert await gatherResults(reports) == [1] * 6
+
+
+@pytest.mark.parametrize(("kind", "method"), [("write", "do"), ("read", "see")])
+@pytest_twisted.ensureDeferred
+async def test_a_call_that_keeps_hanging_is_paused(app, kind, method):
+    await app.start()
+    call, request = getattr(app.node, kind), [method, {"code": "BEGUN.append(1) or hang()"}]
+    for _ in range(20):
+        if "it has not run" in str(error := await outcome(call(request, 0.5))):
+            break
+    assert (error.reason, len(app.module.BEGUN)) == ("too-long", 2)
+    assert await call([method, {"code": "1"}]) is None
+    assert f"{method}(): calls with the same arguments" in await app.problem("paused-calls")
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_timer_that_only_adds_rows_is_interrupted_and_completes_later(app, logged_texts):
+    await app.start()
+    code = "for key in range(200, 400): self.cents[key] = 1; self.cents[key] += 1; sleep(0.008)"
+    await app.do(f"self.start_timer('fill', 0, self.do, {code!r})")
+    while await app.node.read(["total", {"pause": 0}]) != 520:
+        await app.node.read(["forecast"])
+    assert any(each.startswith("The timer do() was interrupted") for each in logged_texts)
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_query_that_gives_its_object_to_further_threads_stays_in_the_reactor(app):
+    await app.start()
+    code = "sum(ThreadPoolExecutor(1).map(self.cents.get, (0, 1)))"
     assert [await app.report(code) for _ in range(2)] == [2, 2]
     assert app.module.BEGUN == ["raft report", "MainThread", "MainThread"]
 
@@ -234,7 +317,6 @@ CACHING = """
 
     @query
     def cached(self) -> int:
-        global STAMP
         {}
 
 import functools, types
@@ -250,7 +332,7 @@ class Rest(App):
     "body",
     [
         "(own := self._cache) or own.update((it, 1) for it in self.slowly()); return len(own)",
-        "if not STAMP: STAMP = 1; [*map(register, [*self.slowly()])]\n        return size()",
+        "global STAMP; STAMP = (STAMP or 0) + 1; return STAMP * len([*self.slowly()])",
         "for _ in self.slowly(): HOLDER.total += 1\n        return HOLDER.total",
         "size() or [register(it) for it in self.slowly()]; return size()",
         "shared() or shared().extend(self.slowly()); return len(shared())",
@@ -259,19 +341,12 @@ class Rest(App):
 @pytest_twisted.ensureDeferred
 async def test_a_query_never_leaves_its_cache_half_full(app, body, logged_texts):
     app.module.DATABASE.close()
-    app.module = module_of(SOURCE + CACHING.format(body))
+    app.module = module_of(SOURCE + CACHING.format(body), keeps_source=True)
     app.module.App = app.module.Rest
     await app.start()
     assert await app.node.read(["cached"]) == 120
-    assert any("cached() may have changed" in each for each in logged_texts)
-
-
-@pytest_twisted.ensureDeferred
-async def test_a_passing_error_in_a_thread_costs_one_run_in_the_reactor(app):
-    await app.start()
-    code = "len(BEGUN) > 1 or (_ for _ in ()).throw(Exception)"
-    assert [await app.report(code) for _ in range(2)] == [True, True]
-    assert app.module.BEGUN == ["raft report", "MainThread", "raft report"]
+    assert any("cached() stays" in it and "@query(thread=True)" in it for it in logged_texts)
+    assert "because it might change" in await app.problem("blocking-query")
 
 
 @pytest_twisted.ensureDeferred

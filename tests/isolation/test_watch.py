@@ -54,7 +54,10 @@ def cycle(seconds):
         ({"voters": 1}, {}, 60),
         ({}, {"kind": "timer", "limit_factor": 3}, 30),
         ({}, {"kind": "timer", "limit_factor": 3, "row_at": cycle}, 180),
-        ({}, {"kind": "query", "row_at": float}, 10),
+        ({}, {"kind": "query", "row_at": float}, None),
+        ({}, {"kind": "query", "row_at": cycle}, 10),
+        ({}, {"kind": "query"}, 10),
+        ({}, {"kind": "query", "waits": 30, "pace": id, "holds_gil": True}, 30),
         ({}, {"kind": "query", "waits": 30, "pace": id}, 10),
         ({"voters": 1}, {"kind": "query", "waits": 30, "pace": id}, 30),
         ({}, {"kind": "migration"}, 60),
@@ -105,3 +108,13 @@ def test_a_node_with_its_own_process_exits_if_the_interrupt_has_no_effect():
 def test_only_a_call_that_is_filling_the_memory_is_fatal(samples, available, fatal):
     growth = Growth(MemoryGauge(1000, iter(samples).__next__, lambda: available))
     assert next((each for each in samples if growth.is_fatal()), None) == fatal
+
+
+@pytest.mark.parametrize(("interval", "holds_gil"), [(0.1, False), (1, True)])
+def test_a_call_that_only_the_periodic_signal_can_watch_holds_the_gil(interval, holds_gil):
+    node = Watched()
+    node.call, node.began, node.progress_at = Call("method", "query"), 0, 0
+    for _ in range(3):
+        node.now += interval
+        node.watch.check()
+    assert node.call.holds_gil is holds_gil

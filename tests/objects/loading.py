@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import linecache
 import sys
 import types
 from importlib.abc import Loader
@@ -26,8 +27,11 @@ def new_module(name: str) -> types.ModuleType:
     return module_from_spec(ModuleSpec(name, Loader()))
 
 
-def load(source: str) -> Any:
+def load(source: str, keeps_source: bool = False) -> Any:
     module = new_module(f"tests.objects.made{next(_numbers)}")
     sys.modules[module.__name__] = module
+    if keeps_source:
+        lines = (IMPORTS + source).splitlines(keepends=True)
+        linecache.cache[module.__name__] = 0, None, lines, module.__name__
     exec(compile(IMPORTS + source, module.__name__, "exec", dont_inherit=True), vars(module))
     return module

@@ -65,6 +65,8 @@ PROBLEMS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "quota": ({"state_bytes": 75 << 20, "quota_bytes": 100 << 20}, {}),
     "low-memory": ({}, {"low_memory": True}),
     "slow-disk": ({}, {"slow": "slow-disk", "sync_seconds": 0.4}),
+    "paused-calls": ({}, {"paused_calls": [{"method": "pay", "calls": "all calls", "seconds": 9}]}),
+    "blocking-query": ({}, {"blocking_queries": ["report() stays in the reactor's thread"]}),
     "slow-call": (
         {},
         {"slow_call": {"method": "apply", "index": 7, "seconds": 2.5, "is_running": False}},

@@ -3,25 +3,31 @@
 from __future__ import annotations
 
 import faulthandler
+import math
 import os
 import threading
 from functools import partial
 from typing import Final
 
+from attrs import evolve
 from twisted.logger import Logger
 
 from raft.internal_interfaces import IOutcomeMachine
-from raft.isolation.calls import Call
+from raft.isolation.crashes import CrashFiles
 from raft.isolation.memory import MemoryGauge
-from raft.isolation.placement import MOVED, Placement
+from raft.isolation.pauses import Pauses
+from raft.isolation.placement import Placement
 from raft.isolation.threads import CallThreads
 from raft.isolation.watch import CallWatch, Limits
 from raft.node.context import NodeContext
 from raft.node.health.reports import BUSY_REPORT_SECONDS, SlowCall
+from raft.ops.data_limit import DATA_LIMIT
 from raft.ops.process_usage import available_bytes, memory_limit_bytes, resident_bytes
 
 _log = Logger()
 
+ADVICE_SECONDS: Final = 600.0
+"""How long the status names a long query that has stayed in the reactor."""
 LAST_LINE_SECONDS: Final = 1.0
 """How long an exiting node waits for its log, whose lock the stuck call may hold."""
 
@@ -32,13 +38,17 @@ class Isolation:
     def __init__(self, context: NodeContext, machine: IOutcomeMachine, owns_process: bool) -> None:
         settings = context.settings
         gauge = MemoryGauge(memory_limit_bytes(), resident_bytes, available_bytes)
+        if owns_process:
+            gauge = evolve(gauge, restrict=DATA_LIMIT.restrict)
         has_threads = context.calls.watchdog.has_thread and settings.bounds.long_queries
         self._context = context
         self.limits = Limits.of(
             settings.options.busy_timeout_seconds, settings.call_timeout_seconds
         )
         self.threads = CallThreads(gauge) if has_threads else None
-        self._placement = Placement(context.clock, self.threads, machine.instance)
+        files = CrashFiles(settings.data_directory, owns_process)
+        self.pauses = Pauses(files if self.limits.call_seconds < math.inf else None, context.clock)
+        self._placements: list[Placement] = []
         self.watch = CallWatch(
             self.limits,
             gauge,
@@ -46,10 +56,24 @@ class Isolation:
             machine.running_call,
             self._durations,
             lambda: len(context.server.configuration.voters) > 2,
-            _exit if owns_process else None,
+            self._exit if owns_process else None,
         )
         if context.calls.watchdog.has_thread:
-            machine.use_placement(self._placement)
+            self._placements = machine.isolate(context.clock, self.threads, self.pauses)
+
+    def start(self) -> None:
+        """Begin to watch calls. Call it in the reactor's thread."""
+        self.watch.start()
+        self.pauses.start()
+
+    def stop(self) -> None:
+        """Watch calls no more."""
+        self.watch.stop()
+        self.pauses.stop()
+
+    def _exit(self, reason: str) -> None:
+        self.pauses.exiting(self.watch.running().name)
+        _exit(reason)
 
     def _durations(self) -> tuple[float, float] | None:
         calls = self._context.calls
@@ -58,12 +82,10 @@ class Isolation:
         call = calls.watchdog.described(calls.replica, mark[1], 0, calls.clock() - mark[2])
         return call.seconds, call.stuck_seconds
 
-    def ended(self) -> Call:
-        """Return the last call that the watchdog has seen, which has ended, and learn from it."""
-        call = self.watch.ended()
-        if call.kind == "query" and call.reason != MOVED:
-            self._placement.blocked(call, call.seconds)
-        return call
+    def blocking_queries(self) -> list[str]:
+        """Say why queries have lately been long in the reactor's thread."""
+        since = self._context.clock() - ADVICE_SECONDS
+        return [each.advice[0] for each in self._placements if each.advice[1] > since]
 
     def long_calls(self) -> list[SlowCall]:
         """Describe the calls that have been running in threads for a while."""

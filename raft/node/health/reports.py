@@ -19,6 +19,7 @@ from attrs import Factory, define
 from raft.codec import UNREADABLE
 from raft.core.outputs import Role
 from raft.core.roles import Leader
+from raft.isolation.pauses import PausedCalls
 from raft.node.context import NodeContext
 from raft.node.health.clocks import ClockReport, Clocks
 from raft.node.health.measurements import Load
@@ -71,6 +72,8 @@ class Condition(msgspec.Struct, frozen=True):
     unindexed_rows: int = 0
     index_fault: str = ""
     directory_lost: bool = False
+    blocking_queries: list[str] = []
+    paused_calls: list[PausedCalls] = []
 
 
 class RowsReport(msgspec.Struct, frozen=True):

@@ -29,6 +29,7 @@ from raft.node.turn.turn import Turn
 from raft.node.upgrades.rehearsal import Rehearsal
 
 CHECK_SECONDS: Final = 1.0
+MOST_LISTED_CALLS: Final = 5
 IDLE_CHECKS: Final = 30
 """An idle node still sends a report once in this many checks."""
 CURRENT_TIMEOUTS: Final = 5
@@ -270,7 +271,11 @@ class SelfCheck:
         """Return the fields of `Condition` for long queries, indexes, migrations and rehearsals."""
         if (isolation := self.slow_calls.isolation) is None:
             return {}
-        found: dict[str, Any] = {"long_calls": isolation.long_calls()}
+        found: dict[str, Any] = {
+            "long_calls": isolation.long_calls(),
+            "blocking_queries": isolation.blocking_queries()[:MOST_LISTED_CALLS],
+            "paused_calls": isolation.pauses.current()[-MOST_LISTED_CALLS:],
+        }
         if self._indexing is not None and not self._indexing.builder.is_warm:
             found["unindexed_rows"] = self._indexing.builder.backlog
         elif self._indexing is not None:

@@ -73,13 +73,13 @@ class SlowCalls:
         """Register with the watchdog."""
         self.context.calls.watchdog.add(self)
         if self.isolation is not None and self.context.calls.watchdog.has_thread:
-            self.isolation.watch.start()
+            self.isolation.start()
 
     def stop(self) -> None:
         """Unregister from the watchdog. Only the reactor thread uses the connections afterwards."""
         self.context.calls.watchdog.remove(self)
         if self.isolation is not None:
-            self.isolation.watch.stop()
+            self.isolation.stop()
         self.network.stalled.end()
 
     def call_announced(self, seconds: float) -> None:
@@ -171,7 +171,7 @@ class SlowCalls:
         self._report_after, self._is_overdue = BUSY_REPORT_SECONDS, False
         self._has_logged_line = False
         is_replicated = call.method == "apply"
-        own = NO_CALL if self.isolation is None else self.isolation.ended()
+        own = NO_CALL if self.isolation is None else self.isolation.watch.ended()
         if own.name:
             call = evolve(call, method=own.name)
             if own.line or own.limit_factor > 1:

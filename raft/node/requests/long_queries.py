@@ -47,6 +47,7 @@ class _Job:
     view: IReadView
     results: list[Outcome]
     queries: deque[tuple[int, Value]]
+    method: object
     found: deque[tuple[int, Value | BaseException]] = Factory(deque)
     size_bytes: int = 0
     needs_reactor: bool = False
@@ -63,6 +64,8 @@ class LongQueries:
     """Batches that have left the queue. A thread is reserved for each."""
     _running: dict[ReadBatch, _Job] = Factory(dict)
     """A job stays until its thread has returned, even if the batch was answered before."""
+    _methods: dict[ReadBatch, object] = Factory(dict)
+    """The method of each waiting or admitted batch of a `Durable` class."""
     _is_draining: bool = False
     """Whether the state machine refuses to open another view until the open ones are closed."""
     _check_call: Any = None
@@ -108,15 +111,26 @@ class LongQueries:
         most = self.context.settings.bounds.long_queries or 1
         return not self._is_draining and len(self._admitted) + len(self._running) < most
 
+    def _full_methods(self) -> list[object]:
+        """Return the methods that must leave the last thread to others, as they may be endless."""
+        most = max(1, self.context.settings.bounds.long_queries - 1)
+        busy = [*map(self._methods.get, self._admitted)]
+        busy += (each.method for each in self._running.values())
+        return [each for each in busy if each is not None and busy.count(each) >= most]
+
     def _take(self, batch: ReadBatch, results: list[Outcome]) -> None:
+        replica = self.context.replica
         is_admitted = batch in self._admitted
         self._admitted.pop(batch, None)
         if not is_admitted:
             batch.answer = partial(self._answered, batch, batch.answer)
-            if self._waiting or not self._has_free_thread:
+            if replica.chain is not None:
+                words: Any = replica.codec.decode(batch.queries[results.index(LONG)])
+                self._methods[batch] = words[0]
+            # While a thread is free, only the batches of a method that has its share are waiting.
+            if not self._has_free_thread or self._methods.get(batch) in self._full_methods():
                 self._waiting[batch] = None
                 return
-        replica = self.context.replica
         try:
             queries = [
                 (at, self.context.calls.run("decode", replica.codec.decode, batch.queries[at]))
@@ -134,7 +148,8 @@ class LongQueries:
             self._waiting.move_to_end(batch, last=False)
             self._admit()
             return
-        job = self._running[batch] = _Job(batch, view, results, deque(queries))
+        job = _Job(batch, view, results, deque(queries), self._methods.get(batch))
+        self._running[batch] = job
         self._run(job)
         if self._check_call is None:
             self._check_call = self.context.reactor.callLater(CHECK_SECONDS, self._drop_abandoned)
@@ -200,13 +215,18 @@ class LongQueries:
             most = self.context.settings.bounds.long_queries or 1
             result = Timeout(False, f"other long queries were running; {most} may run at once")
         self._waiting.pop(batch, None)
+        self._methods.pop(batch, None)
         self._admitted.pop(batch, None)
         self._admit()
         answer(result)
 
     def _admit(self) -> None:
         while self._waiting and self._has_free_thread and self.context.turns.is_open:
-            batch, _ = self._waiting.popitem(last=False)
+            full = self._full_methods()
+            batch = next((it for it in self._waiting if self._methods.get(it) not in full), None)
+            if batch is None:
+                return
+            del self._waiting[batch]
             if batch.is_abandoned:
                 self.reads.answers.put(batch, NotAppended("the caller has disconnected"))
             elif not batch.answered:

@@ -25,6 +25,7 @@ from raft.internal_interfaces import (
     Write,
 )
 from raft.isolation.calls import Call, CallAborted
+from raft.isolation.pauses import Pauses
 from raft.isolation.placement import UNKNOWN_DEADLINE
 from raft.objects.coordination import VERBS, checked_name, checked_seconds, is_for_coordination
 from raft.objects.durable import hold
@@ -106,6 +107,7 @@ class Commands:
     def __init__(self, served: Served, coordination: Jobs, quota: Quota, active: Version) -> None:
         self.module: str = served.kind.__module__
         self.deadline = UNKNOWN_DEADLINE
+        self.pauses = Pauses()
         self._quota = quota
         self._has_noted_release = False
         self.needs_migration = False
@@ -198,6 +200,11 @@ class Commands:
                 bool(self._due) and getattr(found, "reason", "") == "stored-types"
             )
             return encoded_error(found), [], b""
+
+    def interrupted(self, call: Call, words: Any) -> None:
+        """See `CommandRunner`."""
+        if call.kind == "command":
+            self.pauses.interrupted(call, words[1] if words[1:] else {})
 
     def refuse(self, words: Any, error: CommandError | CallAborted) -> Ran:
         """See `CommandRunner`."""
@@ -339,7 +346,11 @@ class Commands:
         call = Call(method.name, "command", self.module, self.deadline)
         counts, began = self.counts[method.name], perf_counter()
         try:
-            ran = self._atomically(self._run_method, (method, given, ""), call)
+            if method.name not in self.pauses.failures:
+                ran = self._atomically(self._run_method, (method, given, ""), call)
+            else:
+                with self.pauses.guard(call, given):
+                    ran = self._atomically(self._run_method, (method, given, ""), call)
         except BaseException as error:
             counts.add_error(perf_counter() - began, error)
             raise

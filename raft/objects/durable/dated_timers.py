@@ -10,10 +10,14 @@ from collections.abc import Iterator
 from itertools import islice, takewhile
 from typing import Any, Final
 
+from raft.isolation.calls import TOO_LONG
 from raft.objects.durable.values import pack, unpack
 from raft.objects.table import Table
-from raft.objects.timers import Timers
+from raft.objects.timers import RETRY_SECONDS, Timers
 
+INTERRUPTED: Final = "Interrupted"
+"""The error of a timer during whose run the leader was lost."""
+INTERRUPTS: Final = (TOO_LONG, INTERRUPTED)
 REACH: Final = "$reach-date"
 REACHED_TIMERS: Final = 1000
 """The most timers that one `REACH` command makes due."""
@@ -68,6 +72,17 @@ class DatedTimers(Timers):
         if self._calendar and (found := self._timers.get(name)) is not None:
             self._calendar.pop((found[0], name), None)
         return super().cancel(name)
+
+    def failed(self, name: str, error: str, time: float, delay: float = RETRY_SECONDS) -> None:
+        """See `Timers`. The first interrupt starts a new count, from which the limits follow."""
+        if error in INTERRUPTS and not self.interrupts(name):
+            self._failing.pop(name, None)
+        super().failed(name, error, time, delay)
+
+    def interrupts(self, name: str) -> int:
+        """Return how many runs of a timer in succession were interrupted."""
+        count, last = self.failures(name)
+        return count if last in INTERRUPTS else 0
 
     def reach(self, date: float, time: float) -> None:
         """Make the earliest timers up to `date` due, in their order, at the cluster time `time`."""

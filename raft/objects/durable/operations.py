@@ -104,6 +104,7 @@ class Operation:
         self.name, self.stored_name = name, first_name(name, kind._renamed, {*present})
         self.function, self.is_command = method.function, method.is_command
         self.recurrence = method.recurrence
+        self.thread = method._raft_thread
         if any(test(inspect.unwrap(self.function)) for test in _LAZY_TESTS):
             raise Misfit("it must return its result", "it cannot be async, or yield")
         written = hints_of_method(kind, name, self.function)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextvars
 import time
+from collections.abc import Callable
 from functools import partial
 from time import perf_counter
 from typing import Any, Final
@@ -13,12 +14,16 @@ from zope.interface import implementer
 from raft.errors import CommandError
 from raft.interfaces import IReadView, LongQuery, Value
 from raft.isolation.calls import Call, CallAborted
-from raft.isolation.placement import MOVED, NeedsReactor, Placement
+from raft.isolation.placement import MOVED, SLOW_SECONDS, UNKNOWN_DEADLINE, NeedsReactor, Placement
 from raft.isolation.threads import CallThreads
 from raft.objects.durable.commands import Commands
 from raft.objects.durable.due_migrations import names_used
+from raft.objects.durable.operations import Operation
 from raft.objects.durable.served import Served
+from raft.objects.durable.sharing.search import Scope, Sharing
 from raft.objects.durable.store import Store
+from raft.objects.durable.values.models import nodes_in
+from raft.objects.durable.values.nodes import Node
 from raft.objects.roles import by_request_name
 
 PREPARE_SECONDS: Final = 0.001
@@ -26,13 +31,25 @@ _CALLER_LEFT: Final = "because its caller had stopped waiting"
 
 
 class Queries:
-    """The queries of one object. Until a node sets `placement`, none leaves the caller's thread."""
+    """The queries of one object. Until a node calls `isolate`, none leaves the caller's thread."""
 
     def __init__(self, commands: Commands) -> None:
-        self.placement: Placement | None = None
+        self._placements: dict[str, Placement] = {}
+        self._threads: CallThreads | None = None
         self._commands = commands
         self._spare: list[Commands] = []
         self._indexed = _queries_with_indexes(commands.served)
+
+    def isolate(self, clock: Callable[[], float], threads: CallThreads | None) -> list[Placement]:
+        """Let long queries use `threads`, and return what decides that for each query."""
+        served = self._commands.served
+        self._threads = threads
+        for each in served.operations:
+            if not each.is_command:
+                thread = False if threads is None else each.thread
+                search = partial(sharing_of, served, each)
+                self._placements[each.name] = Placement(each.name, thread, search, clock)
+        return list(self._placements.values())
 
     def is_prepared(self, name: str, may_work: bool) -> bool:
         """Return whether a query need not wait for indexes. If it does need one, it builds it."""
@@ -45,28 +62,38 @@ class Queries:
 
     def answer(self, name: object, given: object, may_move: bool, has_marks: bool = False) -> Value:
         """Answer from the live state. If it `may_move`, a long query raises `LongQuery`."""
-        commands, placement = self._commands, self.placement
+        commands = self._commands
         query = commands.operation(name, False, has_marks)
         call = Call(query.name, "query", commands.module, commands.deadline)
+        placement = self._placements.get(query.name)
         if may_move and placement is not None and placement.needs_thread(call, given):
+            if call.deadline != UNKNOWN_DEADLINE:
+                commands.pauses.check(call, given)
             raise LongQuery
         counts, began = commands.counts[query.name], perf_counter()
         try:
-            found: Value = commands.answer(call, query, given)
+            if query.name not in commands.pauses.failures:
+                found: Value = commands.answer(call, query, given)
+            else:
+                with commands.pauses.guard(call, given):
+                    found = commands.answer(call, query, given)
         except CallAborted as aborted:
             if call.reason != MOVED:
                 aborted.log()
-            if placement is None or call.pace is None or call.lacks_memory:
+            if placement is None or call.pace is None or call.lacks_memory or call.holds_gil:
+                commands.pauses.interrupted(call, given)
                 counts.add_error(perf_counter() - began, aborted)
                 raise _error_of(aborted) from None
-            placement.moved(call, given)
+            placement.moved(given)
             raise LongQuery from None
         except Exception as error:
-            if placement is not None:
-                placement.raised_in_reactor(call, error)
             counts.add_error(perf_counter() - began, error)
             raise
-        if (seconds := perf_counter() - began) <= counts.quick_limit:
+        finally:
+            seconds = perf_counter() - began
+            if seconds > SLOW_SECONDS and placement is not None and call.reason != MOVED:
+                placement.blocked(call, seconds)
+        if seconds <= counts.quick_limit:
             counts.quick_calls += 1
             counts.quick_seconds += seconds
         else:
@@ -75,13 +102,13 @@ class Queries:
 
     def view(self, store: Store) -> View | None:
         """Return a view of `store` as it is now."""
-        if self.placement is None or self.placement.threads is None:
+        if self._threads is None:
             return None
         copy = self._spare.pop() if self._spare else self._commands.for_copy(store)
         copy.served.show(store.fork())
         if copy.active != self._commands.active:
             copy.switch_to(self._commands.active)
-        return View(copy, self.placement, self.placement.threads, self._spare)
+        return View(copy, self._placements, self._threads, self._spare)
 
 
 @implementer(IReadView)
@@ -89,10 +116,15 @@ class View:
     """A copy of the state. Its converters go back to `spare`, unless a query was interrupted."""
 
     def __init__(
-        self, copy: Commands, placement: Placement, threads: CallThreads, spare: list[Commands]
+        self,
+        copy: Commands,
+        placements: dict[str, Placement],
+        threads: CallThreads,
+        spare: list[Commands],
     ) -> None:
         self._copy = copy
-        self._placement = placement
+        self._placements = placements
+        self._sharing = {name: each.sharing for name, each in placements.items()}
         self._threads = threads
         self._spare = spare
         # The rounding of `decimal`, for one, is a context variable.
@@ -127,14 +159,23 @@ class View:
                 pass
             aborted.log()
             raise _error_of(aborted) from None
+        except NeedsReactor:
+            self._placements[call.name].keep_in_reactor("gives its object to further threads")
+            raise
         except Exception as error:
-            if self._placement.confines(call, given, error):
-                raise NeedsReactor from None
+            self._check_variables(call.name)
             counts.add_error(perf_counter() - began, error)
             raise
+        self._check_variables(call.name)
         counts.add(perf_counter() - began)
-        self._placement.ran_in_thread(call, given)
+        self._placements[call.name].ran_in_thread(call.seconds, given)
         return found
+
+    def _check_variables(self, name: str) -> None:
+        """Raise `NeedsReactor` if a query may have seen two values of a variable [RULES A10]."""
+        if (sharing := self._sharing[name]) and (variable := sharing.changed_variable()):
+            self._placements[name].keep_in_reactor(f"reads {variable}, which other code changes")
+            raise NeedsReactor from None
 
     def interrupt(self) -> None:
         """See `IReadView`."""
@@ -145,6 +186,21 @@ class View:
         self._copy.served.unit.store = Store()
         if self._is_reusable:
             self._spare.append(self._copy)
+
+
+def sharing_of(served: Served, query: Operation) -> Sharing:
+    """Search for what a query shares with other calls."""
+
+    def classes_in(*nodes: Node) -> list[type]:
+        return [kind for node in nodes for each in nodes_in(node) for kind in each.classes]
+
+    fields = {
+        each.name: classes_in(each.node, each.key_node if each.is_table else each.node)
+        for each in served.fields
+    }
+    fields |= {it.name: fields[it.field.name] for it in served.indexes.definitions.values()}
+    scope = Scope(served.instance, served.kind, fields)
+    return Sharing(scope, query.function, classes_in(*query.arguments.values()))
 
 
 def _error_of(aborted: CallAborted) -> Exception:

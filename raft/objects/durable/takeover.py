@@ -17,7 +17,9 @@ from raft import interfaces
 from raft.errors import BadConfiguration
 from raft.interfaces import Context
 from raft.internal_interfaces import IOutcomeMachine, LogFacts, NewerState
+from raft.isolation.pauses import Pauses
 from raft.isolation.placement import Placement
+from raft.isolation.threads import CallThreads
 from raft.machines.coordination import checks
 from raft.machines.slices import packed
 from raft.objects.base import ClusterObject
@@ -106,9 +108,13 @@ class Takeover:
     def switch(self, version: int) -> None:
         """Do nothing, because every state of version 1 is also valid in version 2."""
 
-    def use_placement(self, placement: Placement) -> None:
+    def isolate(
+        self, clock: Callable[[], float], threads: CallThreads | None, pauses: Pauses
+    ) -> list[Placement]:
         """See `IOutcomeMachine`."""
-        self.new.queries.placement = placement
+        self.new.commands.pauses = pauses
+        pauses.learn_methods({it.name: it.function for it in self.new.served.operations})
+        return self.new.queries.isolate(clock, threads)
 
     @property
     def logs_outcomes(self) -> bool:

@@ -15,14 +15,13 @@ from attrs import Factory, define
 
 from raft.interfaces import Value
 from raft.internal_interfaces import RunContext
+from raft.objects.durable.dated_timers import INTERRUPTED, DatedTimers
 from raft.objects.durable.job_classes import JobClass
 from raft.objects.durable.schedules import ScheduleRow
 from raft.objects.table import Table
-from raft.objects.timers import TIMER, TimerFields, Timers
+from raft.objects.timers import TIMER, TimerFields
 
 CLAIM: Final = "$claim-timers"
-INTERRUPTED: Final = "Interrupted"
-"""The error of a timer during whose run the leader was lost."""
 FIRST_DELAY_SECONDS: Final = 10.0
 GROWTH: Final = 6
 LONGEST_DELAY_SECONDS: Final = 3600.0
@@ -58,7 +57,7 @@ class HiddenFields(TimerFields):
 class TimerClaims:
     """Turns the timers that are due into claims, and claims into runs."""
 
-    timers: Timers
+    timers: DatedTimers
     _fields: Any
     _own_term: int = 0
     """The last term in which this process has made a claim."""
@@ -92,7 +91,7 @@ class TimerClaims:
         if before.term != self._own_term and not has_survived:
             due = [name for name in before.running if self.timers.due_command(name, time)]
             if len(due) == 1:
-                count = min(self.timers.failures(due[0])[0], 10)
+                count = min(self.timers.interrupts(due[0]), 10)
                 delay = min(FIRST_DELAY_SECONDS * GROWTH**count, LONGEST_DELAY_SECONDS)
                 self.timers.failed(due[0], INTERRUPTED, time, delay)
                 not_before = time + PAUSE_SECONDS

@@ -20,7 +20,6 @@ from raft.objects.durable.method_counts import MethodCounts
 from raft.objects.durable.operations import Operation
 from raft.objects.durable.passes import Pass, Passes
 from raft.objects.durable.schedules import SCHEDULE, Schedules
-from raft.objects.durable.timer_claims import INTERRUPTED
 from raft.objects.timer_batches import TimerBatches
 from raft.objects.timers import RETRY_SECONDS
 from raft.replica.error_facts import class_name, reason_of
@@ -108,12 +107,8 @@ class TimerRuns:
         return NOTHING, writes, guard
 
     def _call(self, name: str, method: Operation) -> Call:
-        limit_factor = limit_factor_after(self._interrupts_of(name))
+        limit_factor = limit_factor_after(self._timers.interrupts(name))
         return Call(method.name, "timer", self._runner.module, limit_factor=limit_factor)
-
-    def _interrupts_of(self, timer: str) -> int:
-        count, last = self._timers.failures(timer)
-        return count if last in (TOO_LONG, INTERRUPTED) else 0
 
     def _run(self, name: str, command: str, given: dict[str, Any]) -> Ran:
         runner = self._runner
@@ -230,7 +225,7 @@ class TimerRuns:
                 self._paused_until[command] = now + PAUSE_FACTOR * error.call.seconds
                 self._pause_step = 0.0
             least = RETRY_SECONDS if error.call.lacks_memory else 0
-            delay = pause_after(self._interrupts_of(name), max(error.call.seconds, least))
+            delay = pause_after(self._timers.interrupts(name), max(error.call.seconds, least))
             retry = f"again in {delay:.0f} s at the earliest"
         found = self._runner.error_for(error)
         if isinstance(error, Duplicate):

@@ -8,7 +8,7 @@ of its reads makes a copy.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import suppress
 from typing import Any, Final
 from weakref import ref
@@ -150,6 +150,13 @@ class Unit(CallSite):
             row = Row(field.decode(content), content, False, self._scope)
         rows[field, key] = row
         return row.value
+
+    def is_added(self, table: Hashable, key: bytes) -> bool:
+        """See `CallSite`. An index's entries follow the rows, so only its builder's work counts."""
+        if not isinstance(table, Field):
+            return not getattr(table, "visits_stored_rows", False)
+        row = self.rows.get((table, key)) if self.rows else None
+        return (self.store[table.table].get(key) if row is None else row.stored) is MISSING
 
     def _announce(self, field: Field, key: bytes) -> None:
         for each in self.watchers.get(field, ()):

@@ -35,10 +35,10 @@ METHODS = """
 """
 
 
-def module_of(source):
+def module_of(source, keeps_source=False):
     """Load a module whose source ends within the body of its class `App`."""
     head = HEAD + ("import pydantic\n" if "pydantic" in source else "")
-    return load(head + textwrap.dedent(source).rstrip() + "\n" + METHODS)
+    return load(head + textwrap.dedent(source).rstrip() + "\n" + METHODS, keeps_source)
 
 
 class Release(Bench):

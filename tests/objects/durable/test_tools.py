@@ -2,7 +2,6 @@
 
 import functools
 from datetime import UTC, datetime, timedelta
-from types import SimpleNamespace
 
 import freezegun
 import pytest
@@ -84,7 +83,7 @@ def test_a_decorator_above_a_command_is_refused_with_the_name_of_the_method():
 
 
 def test_a_slow_query_is_logged_whenever_its_duration_doubles(logged_texts):
-    placement = Placement(float, None, None)
+    placement = Placement("report", None, None, float)
     for seconds in (0.5, 2, 3, 5):
-        placement.ran_in_thread(SimpleNamespace(name="report", seconds=seconds), {})
+        placement.ran_in_thread(seconds, {})
     assert logged_texts == [f"The query report() took {each}.0 s" for each in (2, 5)]

@@ -171,6 +171,8 @@ class Fork:
             return self.runner.run(words)
         except CallAborted as error:
             error.log()
+            original = words_of(self.replica, request.payloads[position], bool(request.session))
+            self.runner.interrupted(error.call, original)
             request.aborted += ((position, name, CallAborted(error.call)),)
             self.is_interrupted = True
             return None

@@ -2,6 +2,8 @@
 
 This module enforces these rules:
 
+A10  A migration whose exception may be due to its thread runs once more in the reactor's. So does a
+    query that has read a variable which other code has changed meanwhile.
 A12  A migration runs in a thread, on a copy of the applied state. It has no time limit while it
     touches rows. After `call_timeout` without one it is given up, unless an operator waits for it.
 """
@@ -17,6 +19,7 @@ from typing import Final
 from attrs import define, frozen
 from twisted.logger import Logger
 
+from raft.errors import RaftError
 from raft.internal_interfaces import (
     IOutcomeMachine,
     Migrated,
@@ -25,7 +28,7 @@ from raft.internal_interfaces import (
     at_row,
 )
 from raft.isolation.calls import CallAborted
-from raft.isolation.placement import may_be_due_to_thread
+from raft.isolation.placement import SLOW_SECONDS, NeedsReactor
 from raft.isolation.threads import CallThreads
 from raft.node.context import NodeContext
 from raft.node.requests.evaluation.notices import Notices
@@ -34,6 +37,10 @@ from raft.runtime.collector import without_full_collections
 
 _log = Logger()
 
+_ERRORS_OF_DATA: Final = (
+    *(ArithmeticError, AssertionError, AttributeError, LookupError, NameError, OSError),
+    *(RecursionError, StopIteration, TypeError, ValueError),
+)
 NODE_BYTES: Final = 96 << 20
 COPIES: Final = 4
 """A node holds a migration's rows as entries, as staged parts and as rows, and needs buffers too.
@@ -189,7 +196,7 @@ class MigrationTask:
         cause = result.__cause__ if isinstance(result, MigrationFailed) else None
         if cause is None or isinstance(cause, CallAborted):
             self._finish(result)
-        elif may_be_due_to_thread(cause, seconds):
+        elif _may_be_due_to_thread(cause, seconds):
             _log.info("The migration has failed in a thread, so it runs again in the reactor's")
             self._run_in_reactor()
         else:
@@ -200,3 +207,22 @@ class MigrationTask:
             result = MigrationFailed(lack)
         self.result = result
         self.context.turns.review()
+
+
+def _names_threads(error: BaseException) -> bool:
+    """Return whether an exception is like those of SQLite, `signal` or a `threading.local`."""
+    causes = filter(None, (error, error.__cause__, error.__context__))
+    texts = [each for cause in causes for each in cause.args if type(each) is str]
+    marks = ("same thread", "main thread", "in thread", "different thread", "_thread._local")
+    return isinstance(error, NeedsReactor) or any(it in text for text in texts for it in marks)
+
+
+def _may_be_due_to_thread(error: BaseException, seconds: float) -> bool:
+    """Return whether a call that has raised after `seconds` should run in the reactor [RULES A10].
+
+    A long call with a bug would block the node, so it is not repeated after a usual error.
+    """
+    if _names_threads(error):
+        return True
+    is_usual = isinstance(error, _ERRORS_OF_DATA) and seconds > SLOW_SECONDS
+    return not (is_usual or isinstance(error, RaftError))

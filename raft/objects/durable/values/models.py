@@ -218,13 +218,18 @@ class ModelRecord(Record):
 
 def models_in(node: Node) -> list[ModelRecord]:
     """Return the converters of models within `node`."""
+    return [each for each in nodes_in(node) if isinstance(each, ModelRecord)]
+
+
+def nodes_in(node: Node) -> list[Node]:
+    """Return `node` and all converters within it."""
     seen, waiting = {node}, [node]
     for each in waiting:
         slots = each.slots if isinstance(each, Record) else ()
         inner = {*each.items, *(it.node for it in slots)} - seen
         seen |= inner
         waiting += inner
-    return [each for each in waiting if isinstance(each, ModelRecord)]
+    return waiting
 
 
 def _has_enum(node: Node, depth: int = 4) -> bool:

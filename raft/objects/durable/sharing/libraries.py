@@ -1,0 +1,182 @@
+"""What is known about the objects and functions of libraries, whose source is not searched."""
+
+from __future__ import annotations
+
+import ast
+import enum
+import os
+import re
+import types
+from collections import Counter, OrderedDict
+from collections.abc import Iterable
+from datetime import date, time, timedelta, tzinfo
+from decimal import DecimalTuple
+from functools import cache
+from logging import Logger, LoggerAdapter
+from numbers import Number
+from operator import itemgetter
+from pathlib import PurePath
+from types import GenericAlias, MappingProxyType, NoneType, UnionType
+from typing import Any, Final
+
+from raft.objects.durable.sharing.source import Source, last_name
+
+
+def _words(text: str) -> frozenset[str]:
+    return frozenset(text.split())
+
+
+_STATELESS: Final = _words(
+    """abc array attr attrs base64 binascii bisect blake2 builtins calendar cmath collections
+    contextlib copy csv dataclasses datetime dateutil decimal difflib enum fnmatch fractions
+    functools graphlib gzip.compress gzip.decompress hashlib heapq hmac html io.BytesIO io.StringIO
+    ipaddress itertools json logging math msgspec numbers operator orjson os.getenv pathlib
+    posixpath pprint pydantic pydantic_core pydantic_settings pytz raft.errors raft.objects
+    random.Random re reprlib statistics string struct textwrap time types typing typing_extensions
+    io._BufferedIOBase io._IOBase io._TextIOBase unicodedata urllib.parse uuid xml.etree
+    zlib zoneinfo"""
+)
+"""The modules and names that change nothing but their arguments, apart from `_STATEFUL`."""
+_STATEFUL: Final = _words(
+    """__import__ chdir eval exec getcontext globals locals open redirect_stderr redirect_stdout
+    setcontext tzset"""
+)
+_PLAIN_BASES: Final = _words(
+    """abc argparse.Namespace argparse._AttributeHolder builtins.float builtins.int builtins.object
+    builtins.str builtins.tuple collections.abc enum msgspec pydantic pydantic_settings
+    raft.objects.base raft.objects.durable types.SimpleNamespace typing"""
+)
+"""The base classes whose objects can change only through their attributes."""
+_CONSTANT_MODULES: Final = _words(
+    """calendar dateutil.relativedelta http.HTTPStatus ipaddress loguru msgspec.UnsetType
+    pydantic.networks pydantic.type_adapter pydantic.types pydantic_core string struct structlog
+    twisted.logger typing uuid"""
+)
+_SCALARS: Final = frozenset({NoneType, bool, int, float, str, bytes, object})
+_CONSTANTS: Final = (
+    *(Number, str, range, slice, date, time, timedelta, tzinfo, PurePath),
+    *(Logger, LoggerAdapter, itemgetter, GenericAlias, UnionType),
+    type(NotImplemented),
+)
+DESCRIPTORS: Final = (
+    *(types.MemberDescriptorType, types.GetSetDescriptorType, types.MethodDescriptorType),
+    *(types.WrapperDescriptorType, types.ClassMethodDescriptorType, enum.property),
+    type(vars(DecimalTuple)["sign"]),
+)
+"""The members of classes that run no code of the application. The last is a named tuple's field."""
+FUNCTIONS: Final = (types.FunctionType, types.BuiltinFunctionType, types.MethodDescriptorType)
+MAPPINGS: Final = (dict, OrderedDict, Counter, MappingProxyType, type(os.environ))
+MUTABLE_COLLECTIONS: Final = (*MAPPINGS, list, set)
+
+READING_METHODS: Final = _words(
+    """copy count difference get index intersection isdisjoint issubset issuperset items keys
+    most_common union values"""
+)
+_ITERATING_FUNCTIONS: Final = _words(
+    """Counter DictWriter all any bisect bisect_left bisect_right chain defaultdict dict
+    difference enumerate extend fields filter fromkeys frozenset intersection isdisjoint issubset
+    issuperset iter join list map max min product reversed set sorted sum translate tuple union
+    update writerow zip"""
+)
+INSPECTING_FUNCTIONS: Final = _words("bool dumps isinstance issubclass len repr str type")
+"""These pass on nothing of an argument."""
+
+_SCALAR_TYPES: Final = _words(
+    "Decimal Fraction UUID ZoneInfo bool bytes date datetime float int str time timedelta tzinfo"
+)
+_IMMUTABLE_TYPES: Final = _SCALAR_TYPES | _words("Optional Pattern frozenset tuple")
+_SCALAR_RESULTS: Final = _SCALAR_TYPES | _words(
+    """abs casefold ceil day decode encode endswith exp floor format get isoformat join len log
+    lower max min month normalize pow quantize range replace round sqrt startswith strftime strip
+    sum title upper weekday year"""
+)
+_MUTABLE_DISPLAYS: Final = (ast.List, ast.Dict, ast.Set, ast.ListComp, ast.DictComp, ast.SetComp)
+_REPEATED_GROUP: Final = re.compile(r"\)(?:[*+]|\{\d*,\}|\{[\d,]*\d\d)")
+
+
+@cache
+def _is_listed(module: str, name: str, names: frozenset[str]) -> bool:
+    """Return whether `names` has a class or function, its module or one of its packages."""
+    parts = f"{module}.{name}".lstrip("_").split(".")
+    return any(".".join(parts[: at + 1]) in names for at in range(len(parts)))
+
+
+def is_stateless(module: str, name: str) -> bool:
+    """Return whether a library's function or class is known to share nothing between calls."""
+    return _is_listed(module, name, _STATELESS) and name not in _STATEFUL
+
+
+def is_of_txraft(function: object) -> bool:
+    """Return whether a function is txraft's, and so calls no other method of its object."""
+    return str(getattr(function, "__module__", "")).startswith("raft.")
+
+
+def is_plain_base(kind: type) -> bool:
+    """Return whether a library's class gives an object no state besides its attributes."""
+    return _is_listed(kind.__module__, kind.__name__, _PLAIN_BASES)
+
+
+def is_constant(value: Any) -> bool:
+    """Return whether no use of a library's object can change the answer of another call."""
+    kind = type(value)
+    if kind in _SCALARS or issubclass(kind, _CONSTANTS):
+        return True
+    return _is_listed(kind.__module__, kind.__name__, _CONSTANT_MODULES)
+
+
+def without_scalars(values: Iterable[Any]) -> list[Any]:
+    """Return those values that need a closer look."""
+    return [
+        each
+        for each in values
+        if type(each) not in _SCALARS
+        and not (type(each) is tuple and _SCALARS.issuperset(map(type, each)))
+    ]
+
+
+def only_iterates(call: ast.Call, argument: ast.AST) -> bool:
+    """Return whether a library's function neither changes nor returns this argument itself."""
+    name = last_name(call.func)
+    if argument not in call.args:
+        return name == "DictWriter"
+    if name in ("max", "min", "update", "extend"):
+        return len(call.args) == 1 and not (name == "update" and call.keywords)
+    return argument is call.args[0] if name in ("fromkeys", "sum") else name in _ITERATING_FUNCTIONS
+
+
+def takes_pattern(function: Any) -> bool:
+    """Return whether the first argument of a library's function is a regular expression."""
+    return bool(function.__module__ == "re" and function.__name__ != "escape")
+
+
+def may_backtrack(pattern: object) -> bool:
+    """Return whether a regular expression is unknown, or may take exponential time."""
+    pattern = getattr(pattern, "pattern", pattern)
+    return not isinstance(pattern, str | bytes) or bool(_REPEATED_GROUP.search(repr(pattern)))
+
+
+def maps_scalars(source: Source) -> bool:
+    """Return whether a function takes and returns only values that cannot change."""
+    for each in source.definitions:
+        hints = [it.annotation for it in ast.walk(each.args) if isinstance(it, ast.arg)]
+        if all(map(_is_immutable, (*hints, getattr(each, "returns", None)))):
+            return True
+    known = _SCALAR_RESULTS | {source.function.__name__}
+    return not any(
+        isinstance(node, _MUTABLE_DISPLAYS)
+        or (isinstance(node, ast.GeneratorExp) and not isinstance(parent, ast.Call))
+        or (isinstance(node, ast.Attribute) and node.attr not in known)
+        or (isinstance(node, ast.Call) and last_name(node.func) not in known)
+        for node, parent in source.parents.items()
+    )
+
+
+def _is_immutable(hint: ast.AST | None) -> bool:
+    match hint:
+        case ast.Constant(value):
+            return value in (None, ...)
+        case ast.BinOp(first, _, second) | ast.Subscript(first, second):
+            return _is_immutable(first) and _is_immutable(second)
+        case ast.Tuple(parts):
+            return all(map(_is_immutable, parts))
+    return hint is not None and last_name(hint) in _IMMUTABLE_TYPES

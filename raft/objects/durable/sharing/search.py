@@ -1,0 +1,608 @@
+"""Follows each object outside the fields through the source that a query can reach.
+
+Rows, arguments and what a query builds belong to its call. It can get hold of anything else only
+through `self`, a global or enclosed variable, a default value or an import. The search begins at
+those, and follows each object from one expression to the enclosing one.
+
+An object *escapes* where the search cannot follow it, as into a result. A collection that escapes
+is shared. Any other object that escapes may be the `x` of each `x.name` in all that source.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import os
+import re
+import sys
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from enum import Enum
+from functools import cache, cached_property, partial
+from importlib.util import resolve_name
+from operator import attrgetter, is_
+from types import FunctionType, MethodType, ModuleType
+from typing import Any, Final, NamedTuple
+
+from raft.isolation.calls import is_application
+from raft.objects.durable.shared_fields import Forwarding
+from raft.objects.durable.sharing import libraries, members
+from raft.objects.durable.sharing.source import Source, last_name
+from raft.objects.durable.tables import ServedTable, binding_of
+from raft.objects.methods import Method
+from raft.objects.table import MISSING, Table
+
+MOST_STEPS: Final = 50_000
+
+_CACHED_FUNCTION: Final = type(cache(int))
+_ANY_NAME: Final = "*"
+_DYNAMIC_READS: Final = ("getattr", "attrgetter", "methodcaller", "__getattribute__")
+_DYNAMIC_WRITES: Final = ("setattr", "delattr", "__setattr__", "__delattr__", "vars", "__dict__")
+_TESTS: Final = (ast.Compare, ast.If, ast.While, ast.UnaryOp, ast.FormattedValue, ast.Expr)
+
+
+class Scope(NamedTuple):
+    """A served object, its application's class, and the classes within each field and index."""
+
+    instance: object
+    kind: type
+    fields: Mapping[str, Sequence[type]]
+
+
+class _Site(NamedTuple):
+    """An expression in a function."""
+
+    source: Source
+    node: Any
+
+    @property
+    def parent(self) -> _Site:
+        return _Site(self.source, self.source.parents[self.node])
+
+
+class _Shared(Exception):
+    """Ends a search. Its text, if any, replaces the usual one."""
+
+
+class Sharing:
+    """The result of the search for one query; see `raft.isolation.placement.Sharing`."""
+
+    def __init__(self, scope: Scope, function: object, argument_classes: Iterable[type]) -> None:
+        self._seen: list[tuple[str, Callable[[], Sequence[Any]], Sequence[Any]]] = []
+        self.obstacle = _Search(scope, self).run(function, argument_classes)
+
+    def look(self, name: str, read: Callable[[], Sequence[Any]]) -> Sequence[Any]:
+        """Return the objects that `read` returns, and note that the result depends on them."""
+        self._seen.append((name, read, found := read()))
+        return found
+
+    def changed_variable(self) -> str:
+        """Return the name of a variable that has changed since the search, or ""."""
+        for name, read, before in self._seen:
+            if len(after := read()) != len(before) or not all(map(is_, before, after)):
+                return name
+        return ""
+
+
+class _Search:
+    """One search. `_name` is the variable from which the object of the present step has come."""
+
+    def __init__(self, scope: Scope, result: Sharing, cached: tuple[Any, ...] = ()) -> None:
+        self._scope = scope
+        self._result = result
+        self._cached = cached
+        self._name = "self"
+        self._steps: deque[tuple[str, Callable[[], None]]] = deque()
+        self._planned: dict[object, object] = {}
+        self._sources: dict[FunctionType, Source] = {}
+        self._is_own_module = cache(self._is_application)
+        self._escaped: list[tuple[str, Any]] = []
+        self._instantiated: list[type] = []
+        self._classes: dict[type, None] = {}
+        self._reads: dict[str, list[_Site | None]] = {}
+        self._type_sites: list[_Site] = []
+        self._assumed: dict[str, str] = {}
+        """The methods that were taken for a library's, each with a variable that it gets."""
+        self._assigns = False
+        self._assigns_dynamically = False
+
+    def run(self, function: object, classes: Iterable[type]) -> str:
+        """Return why a function must not run beside other calls, or ""."""
+        try:
+            self._member(function, MISSING if self._cached else self._scope.instance, None)
+            self._plan_all(self._instantiate, classes)
+            while self._steps:
+                self._name, step = self._steps.popleft()
+                step()
+                if not self._steps:
+                    self._match_names()
+        except _Shared as found:
+            return str(found) or f"might change {self._name}"
+        except Exception:
+            return f"uses {self._name}, which txraft cannot examine"
+        return ""
+
+    def _plan(self, step: Callable[..., None], value: Any, *rest: object, name: str = "") -> None:
+        """Take a step later, unless it was planned before."""
+        if (key := (step, id(value), rest)) not in self._planned:
+            if len(self._planned) > MOST_STEPS:
+                raise _Shared(f"uses {self._name}, which is too large to examine")
+            self._planned[key] = value
+            self._steps.append((name or self._name, partial(step, value, *rest)))
+
+    def _plan_all(self, step: Callable[..., None], values: Iterable[Any], *rest: object) -> None:
+        for each in libraries.without_scalars(values):
+            if not self._is_constant(each):
+                self._plan(step, each, *rest)
+
+    def _is_application(self, module: str) -> bool:
+        file = members.variables_of(sys.modules.get(module)).get("__file__")
+        return is_application(module, file or "<none>", self._scope.kind.__module__)
+
+    def _is_own(self, value: Any) -> bool:
+        """Return whether a function, a class or the class of an object is the application's."""
+        if type(value) is FunctionType:
+            return self._is_own_module(str(value.__globals__.get("__name__")))
+        return self._is_own_module(self._class_of(value).__module__)
+
+    def _class_of(self, value: Any) -> type:
+        if value is self._scope.instance:
+            return self._scope.kind
+        return value if issubclass(type(value), type) else type(value)
+
+    def _is_constant(self, value: Any) -> bool:
+        return value is MISSING or (libraries.is_constant(value) and not self._is_own(value))
+
+    # Functions.
+
+    def _read(self, function: FunctionType) -> Source:
+        """Begin to follow everything that a function of the application names."""
+        if function in self._sources:
+            return self._sources[function]
+        source = Source(function)
+        self._sources[function] = source
+        code = function.__code__
+        if not (source.definitions or _is_generated(function)):
+            raise _Shared(f"calls {code.co_name}(), whose source file is missing or has changed")
+        for name in source.uses:
+            (value,) = self._result.look(name, partial(_one, source.value_of, name))
+            self._bind(value, source, name, name)
+        for name, value in source.defaults().items():
+            self._bind(value, source, name, f"the default of {name}")
+        for node in source.parents:
+            self._note(_Site(source, node))
+        return source
+
+    def _note(self, site: _Site) -> None:
+        """Note what an expression does to objects that are unknown so far."""
+        source, node = site
+        code = source.function.__code__
+        match node:
+            case ast.Global(names):
+                raise _Shared(f"might change {names[0]}")
+            case ast.Nonlocal(names) if outer := {*names} & {*code.co_freevars}:
+                raise _Shared(f"might change {min(outer)}")
+            case ast.Import() | ast.ImportFrom():
+                self._import(source, node)
+            case ast.Attribute(attr="__class__") | ast.Call(ast.Name("type")):
+                self._type_sites.append(site)
+            case ast.Attribute(owner, name, context):
+                self._reads.setdefault(source.mangled(name), []).append(site)
+                is_new = code.co_name in members.CONSTRUCTORS and last_name(owner) == "self"
+                self._assigns |= not (is_new or isinstance(context, ast.Load))
+            case ast.MatchClass():
+                self._reads[_ANY_NAME] = [None]
+        if last_name(node) in (*_DYNAMIC_READS, *_DYNAMIC_WRITES):
+            self._assigns_dynamically |= last_name(node) in _DYNAMIC_WRITES
+            self._reads.setdefault(_name_argument(site), []).append(None)
+
+    def _import(self, source: Source, node: ast.Import | ast.ImportFrom) -> None:
+        for each in node.names:
+            path = each.name
+            if isinstance(node, ast.ImportFrom):
+                package = source.function.__globals__.get("__package__")
+                path = resolve_name("." * node.level + (node.module or ""), package)
+            (value,) = self._result.look(path, partial(_one, sys.modules.get, path))
+            if value is None:
+                raise _Shared(f"imports {path}")
+            name = each.asname or each.name.partition(".")[0]
+            for use in source.uses.get(name, ()):
+                if isinstance(node, ast.ImportFrom):
+                    self._plan(self._attribute, value, each.name, _Site(source, use), name=path)
+                else:
+                    self._bind(value if each.asname else sys.modules[name], source, name, name)
+
+    def _bind(self, value: Any, source: Source, variable: str, name: str = "") -> None:
+        """Follow an object to each use of a variable."""
+        for node in () if self._is_constant(value) else source.uses.get(variable, ()):
+            self._plan(self._follow, value, _Site(source, node), name=name)
+
+    def _bind_self(self, owner: Any, function: FunctionType) -> None:
+        source = self._read(function)
+        if not source.positional:
+            self._plan(self._follow, owner, None)
+            return
+        self._bind(owner, source, source.positional[0])
+        for node in source.uses.get("super", ()):
+            self._plan(self._follow, owner, _Site(source, node).parent)
+
+    def _examine_cached(self, function: Any, site: _Site | None) -> None:
+        """Follow the results of a cached function, which all calls share."""
+        inner = function.__wrapped__
+        if not self._is_own(inner):
+            self._plan(self._follow, inner, site)
+        elif libraries.maps_scalars(Source(inner)):
+            if inner not in self._cached:
+                search = _Search(self._scope, self._result, (*self._cached, inner))
+                if obstacle := search.run(inner, ()):
+                    raise _Shared(obstacle)
+        elif site and _is_called(site) and not (site.parent.node.args or site.parent.node.keywords):
+            if not (found := self._result.look(self._name, partial(_only_result, function))):
+                raise _Shared
+            self._plan_all(self._follow, found, site.parent)
+        else:
+            raise _Shared
+
+    def _examine_library_function(self, function: Any, site: _Site | None) -> None:
+        owner = getattr(function, "__self__", None) or getattr(function, "__objclass__", None)
+        if owner is not None and type(owner) is not ModuleType:
+            self._plan(self._follow, owner, None)
+            return
+        # A decorator's wrapper has taken the name and the module of the function within.
+        module = getattr(function, "__globals__", {}).get("__name__", function.__module__)
+        if not libraries.is_stateless(module, function.__name__):
+            raise _Shared(f"calls {module}.{function.__name__}, whose effects are unknown")
+        if libraries.takes_pattern(function):
+            self._check_pattern(_first_argument(site))
+        inner = getattr(function, "__wrapped__", None), *getattr(function, "registry", {}).values()
+        self._plan_all(self._follow, inner, None)
+
+    def _check_pattern(self, pattern: object) -> None:
+        if libraries.may_backtrack(pattern):
+            raise _Shared(f"uses {self._name}, which could backtrack without end in a thread")
+
+    # Objects.
+
+    def _follow(self, value: Any, site: _Site | None) -> None:
+        """Follow an object that an expression may evaluate to. Without `site`, it escapes."""
+        kind = type(value)
+        if self._is_constant(value):
+            return
+        if kind is re.Pattern:
+            self._check_pattern(value)
+        elif kind is attrgetter:
+            self._reads[_ANY_NAME] = [None]
+        elif kind is _CACHED_FUNCTION:
+            self._examine_cached(value, site)
+        elif kind is MethodType:
+            self._call_with(value.__func__, value.__self__, None, "")
+        elif kind is partial:
+            self._plan_all(self._follow, (value.func, *value.args, *value.keywords.values()), None)
+        elif (kind.__module__, kind.__name__) == ("django.conf", "LazySettings"):
+            self._follow_django_setting(value, site)
+        elif kind is ServedTable or (kind is Table and isinstance(value._storage, Forwarding)):
+            served = value if kind is ServedTable else value._storage.served
+            self._use_field(binding_of(served)[1].name)  # type: ignore[index]
+        elif issubclass(kind, Method):
+            self._member(value, MISSING, None)
+        elif kind in libraries.FUNCTIONS and not self._is_own(value):
+            self._examine_library_function(value, site)
+        else:
+            self._plan(self._examine, value)
+            if site is None:
+                self._plan(self._escape, value)
+            else:
+                self._plan(self._use, value, site)
+
+    def _follow_django_setting(self, settings: Any, site: _Site | None) -> None:
+        if site is None or not isinstance(getattr(site.parent.node, "ctx", None), ast.Load):
+            raise _Shared
+        read = partial(_one, getattr, settings, site.parent.node.attr)
+        self._plan_all(self._follow, self._result.look(self._name, read), site.parent)
+
+    def _use_field(self, name: str) -> None:
+        if self._cached:
+            raise _Shared(f"keeps a part of the state in {self._cached[-1].__name__}()")
+        self._plan_all(self._instantiate, self._scope.fields[name])
+
+    def _examine(self, value: Any) -> None:
+        """Refuse an object of an unknown kind, and follow the code that any use may run."""
+        kind = type(value) if value is not self._scope.instance else self._scope.kind
+        if kind is FunctionType:
+            self._read(value)
+        elif kind in libraries.MUTABLE_COLLECTIONS:
+            self._result.look(self._name, partial(_items, value))
+        elif kind not in (ModuleType, frozenset):
+            is_class = issubclass(kind, type)
+            for each in self._class_of(value).__mro__:
+                is_known = libraries.is_plain_base(each) or self._is_own(each)
+                if not (is_known or is_class):
+                    raise _Shared
+                if not (is_known or libraries.is_stateless(each.__module__, each.__name__)):
+                    raise _Shared(f"uses {self._name}, whose effects are unknown")
+            self._classes[self._class_of(value)] = None
+            for each in filter(self._is_own, kind.__mro__):
+                for name, method in members.special_methods(each):
+                    if name not in members.CONSTRUCTORS and self._has_own_code(method):
+                        self._member(classmethod(method) if is_class else method, value)
+
+    def _has_own_code(self, member: Any) -> bool:
+        function = inspect.unwrap(getattr(member, "fget", member))
+        return self._is_own(function) and not _is_generated(function)
+
+    def _instantiate(self, kind: type) -> None:
+        """Note that the query may have its own objects of a class."""
+        if not self._is_own(kind):
+            return
+        self._name = kind.__name__
+        self._plan(self._examine, kind)
+        self._instantiated.append(kind)
+        if issubclass(kind, Enum):
+            self._plan_all(self._follow, kind, None)
+            return
+        # A base class such as JSONEncoder may call any method.
+        is_plain = all(libraries.is_plain_base(it) or self._is_own(it) for it in kind.__mro__)
+        for base in filter(self._is_own, kind.__mro__):
+            for name, each in members.special_methods(base) if is_plain else vars(base).items():
+                if self._has_own_code(each):
+                    self._member(classmethod(each.__func__) if name == "__new__" else each, kind)
+            self._plan_all(self._follow, filter(self._is_own, members.field_options(base)), None)
+
+    def _escape(self, value: Any) -> None:
+        if type(value) in libraries.MUTABLE_COLLECTIONS:
+            raise _Shared
+        if _is_collection(value):
+            self._plan_all(self._follow, value, None)
+        if inspect.isclass(value):
+            self._plan(self._instantiate, value)
+        if self._is_own(value) or not (inspect.isclass(value) or _is_collection(value)):
+            self._escaped.append((self._name, value))
+
+    def _match_names(self) -> None:
+        """Follow the attributes that the source may take from escaped objects and from its own."""
+        for kind in list(filter(self._is_own, self._classes)):
+            for site in self._type_sites:
+                self._plan(self._follow, kind, site, name=kind.__name__)
+        for function in self._sources:
+            if function.__name__ in self._assumed:
+                raise _Shared(f"might change {self._assumed[function.__name__]}")
+        for name, value in self._escaped:
+            if self._may_be_assigned(value):
+                raise _Shared(f"might change {name}")
+        for name, value in *self._escaped, *((it.__name__, it) for it in self._instantiated):
+            for attribute in self._attribute_names(value):
+                sites = self._reads.get(attribute, [])
+                if _ANY_NAME in self._reads and not members.is_internal(attribute):
+                    sites = [None]
+                for each in sites:
+                    self._plan(self._attribute, value, attribute, each, name=name)
+
+    def _may_be_assigned(self, value: Any) -> bool:
+        if isinstance(value, Enum | tuple) or (type(value) is FunctionType and not vars(value)):
+            return False
+        is_frozen = value is self._scope.instance or members.is_frozen(value)
+        return self._assigns_dynamically or (self._assigns and not is_frozen)
+
+    def _attribute_names(self, value: Any) -> list[str]:
+        classes = filter(self._is_own, self._class_of(value).__mro__)
+        names = {*members.variables_of(value), *(name for it in classes for name in vars(it))}
+        if value is self._scope.instance:
+            names.update(self._scope.fields)
+        elif isinstance(value, Enum):
+            names.add("value")
+        return sorted(names - members.CONSTRUCTORS)
+
+    # Expressions.
+
+    def _use(self, value: Any, site: _Site) -> None:
+        """Follow an object from an expression to the enclosing one."""
+        outer = site.parent
+        is_collection = _is_collection(value)
+        match outer.node:
+            case ast.Attribute(_, name, context):
+                # The served object refuses an assignment itself.
+                if not (isinstance(context, ast.Load) or value is self._scope.instance):
+                    raise _Shared(f"might change {self._name}.{name}")
+                self._attribute(value, site.source.mangled(name), outer)
+            case ast.Call() if _is_called(site):
+                self._copy(value, is_called=True)
+            case ast.Call() | ast.keyword(str()):
+                self._pass(value, site)
+            case ast.BoolOp() | ast.IfExp():
+                self._plan(self._follow, value, outer)
+            case ast.Assign([target]) | ast.AnnAssign(target) | ast.NamedExpr(target):
+                self._assign(value, _Site(site.source, target))
+                if isinstance(outer.node, ast.NamedExpr):
+                    self._plan(self._follow, value, outer)
+            case ast.For(target) | ast.comprehension(target) if is_collection:
+                self._plan_all(self._assign, value, _Site(site.source, target))
+            case ast.Subscript(own, part, ast.Load()) if is_collection and own is site.node:
+                found = [value] if isinstance(part, ast.Slice) else _items_at(value, part)
+                self._plan_all(self._follow, found, outer)
+            case ast.Starred() | ast.BinOp() | ast.keyword():
+                self._copy(value)
+            case ast.Dict(keys, values) if (None, site.node) in zip(keys, values, strict=True):
+                self._copy(value)
+            case other if inspect.isclass(value) and not isinstance(other, ast.Return):
+                self._copy(value)
+            case other if not isinstance(other, _TESTS):
+                self._plan(self._escape, value)
+
+    def _copy(self, value: Any, is_called: bool = False) -> None:
+        """Follow what a copy of a collection has, or what a class makes."""
+        if _is_collection(value):
+            self._plan_all(self._follow, _items(value), None)
+        elif inspect.isclass(value):
+            self._plan(self._instantiate, value)
+        elif not is_called:
+            self._plan(self._escape, value)
+
+    def _assign(self, value: Any, target: _Site) -> None:
+        match target.node:
+            case ast.Name(name) if not isinstance(target.parent.parent.node, ast.ClassDef):
+                self._bind(value, target.source, name)
+            case ast.Tuple(parts) if type(value) is tuple and len(value) == len(parts):
+                for each, part in zip(value, parts, strict=True):
+                    self._plan_all(self._assign, [each], _Site(target.source, part))
+            case _:
+                self._plan(self._follow, value, None)
+
+    def _pass(self, value: Any, site: _Site) -> None:
+        """Follow an argument into a function."""
+        keyword = getattr(site.parent.node, "arg", None)
+        call = (site.parent.parent if keyword else site.parent).node
+        name = last_name(call.func)
+        function = site.source.value_of(name) if isinstance(call.func, ast.Name) else None
+        if type(function) is FunctionType and self._is_own(function):
+            source = self._read(function)
+            by_position = dict(zip(call.args, source.positional, strict=False))
+            parameter = keyword or by_position.get(site.node, "")
+            if parameter in source.positional and ast.Starred not in map(type, call.args):
+                self._bind(value, source, parameter)
+                return
+        elif self._is_library_call(call, site.source):
+            if name in libraries.INSPECTING_FUNCTIONS:
+                return
+            if libraries.only_iterates(call, site.node):
+                self._copy(value)
+                return
+        self._plan(self._escape, value)
+
+    def _is_library_call(self, call: ast.Call, source: Source) -> bool:
+        """Return whether the called function cannot be the application's, as far as is known."""
+        if isinstance(call.func, ast.Name):
+            function = source.value_of(call.func.id)
+            return function is not MISSING and not self._is_own(function)
+        self._assumed[last_name(call.func)] = self._name
+        return True
+
+    def _attribute(self, value: Any, name: str, site: _Site | None) -> None:
+        """Follow an attribute of an object to the expression that reads it."""
+        if value is self._scope.instance and name in self._scope.fields:
+            self._use_field(name)
+        elif _is_collection(value) and not hasattr(value, "_fields"):
+            self._call_method(value, name, site)
+        elif inspect.isclass(value) and not self._is_own(value):
+            return
+        else:
+            owner = self._name
+            kind = self._class_of(value)
+            read = partial(members.look_up, value, kind, name)
+            stored, *defined = self._result.look(f"{owner}.{name}", read)
+            self._plan(self._follow, stored, site, name=f"{owner}.{name}")
+            if inspect.isclass(value) and self._is_own(type(value)):
+                defined += members.look_up(value, type(value), name)[1:]
+            if stored is MISSING and not defined and site and members.is_lazy(value):
+                raise _Shared(f"uses {owner}.{name}, which txraft cannot examine")
+            for each in defined:
+                if stored is MISSING or isinstance(each, property):
+                    self._member(each, value, site, f"{owner}.{name}")
+
+    def _call_method(self, collection: Any, name: str, site: _Site | None) -> None:
+        if name not in libraries.READING_METHODS:
+            raise _Shared
+        if site is None or not _is_called(site):
+            self._copy(collection)
+        elif name == "get":
+            key = site.parent.node.args[0]
+            self._plan_all(self._follow, _items_at(collection, key), site.parent)
+        elif name in ("items", "keys", "values"):
+            self._plan(self._follow, tuple(getattr(collection, name)()), site.parent)
+        else:
+            self._copy(collection)
+
+    def _member(self, member: Any, owner: Any, site: _Site | None = None, name: str = "") -> None:
+        """Follow a member of a class that is read through `owner`.
+
+        The query's own objects are represented by their class.
+        """
+        is_own_object = owner is MISSING or inspect.isclass(owner)
+        if isinstance(member, Method):
+            self._member(member.function, owner)
+        elif isinstance(member, property):
+            is_read = site is None or isinstance(site.node.ctx, ast.Load)
+            for each in (member.fget,) if is_read else (member.fget, member.fset, member.fdel):
+                self._member(each, owner)
+        elif isinstance(member, cached_property):
+            # That of the served object lasts for one call.
+            if not (is_own_object or owner is self._scope.instance):
+                raise _Shared(f"might change {name}")
+            self._member(member.func, owner)
+        elif isinstance(member, staticmethod):
+            self._plan(self._follow, member.__func__, site, name=name)
+        elif isinstance(member, classmethod):
+            self._call_with(member.__func__, self._class_of(owner), site, name)
+        elif type(member) in libraries.DESCRIPTORS:
+            if name.endswith((*_DYNAMIC_READS, *_DYNAMIC_WRITES)):
+                self._plan(self._follow, owner, None)
+        else:
+            self._call_with(member, MISSING if is_own_object else owner, site, name)
+
+    def _call_with(self, member: Any, owner: Any, site: _Site | None, name: str) -> None:
+        """Follow a member, and the object that it gets if it is a method or a descriptor."""
+        is_own_function = type(member) is FunctionType and self._is_own(member)
+        if site is not None or not is_own_function:
+            self._plan(self._follow, member, site, name=name)
+        if is_own_function:
+            self._plan(self._bind_self, owner, member)
+        elif hasattr(type(member), "__get__") and not libraries.is_of_txraft(member):
+            self._plan(self._follow, owner, None)
+
+
+def _one(read: Callable[..., Any], *arguments: object) -> list[Any]:
+    return [read(*arguments)]
+
+
+def _only_result(function: Any) -> list[Any]:
+    """Return the result of a cached function without parameters, if it is in the cache."""
+    is_cached = not function.__wrapped__.__code__.co_argcount and function.cache_info().currsize
+    return [function()] if is_cached else []
+
+
+def _is_collection(value: object) -> bool:
+    is_tuple = isinstance(value, tuple) and not isinstance(value, Enum)
+    return is_tuple or type(value) in (frozenset, *libraries.MUTABLE_COLLECTIONS)
+
+
+def _items(collection: Any) -> list[Any]:
+    if collection is os.environ:
+        return []
+    return [*collection, *(collection.values() if type(collection) in libraries.MAPPINGS else ())]
+
+
+def _items_at(collection: Any, key: ast.AST) -> list[Any]:
+    if type(collection) is dict and isinstance(key, ast.Constant):
+        return [collection.get(key.value)]
+    return _items(collection)
+
+
+def _is_generated(function: Any) -> bool:
+    """Return whether a function is a special method that a decorator such as `dataclass` wrote."""
+    code = getattr(function, "__code__", None)
+    is_special = code is not None and code.co_filename[:1] == "<" and code.co_name[:2] == "__"
+    # attrs fills cached properties in this one.
+    return is_special and function.__name__ != "__getattr__"
+
+
+def _is_called(site: _Site) -> bool:
+    return isinstance(call := site.parent.node, ast.Call) and call.func is site.node
+
+
+def _first_argument(site: _Site | None) -> object:
+    """Return the first argument of a called function if it is a constant or a global variable."""
+    if site is not None and _is_called(site):
+        match site.parent.node.args:
+            case [ast.Constant(value), *_]:
+                return value
+            case [ast.Name(name), *_]:
+                return site.source.value_of(name)
+    return None
+
+
+def _name_argument(site: _Site) -> str:
+    """Return the attribute that a function such as `getattr` is called for, or `_ANY_NAME`."""
+    arguments = site.parent.node.args if _is_called(site) else []
+    match arguments[1:2] if last_name(site.node) == "getattr" else arguments:
+        case [ast.Constant(str(name))] if name.isidentifier():
+            return name
+    return _ANY_NAME

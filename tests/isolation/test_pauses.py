@@ -1,0 +1,124 @@
+"""Which calls a node refuses after others have failed to return, on a simulated clock."""
+
+import logging
+import queue
+import sys
+from logging.handlers import QueueHandler
+
+import pytest
+
+from raft.errors import CommandError
+from raft.isolation.calls import TOO_LONG, Call, may_raise_in
+from raft.isolation.crashes import CALLS_FILE, CrashFiles
+from raft.isolation.pauses import Pauses
+from raft.objects.durable.dated_timers import DatedTimers
+from raft.objects.durable.timer_claims import HiddenFields
+
+
+class Node:
+    def __init__(self, path):
+        self.now = 0
+        self.pauses = Pauses(path and CrashFiles(path, False), lambda: self.now)
+        self.pauses.start()
+
+    def runs(self, hangs=False, waits=5, **given):
+        call = Call("pay", "command", deadline=self.now + waits)
+        try:
+            with self.pauses.guard(call, given):
+                call.line = "app.py:1" * hangs
+        except CommandError:
+            return False
+        if hangs:
+            call.seconds = 10
+            self.now += 10
+            self.pauses.interrupted(call, given)
+        return True
+
+
+@pytest.fixture
+def node(tmp_path):
+    yield (found := Node(tmp_path))
+    found.pauses.stop()
+
+
+def test_the_same_arguments_are_paused_first(node):
+    for customer in range(5):
+        assert [node.runs(True, customer=customer) for _ in range(3)] == [True, True, False]
+    assert node.runs(customer=9)
+
+
+def test_one_customer_does_not_lock_out_the_others(node):
+    ran = [node.runs(True, order={"customer": 7, "cents": n}, id=n) for n in range(4)]
+    assert ran == [True, True, True, False]
+    assert node.runs(order={"customer": 8, "cents": 1}, id=1)
+    assert [it.calls for it in node.pauses.current()] == ["calls with the same values in order"]
+
+
+def test_differing_calls_pause_the_method(node):
+    assert all(node.runs(True, id=n) for n in range(3))
+    assert not node.runs(id=9)
+    node.now += 60
+    assert node.runs(id=9)
+
+
+def test_rare_failures_of_differing_calls_pause_nothing(node):
+    for id in range(10):
+        assert node.runs(True, id=id)
+        assert not node.pauses.current()
+        node.now += 90
+
+
+@pytest.mark.parametrize("differs", [False, True])
+def test_the_pauses_grow(node, differs):
+    pauses = []
+    while node.now < 1000:
+        if node.runs(True, id=differs * node.now):
+            pauses += [each.seconds for each in node.pauses.current()]
+        node.now += 5
+    assert pauses == [60, 180, 600, 600]
+
+
+def test_a_patient_caller_is_served_and_its_success_ends_the_pause(node):
+    assert [node.runs(True) for _ in range(3)] == [True, True, False]
+    assert node.runs(waits=30)
+    assert node.runs()
+
+
+def test_without_time_limits_nothing_is_paused():
+    node = Node(None)
+    assert all(node.runs(True) for _ in range(5))
+
+
+@pytest.mark.parametrize("content", [b"", b"\xc1", b"\x01", b"\x81\xa1a"])
+def test_a_damaged_file_is_dropped(tmp_path, content):
+    (tmp_path / CALLS_FILE).write_bytes(content)
+    node = Node(tmp_path)
+    assert node.runs()
+    node.pauses.stop()
+    assert not list(tmp_path.iterdir())
+
+
+def test_only_interrupts_raise_the_limit_of_a_timer():
+    timers = DatedTimers(HiddenFields())
+    timers.start("rates", 0, ["fetch", {}])
+    for error in ["OSError"] * 8 + [TOO_LONG] * 2:
+        timers.failed("rates", error, 0)
+    assert timers.interrupts("rates") == 2
+
+
+@pytest.mark.parametrize("is_overdue", [False, True])
+def test_no_interrupt_is_raised_while_logging_holds_the_lock_of_its_queue(is_overdue):
+    records, verdicts = queue.Queue(), set()
+    log = logging.getLogger(f"queued {is_overdue}")
+    log.addHandler(QueueHandler(records))
+
+    def examine(frame, *_):
+        if records.mutex.locked():
+            verdicts.add(may_raise_in(frame, is_overdue))
+
+    sys.setprofile(examine)
+    try:
+        log.warning("an order")
+    finally:
+        sys.setprofile(None)
+    assert verdicts == {False}
