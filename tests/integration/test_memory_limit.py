@@ -6,6 +6,7 @@ import resource
 import pytest
 
 from raft.errors import CommandFailed
+from tests.contract.callers import until
 from tests.integration.test_bad_calls import FIRST, Shop
 
 pytestmark = [
@@ -18,9 +19,10 @@ pytestmark = [
 LIMIT_BYTES = 400 << 20
 CONFIGURED = resource.getrlimit(resource.RLIMIT_DATA)[0]
 SOURCE = f"""{FIRST}
-    @query
-    def report(self) -> None:
-        jump()
+    @query(thread=True)
+    def report(self, code: str) -> bool:
+        exec(code, globals())
+        return threading.current_thread() is not threading.main_thread()
 
 import resource, subprocess, sys, threading
 
@@ -71,9 +73,10 @@ def test_only_the_call_fails_and_the_limit_ends_with_it(shop):
     with pytest.raises(CommandFailed, match="MemoryError"):
         shop.do("self.visits = 7; jump()")
     assert shop.see("[self.visits, limit()]") == [0, CONFIGURED]
-    for _ in range(2):
-        with pytest.raises(CommandFailed, match="MemoryError"):
-            shop.client.read(["report"])
+    assert until(lambda: shop.client.read(["report", {"code": "time.sleep(0.3)"}]), 30)
+    with pytest.raises(CommandFailed, match="MemoryError"):
+        shop.client.read(["report", {"code": "jump()"}])
+    assert shop.client.read(["report", {"code": "kept = grow()"}])
     shop.do(f"assert limit() == {CONFIGURED}")
     assert shop.client.status()["most_resident_bytes"] < LIMIT_BYTES
 
