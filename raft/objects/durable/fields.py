@@ -8,8 +8,8 @@ from typing import Any, Final
 from twisted.logger import Logger
 
 from raft.errors import CommandError
-from raft.objects.durable import keys
-from raft.objects.durable.shapes import Misfit, Release, Shape
+from raft.objects.durable import bounds, keys
+from raft.objects.durable.shapes import Misfit, Release, Shape, fingerprint
 from raft.objects.durable.store import FIELDS, Write
 from raft.objects.durable.values import check, unpack
 from raft.objects.durable.values.annotations import node_of
@@ -43,6 +43,7 @@ class Field:
         place: how a message names one of its rows.
         problem: why this code cannot read what is stored, or an empty string.
         initial: its rows in a new cluster, which count until it `is_recorded`.
+        reading: a fingerprint of all in the recorded types that affects the values of its rows.
         is_new: whether the last release that changed the set of fields has added it.
         refusal_count: how often `check_usable` has raised.
         is_tracked: whether a command must remember the rows that it has only read.
@@ -64,6 +65,7 @@ class Field:
             self.key_shape = _key_shape(self.key_node)
             self.shape = Shape("table", (self.key_shape, self.shape))
             self.encode_key = keys.encoder(self.key_shape)
+            self.has_times = bounds.has_times(self.key_shape)
             self._typed_key = _key_converter(self.key_node)
             is_tuple = self.key_node.kind == "tuple" and "dump" not in vars(self.key_node)
             self._exact_parts = [each.exact for each in self.key_node.items] if is_tuple else None
@@ -75,12 +77,14 @@ class Field:
         self.has_models = bool(models := models_in(self.node))
         self.has_private = any(each.model.private_names for each in models)
         self.is_new = False
+        self.reading = ""
         self.refusal_count = 0
 
     def learn(self, recorded: Shape, release: Release) -> None:
         """Prepare to read all that the `recorded` shape of this field covers."""
         node = self.node
         node.learn(recorded.items[1] if self.is_table else recorded, release)
+        self.reading = fingerprint(recorded.as_read_by(self.shape))
         self.lacks_fields, self.last = release.lacks_fields, (None, None)
         self.is_tracked = node.is_mutable or release.lacks_fields
         self._decode_fast = self._decode_first
@@ -122,10 +126,24 @@ class Field:
         check.encoded(self.key_node, key)
         return content
 
-    def key_of(self, content: bytes) -> Any:
+    def key_of(self, content: bytes, how: Loading = READING) -> Any:
         """Return a key as the class annotates it; raise `Misfit` for an unknown member."""
         key = keys.decode(content)
-        return key if self._typed_key is None else self._typed_key(key)
+        return key if self._typed_key is None else self._typed_key(key, how)
+
+    def readable_key(self, content: bytes) -> Any:
+        """Return a key for the application; raise `CommandError` for an unknown member."""
+        try:
+            return self.key_of(content)
+        except Misfit as error:
+            raise self.unreadable(error) from None
+
+    def comparable(self, bound: bytes, has_prefix: Callable[[bytes], bool]) -> bytes:
+        """See `bounds.comparable`. This raises `CommandError`."""
+        try:
+            return bounds.comparable(bound, has_prefix)
+        except Misfit as error:
+            raise bad_value(f"a range of {self.name}", error) from None
 
     def _decode_first(self, content: bytes) -> Any:
         self._decode_fast = decoder_for(self.node)
@@ -186,18 +204,18 @@ def _key_shape(node: Node) -> Shape:
     return Shape("mutable list") if node.kind == "list" else node.head()
 
 
-def _key_converter(node: Node) -> Callable[[Any], Any] | None:
+def _key_converter(node: Node) -> Callable[[Any, Loading], Any] | None:
     """Return a function that restores the enums and NamedTuples of a decoded key, if it has any."""
     if isinstance(node, Choice):
-        return lambda key: node.load(key, READING)
+        return node.load
     parts = key_parts(node)
     inner = [_key_converter(each) for each in (node.items if parts is None else parts)]
     if not any(inner) and not isinstance(node, Record):
         return None
     cls = node.cls if isinstance(node, Record) else tuple
 
-    def convert(key: tuple[Any, ...]) -> Any:
+    def convert(key: tuple[Any, ...], how: Loading) -> Any:
         pairs = zip(inner * len(key) if parts is None else inner, key, strict=True)
-        return tuple.__new__(cls, [each(part) if each else part for each, part in pairs])
+        return tuple.__new__(cls, [each(part, how) if each else part for each, part in pairs])
 
     return convert

@@ -27,7 +27,7 @@ from __future__ import annotations
 
 import math
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
@@ -54,7 +54,10 @@ _INVERTED: Final = bytes(range(255, -1, -1))
 _END: Final = b"\0\1"
 _CLOSE: Final = b"\1"
 _AFTER: Final = b"\xff"
-"""Ends a bound that lies between two keys, such as 1.5 among ints."""
+"""Follows a key in a bound or an index's value that lies before the next key. It is never stored.
+
+For a number among ints, such as 1.5 or 2**70, its exact value comes next.
+"""
 
 
 def _number(letter: bytes, number: int) -> bytes:
@@ -63,7 +66,9 @@ def _number(letter: bytes, number: int) -> bytes:
 
 def _int(key: Any) -> bytes:
     whole = math.floor(min(max(key, INTS.start - 1), INTS.stop))
-    return _number(b"i", whole) + (b"" if whole == key and whole in INTS else _AFTER)
+    return _number(b"i", whole) + (
+        b"" if whole == key and whole in INTS else _AFTER + _decimal(key)
+    )
 
 
 def _float(given: Any) -> bytes:
@@ -202,9 +207,22 @@ def prefix_of(content: bytes) -> bytes:
 
 
 def after_prefix(prefix: bytes) -> bytes:
-    """Return the least bytes that are above all that begin with `prefix`."""
+    """Return the end of the range of the keys that extend a result of `prefix_of`."""
+    if prefix[:1] == b"(":
+        return prefix + _AFTER
     prefix = prefix.rstrip(_AFTER)
     return prefix[:-1] + bytes([prefix[-1] + 1])
+
+
+def time_spans(content: bytes) -> Iterator[tuple[int, int]]:
+    """Yield the start and the end of each datetime and time in a key or a bound."""
+    at = 0
+    while at < len(content):
+        if content[at] in b"tTcC":
+            yield at, at + 10
+            at += 10
+        else:
+            at = at + 1 if content[at] in b"(\1\xff" else _part(content, at)[1]
 
 
 def decode(content: bytes) -> Any:
@@ -216,6 +234,8 @@ def _part(content: bytes, at: int) -> tuple[Any, int]:
     """Return the part that begins at `at`, and where it ends."""
     letter, at = content[at : at + 1], at + 1
     if letter == b"i":
+        if content[at + 9 : at + 11] == b"\xffn":
+            return _number_between_ints(content, at + 11)
         return int.from_bytes(content[at : at + 9]) - _MIDDLE, at + 9
     if letter in (b"s", b"b"):
         end = content.index(_END, at)
@@ -238,6 +258,13 @@ def _part(content: bytes, at: int) -> tuple[Any, int]:
     if letter == b"n":
         return _decimal_at(content, at)
     raise ValueError("these bytes are no key")
+
+
+def _number_between_ints(content: bytes, at: int) -> tuple[Any, int]:
+    number, end = _decimal_at(content, at)
+    if number.is_finite() and number == int(number):
+        return int(number), end
+    return float(number) if float(number) == number else number, end
 
 
 def _decimal_at(content: bytes, at: int) -> tuple[Decimal, int]:

@@ -15,8 +15,8 @@ from raft.objects.durable import pending_timers
 from raft.objects.durable.bindings import Binding, Bindings
 from raft.objects.durable.declaration import decorated_defaults, own_classes
 from raft.objects.durable.evolution import SIGNATURES, Evolution, recorded_in
-from raft.objects.durable.indexes.building import warn_if_impure
 from raft.objects.durable.indexes.index import declared_by, refuse_unbound
+from raft.objects.durable.indexes.purity import warn_if_impure
 from raft.objects.durable.indexes.tracking import Indexes
 from raft.objects.durable.local_state import LocalState, no_field
 from raft.objects.durable.operations import Operation

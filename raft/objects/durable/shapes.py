@@ -154,6 +154,26 @@ class Shape(Struct, frozen=True, omit_defaults=True):
         values = sorted(map(repr, (*self.values, *self.members.items())))
         return self.kind, items, fields, values, self.tagged and self.tag, self.back
 
+    def as_read_by(self, own: Shape) -> Shape:
+        """Return this recorded shape without what cannot affect the values that `own` reads.
+
+        That is the fields and enum members that only other releases have, and the former names.
+        """
+        members = list(self.alternatives)
+        for each in own.alternatives:
+            if each.back or (found := self.counterpart(each)) is None:
+                continue
+            fields = {
+                name: Part(part.shape.as_read_by(each.fields[name].shape), default=part.default)
+                for name, part in sorted(found.fields.items())
+                if name in each.fields
+            }
+            items = tuple(map(Shape.as_read_by, found.items, each.items))
+            members[self.alternatives.index(found)] = msgspec.structs.replace(
+                found, items=items, fields=fields, values=(*sorted(found.plain_types),), members={}
+            )
+        return Shape("union", tuple(members))
+
 
 class Part(Struct, frozen=True, omit_defaults=True):
     """A field of the class or of a record; see the format above."""

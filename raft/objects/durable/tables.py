@@ -118,11 +118,12 @@ class ServedTable(Table[Any, Any]):
     def range(self, start: Any = None, end: Any = None, *, reverse: bool = False) -> Iterator[Any]:
         """See `Table`."""
         unit, field, rows = self._open()
-        low, high = (MISSING if each is None else _bound(field, each) for each in (start, end))
+        low = _range_bound(field, rows, start)
+        high = _range_bound(field, rows, end)
         for key, row in _scan(unit, field, rows.backwards(high) if reverse else rows.forwards(low)):
             if (start is not None and key < low) if reverse else (end is not None and key >= high):
                 return
-            yield _key(field, key), unit.read(field, key, row)
+            yield field.readable_key(key), unit.read(field, key, row)
 
     def starting_with(self, prefix: Any, *, reverse: bool = False) -> Iterator[Any]:
         """See `Table`."""
@@ -135,7 +136,7 @@ class ServedTable(Table[Any, Any]):
         for key, row in _scan(unit, field, pairs):
             if not key.startswith(begin):
                 return
-            yield _key(field, key), unit.read(field, key, row)
+            yield field.readable_key(key), unit.read(field, key, row)
 
 
 def binding_of(table: object) -> tuple[Binding, Field] | None:
@@ -155,11 +156,15 @@ def _bound(field: Field, key: object) -> bytes:
         raise bad_value(f"a key of {field.name}", error) from None
 
 
-def _key(field: Field, content: bytes) -> object:
-    try:
-        return field.key_of(content)
-    except Misfit as error:
-        raise field.unreadable(error) from None
+def _range_bound(field: Field, rows: SortedRows, key: object) -> Any:
+    def has_prefix(prefix: bytes) -> bool:
+        first = next(rows.forwards(prefix), None)
+        return first is not None and first[0].startswith(prefix)
+
+    if key is None:
+        return MISSING
+    bound = _bound(field, key)
+    return field.comparable(bound, has_prefix) if field.has_times else bound
 
 
 def _scan(unit: Unit, field: Field, pairs: Pairs) -> Pairs:
@@ -173,4 +178,4 @@ def _scan(unit: Unit, field: Field, pairs: Pairs) -> Pairs:
 def _keys(unit: Unit, field: Field, pairs: Pairs) -> Iterator[object]:
     for key, _ in _scan(unit, field, pairs):
         unit.touch(field, key)
-        yield _key(field, key)
+        yield field.readable_key(key)

@@ -2,6 +2,7 @@
 
 import json
 import random
+import sys
 
 import pytest
 
@@ -75,9 +76,22 @@ def test_an_index_must_belong_to_a_durable_class():
             adapted(load(f"@define\nclass Old(Coordinated):\n    {member}").Old())
 
 
-def test_a_function_that_uses_the_clock_is_reported(logged_texts):
-    Release(f"{PLAIN}\n    late = Index[date, int, User]('users', lambda k, u: date.today())")
-    assert any("index late uses `today`" in each for each in logged_texts)
+@pytest.mark.parametrize(
+    ("code", "word"),
+    [("date.today()", "today"), ("datetime.now()", "now"), ("uuid4()", "urandom"), ("Log.now", "")],
+)
+def test_a_function_that_uses_the_clock_is_reported(code, word, logged_texts):
+    helper = f"class Log: now = 1\ndef helper(): return str({code})"
+    index = "late = Index[str, int, User]('users', lambda k, u: helper())"
+    Release(f"{helper}{PLAIN}\n    {index}").do(fill(2))
+    found = [each.split("`")[1] for each in logged_texts if "index late uses" in each]
+    assert found == word.split()
+
+
+def test_a_function_that_loops_does_not_stay_watched():
+    release = Release(INDEXED.replace("it.email.lower()", "HOOK()"))
+    release.module.HOOK = lambda: str([sys.getprofile() for _ in range(5000)][-1])
+    assert release.do(fill(1) + "; SEEN.extend(self.by_email)").module.SEEN == ["None"]
 
 
 @pytest.mark.parametrize("has_node", [False, True])
@@ -178,27 +192,55 @@ def test_a_copy_for_a_long_query_keeps_the_indexes_of_its_moment():
     assert copy.served.bound(lambda: list(release.instance.by_email)) == ["before", "u0", "u2"]
 
 
-def test_a_function_that_hangs_for_an_old_row_costs_only_that_row(logged_texts):
+@pytest.mark.parametrize("hangs", [1, 2])
+def test_a_row_for_which_the_function_is_interrupted_is_not_left_out(hangs, logged_texts):
     release = Release(PLAIN).do(fill(3)).then(INDEXED.replace("it.email.lower()", "HOOK(it)"))
+    interrupts = iter([True] * hangs)
 
     def hook(user):
-        if user.email in ("u1", "u8", "u9"):
+        if user.email == "u1" and next(interrupts, False):
             release.machine.running_call().interrupt("by the test")
             release.machine.running_call().raise_interrupt()
         return user.email
 
     release.module.HOOK = hook
-    for _ in range(2):
-        release.machine.indexes.step(bool)
-    assert release.see("list(self.by_email), len(self.by_team.range())") == (["u0", "u2"], 3)
-    assert any("leaves out 1 of its rows, such as users[1]" in each for each in logged_texts)
-    release = release.then(PLAIN).do(fill(10)).then(release.source)
-    release.module.HOOK = hook
     for _ in range(3):
         release.machine.indexes.step(bool)
     assert release.machine.indexes.backlog == 0
-    for code in "self.by_email.get('u0')", "self.put(20, 'u7')":
-        assert "by_email hangs for several rows" in release.failure(code)
+    assert release.see("len(self.by_team.range())") == 3
+    assert any("by_email was interrupted for users[1]" in each for each in logged_texts)
+    if hangs == 1:
+        assert release.see("list(self.by_email)") == ["u0", "u1", "u2"]
+    else:
+        for code in "self.by_email.get('u0')", "self.put(20, 'u7')":
+            assert "by_email hangs" in release.failure(code)
+        assert release.do("del self.users[1]").see("list(self.by_email)") == ["u0", "u2"]
+
+
+@pytest.mark.parametrize("is_changed", [False, True])
+def test_the_leader_indexes_a_row_as_it_is_stored(is_changed):
+    release = Release("""
+    class App(Durable):
+        rows: Table[int, list[float]]
+        by_text = Index[str, int, list[float]]("rows", lambda _, it: str(it[0]))
+    """).do(f"self.rows.update((n, [1.0 + {is_changed}]) for n in range(30))")
+    first = "kept = [[1] for _ in range(30)]; self.rows.update(enumerate(kept)); '' in self.by_text"
+    commands = [["do", {"code": each}] for each in (first, "SEEN.extend(self.by_text)")]
+    release._on_fork(lambda: [*map(release.machine.commands.run, commands)])
+    assert release.module.SEEN == ["1.0"]
+
+
+def test_an_index_of_ints_keeps_other_numbers_apart():
+    numbers = "[-inf, -2**71, -2**70, 1, 1.25, 1.5, Decimal('1.6'), 2, 2**70, 2**70 + 1]"
+    release = Release(f"""
+    class App(Durable):
+        rows: Table[int, int]
+        single = Index[int, int, int]("rows", lambda _, it: {numbers}[it], unique=True)
+        pair = Index[tuple[int, int], int, int]("rows", lambda _, it: ({numbers}[it], 0))
+    """).do("self.rows.update((-n, n) for n in range(10))")
+    assert release.see("list(self.single)") == release.value(numbers)
+    assert release.see("self.single.range(1.3, 2)[:]") == [(-5, 5), (-6, 6)]
+    assert release.see("self.pair.starting_with((1,))[:]") == [(-3, 3)]
 
 
 def test_a_function_cannot_change_a_row():

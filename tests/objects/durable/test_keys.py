@@ -64,6 +64,46 @@ def test_bounds_and_prefixes_need_not_be_keys():
         assert release.see(f"[key for key, _ in self.rows.{call}]") == found
 
 
+TIMES = """
+NAIVE = datetime(2090, 1, 1)
+AWARE = datetime(2090, 1, 1, tzinfo=UTC)
+MIN, MAX = datetime.min, datetime.max
+class App(Durable):
+    rows: Table[HINT, int]
+    by_key = Index[HINT, HINT, int]("rows", lambda key, _: key)
+"""
+
+
+@pytest.mark.parametrize("source", ["rows", "by_key"])
+@pytest.mark.parametrize(
+    ("hint", "stored", "bounds", "found"),
+    [
+        ("datetime", "NAIVE", "None, AWARE", None),
+        ("datetime", "AWARE", "NAIVE, reverse=True", None),
+        ("datetime", "NAIVE, AWARE", "AWARE", None),
+        ("datetime", "", "NAIVE, AWARE", []),
+        ("datetime", "AWARE, MAX.replace(tzinfo=UTC)", "MIN, MAX", [0]),
+        ("datetime", "MIN, MAX", "MIN.replace(tzinfo=UTC), MAX.replace(tzinfo=BERLIN)", [0]),
+        ("datetime", "NAIVE, AWARE", "MIN, MAX", [0, 1]),
+        ("datetime", "MAX, AWARE", "MIN, MAX", None),
+        ("time", "time(3)", "None, time(1, tzinfo=UTC)", None),
+        ("tuple[str, datetime]", "('t', NAIVE), ('u', AWARE)", "('t', AWARE)", None),
+        ("tuple[str, datetime]", "('t', NAIVE), ('u', AWARE)", "('u', AWARE)", [1]),
+        ("tuple[str, datetime]", "('t', AWARE), ('u', AWARE)", "('t', MIN), ('t', MAX)", [0]),
+        ("tuple[int, datetime]", "(1, NAIVE), (2, NAIVE)", "(1.5, AWARE, 0)", [1]),
+        ("tuple[datetime, ...]", "(AWARE, NAIVE)", "(AWARE, AWARE)", None),
+    ],
+)
+def test_a_range_fails_where_a_comparison_would(source, hint, stored, bounds, found):
+    release = Release(TIMES.replace("HINT", hint))
+    release.do(f"self.rows.update(zip([{stored}], range(9)))")
+    code = f"[row for _, row in self.{source}.range({bounds})]"
+    if found is None:
+        assert release.failure(code).startswith(f"bad-value: a range of {source}: its bound is a")
+    else:
+        assert release.see(code) == found
+
+
 def test_a_key_of_another_type_has_no_row():
     release = release_for("int").do("self.rows[1] = 5")
     code = "self.rows.get(None), '1' in self.rows, 1.5 in self.rows, self.rows[1.0]"

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from itertools import islice
-from types import CodeType
 from typing import Final
 
 from twisted.logger import Logger
@@ -15,7 +14,14 @@ from raft.isolation.calls import Call, CallAborted
 from raft.objects.durable import keys
 from raft.objects.durable.fields import Field
 from raft.objects.durable.indexes.definition import Definition
-from raft.objects.durable.indexes.entries import IndexContent, RowEntries, TableIndexes
+from raft.objects.durable.indexes.entries import (
+    AFTER_KEYS,
+    UNKNOWN,
+    IndexContent,
+    RowEntries,
+    TableIndexes,
+    split,
+)
 from raft.objects.durable.unit import Unit
 from raft.objects.table import LEAF_ROWS, MISSING
 
@@ -24,12 +30,14 @@ _log = Logger()
 WARM_ROWS: Final = 500
 """A look-up can index so many rows itself. With a larger backlog, calls wait for the node."""
 MOST_HANGS: Final = 2
+"""An interrupt may be due to the host, so its row is tried again, and is never left out."""
 STEP_ROWS: Final = 4000
-_IMPURE_NAMES: Final = frozenset({"now", "utcnow", "today", "random", "uuid4"})
 
 
 class Builder:
     """Keeps the indexes of the store that `unit` shows; see `IndexBuilder`."""
+
+    visits_stored_rows = True
 
     def __init__(self, unit: Unit, definitions: Iterable[Definition], module: str) -> None:
         self.tables: dict[Field, list[Definition]] = {}
@@ -38,19 +46,20 @@ class Builder:
         self._unit = unit
         self._module = module
         self._running: tuple[Definition, bytes] | None = None
-        self._hanging: set[tuple[Definition, bytes]] = set()
-        """The stored rows for which a function was interrupted. It is not called for them again."""
+        """The index and the key for which a function is running."""
         self._rows_left = 0
         self._reported: set[tuple[str, str]] = set()
+        self._reported_unknown: dict[str, bytes | None] = {}
 
     def _usable(self) -> list[Field]:
         return [each for each in self.tables if each.is_recorded and not each.problem]
 
     def _indexes_of(self, field: Field) -> TableIndexes:
         known = self._unit.store.indexes
-        if field.table not in known:
+        # The recorded types can change the value of a row without a write, as by a default.
+        if field.table not in known or known[field.table].reading != field.reading:
             contents = {each.name: IndexContent(each.is_unique) for each in self.tables[field]}
-            known[field.table] = TableIndexes(contents)
+            known[field.table] = TableIndexes(contents, field.reading)
         return known[field.table]
 
     @property
@@ -122,10 +131,7 @@ class Builder:
             except CallAborted as aborted:
                 aborted.log()
                 if self._running is not None and not call.lacks_memory:
-                    self._hanging.add(self._running)
-                    name = self._running[0].name
-                    count = sum(each.name == name for each, _ in self._hanging)
-                    indexes.contents[name].is_abandoned = count >= MOST_HANGS
+                    _count_hang(indexes, *self._running)
                 return
 
     def _work(self, field: Field, indexes: TableIndexes, must_stop: Callable[[], bool]) -> None:
@@ -173,11 +179,9 @@ class Builder:
             content = held.stored
         found = []
         for each in definitions:
-            self._running = each, content
-            is_hanging = indexes.contents[each.name].is_abandoned or (
-                self._hanging and self._running in self._hanging
-            )
-            found.append(None if is_hanging else each.stored_entries(key, content))
+            self._running = each, key
+            is_abandoned = indexes.contents[each.name].is_abandoned
+            found.append(None if is_abandoned else each.stored_entries(key, content))
         self._running = None
         return found
 
@@ -187,9 +191,9 @@ class Builder:
             IndexFacts(
                 name,
                 field.name,
-                each.count,
+                each.count - each.unknown_count,
                 each.size_bytes,
-                each.failed_count,
+                each.failed_count + each.unknown_count,
                 each.duplicate_count if (name, "duplicates") in self._reported else 0,
             )
             for field in self._usable()
@@ -203,7 +207,18 @@ class Builder:
 
     def _report(self, definition: Definition, content: IndexContent) -> None:
         name, field = definition.name, definition.field
-        if self._is_news(name, "failures", content.failed_count):
+        unknown = content.entries.first(UNKNOWN, UNKNOWN + AFTER_KEYS)
+        if unknown and unknown != self._reported_unknown.get(name):
+            _log.warn(
+                "Look-ups in the index {name} fail, because its function needs a value that only a "
+                "newer release can read in {count} of its rows, such as {table}[{key!r}]",
+                name=name,
+                count=content.unknown_count,
+                table=field.name,
+                key=keys.decode(split(unknown)[1]),
+            )
+        self._reported_unknown[name] = unknown
+        if not content.is_abandoned and self._is_news(name, "failures", content.failed_count):
             _log.warn(
                 "The index {name} leaves out {count} of its rows, such as {table}[{key!r}]: {why}",
                 name=name,
@@ -224,8 +239,8 @@ class Builder:
 
     def _failure_of(self, definition: Definition, key: bytes) -> str:
         content = self._unit.store[definition.field.table].get(key)
-        if content is MISSING or any(each is definition for each, _ in self._hanging):
-            return "its function has failed, or was interrupted"
+        if content is MISSING:
+            return "its function has failed"
         try:
             error = definition.error_for(key, definition.field.decode(content))
         except CommandError as unreadable:
@@ -233,28 +248,23 @@ class Builder:
         return error.detail if isinstance(error, CommandError) else type(error).__name__
 
 
-def abandoned_text(definition: Definition) -> str:
-    """Return the error of an index whose function has hung for `MOST_HANGS` rows."""
-    return (
-        f"the function of the index {definition.name} hangs for several rows, at the line that the "
-        "node's log names; correct it, and restart the node"
+def _count_hang(indexes: TableIndexes, definition: Definition, key: bytes) -> None:
+    content = indexes.contents[definition.name]
+    content.hang_count += 1
+    if content.hang_count >= MOST_HANGS:
+        content.is_abandoned = True
+        indexes.hanging_keys += (key,)
+    _log.warn(
+        "The function of the index {name} was interrupted for {table}[{key!r}]",
+        name=definition.name,
+        table=definition.field.name,
+        key=keys.decode(key),
     )
 
 
-def warn_if_impure(definition: Definition) -> None:
-    """Log a function that seems to use the clock or chance. A row may have such a field too."""
-    code = getattr(definition.function, "__code__", None)
-    if code is not None and (names := _IMPURE_NAMES.intersection(_names_in(code))):
-        _log.warn(
-            "The function of the index {name} uses `{word}`. It runs only when a row changes, so "
-            "it must depend on nothing else; index a stored date, and compare it with range()",
-            name=definition.name,
-            word=min(names),
-        )
-
-
-def _names_in(code: CodeType) -> Iterator[str]:
-    yield from code.co_names
-    for each in code.co_consts:
-        if isinstance(each, CodeType):
-            yield from _names_in(each)
+def abandoned_text(definition: Definition) -> str:
+    """Return the error of an index whose function has hung `MOST_HANGS` times."""
+    return (
+        f"the function of the index {definition.name} hangs, for the row and at the line that the "
+        "node's log names; delete that row, or correct the function and restart the node"
+    )

@@ -12,9 +12,11 @@ from raft.errors import BadConfiguration, CommandError
 from raft.isolation.calls import line_of
 from raft.objects.durable import keys
 from raft.objects.durable.fields import Field, bad_value
-from raft.objects.durable.indexes.entries import RowEntries, ending_for
+from raft.objects.durable.indexes.entries import UNKNOWN, RowEntries, ending_for
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.values.in_place import Images
+from raft.objects.durable.values.nodes import LENIENT, READING, Loading, unpack
+from raft.objects.durable.values.placeholders import UnknownValueUsed
 from raft.objects.methods import Refusal
 from raft.objects.table import MISSING
 from raft.replica.error_facts import class_name
@@ -72,6 +74,7 @@ class Definition:
         """Raise `BadConfiguration` for a wrong declaration."""
         self.name = name = declared.name
         self.function = declared.function
+        self._module = getattr(declared.function, "__module__", None) or ""
         self.is_unique = declared.is_unique
         try:
             self.field = _table_of(declared, fields)
@@ -111,10 +114,31 @@ class Definition:
 
     def stored_entries(self, key: bytes, content: bytes) -> RowEntries:
         """Return the entries of an encoded row or `MISSING`."""
+        if content is MISSING:
+            return ()
         try:
-            return () if content is MISSING else self._tried(key, self.field.decode(content))
+            if (found := self._tried(key, self.field.decode(content))) is None:
+                self.field.readable_key(key)
         except CommandError:
-            return None
+            return self._entries_of_unreadable(key, content)
+        return found
+
+    def _entries_of_unreadable(self, key: bytes, content: bytes) -> RowEntries:
+        """Index a newer release's row by its readable parts, so that other look-ups work."""
+        try:
+            return self._entries(key, self.field.load(unpack(content), LENIENT), LENIENT)
+        except MemoryError:
+            raise
+        except (Exception, SystemExit, UnknownValueUsed):
+            return (UNKNOWN + ending_for(key),)
+
+    def unknown_error(self) -> CommandError:
+        """Return the error for a use of the index while the value of some row is `UNKNOWN`."""
+        return CommandError(
+            "unreadable-row",
+            f"the index {self.name} needs a value in {self.field.name} that only a newer release "
+            "can read; run that release, or replace or delete the row that the node's log names",
+        )
 
     def _tried(self, key: bytes, row: object) -> RowEntries:
         try:
@@ -124,8 +148,8 @@ class Definition:
         except (Exception, SystemExit):
             return None
 
-    def _entries(self, key: bytes, row: object) -> tuple[bytes, ...]:
-        if (found := self.function(self.field.key_of(key), row)) is None:
+    def _entries(self, key: bytes, row: object, how: Loading = READING) -> tuple[bytes, ...]:
+        if (found := self.function(self.field.key_of(key, how), row)) is None:
             return ()
         if type(found) is self._single or not isinstance(found, self._collections):
             return (self.encoded(found) + ending_for(key),)
@@ -140,7 +164,7 @@ class Definition:
         except (CommandError, Refusal) as error:
             return error
         except (Exception, SystemExit) as error:
-            line = line_of(error, getattr(self.function, "__module__", None) or "")
+            line = line_of(error, self._module)
             name = error.name if isinstance(error, AttributeError | NameError) else None
             cause = f"raises {class_name(error)}{f' for `{name}`' if name else ''} at {line}"
         return CommandError(

@@ -20,6 +20,8 @@ ENTRY_OVERHEAD_BYTES: Final = 75
 """The memory that an entry needs besides its own bytes."""
 AFTER_KEYS: Final = b"\xff"
 """It is above all encoded keys and values."""
+UNKNOWN: Final = AFTER_KEYS
+"""The value of a row of which the function needs a part that this release cannot read."""
 
 RowEntries = tuple[bytes, ...] | None
 """The sorted entries of one row, or None if the index's function fails for it."""
@@ -90,6 +92,10 @@ class SortedEntries:
             number, at = number + 1, 0
         return found if (found := self._leaves[number][at]) < high else None
 
+    def has_prefix(self, prefix: bytes) -> bool:
+        """Return whether an entry begins with `prefix`."""
+        return (self.first(prefix, AFTER_KEYS) or b"").startswith(prefix)
+
     def count(self, low: bytes, high: bytes) -> int:
         """Return the number of entries in a range."""
         (first, start), (last, end) = self._place(low), self._place(max(low, high))
@@ -132,14 +138,18 @@ class IndexContent:
     Attributes:
         failed_count: the number of rows for which the function fails.
         duplicate_count: for a unique index, the number of entries beyond the first of each value.
-        is_abandoned: whether its function has hung so often that it is no longer called.
         failed_key: one of the former rows, and `duplicate_key` one of the latter.
+        unknown_count: the number of rows whose value is `UNKNOWN`.
+        hang_count: how often its function was interrupted.
+        is_abandoned: whether that has happened so often that it is no longer called.
     """
 
     def __init__(self, is_unique: bool) -> None:
         self.entries = SortedEntries()
         self.count = self.size_bytes = self.failed_count = self.duplicate_count = 0
         self.failed_key = self.duplicate_key = b""
+        self.unknown_count = 0
+        self.hang_count = 0
         self.is_abandoned = False
         self._is_unique = is_unique
         self._by_key = SortedRows()
@@ -163,7 +173,9 @@ class IndexContent:
                 self.entries.remove(entry)
                 self.count -= 1
                 self.size_bytes -= len(entry) + ENTRY_OVERHEAD_BYTES
-                if self.duplicate_count and self._has_value(entry, key):
+                if entry > UNKNOWN:
+                    self.unknown_count -= 1
+                elif self.duplicate_count and self._has_value(entry, key):
                     self.duplicate_count -= 1
             self._by_key.exchange(key, self._add(key, new))
         return old
@@ -180,7 +192,9 @@ class IndexContent:
             self.failed_key = key
             return None
         for entry in new:
-            if self._is_unique and self._has_value(entry, key):
+            if entry > UNKNOWN:
+                self.unknown_count += 1
+            elif self._is_unique and self._has_value(entry, key):
                 self.duplicate_key = self.duplicate_key if self.duplicate_count else key
                 self.duplicate_count += 1
             self.entries.add(entry)
@@ -207,12 +221,16 @@ class TableIndexes:
     """The indexes of one copy of a table, by their names.
 
     Attributes:
+        reading: the `Field.reading` with which the rows were decoded, or None to build anew.
+        hanging_keys: the rows because of which indexes were abandoned.
         cursor: the key from which the rows have no entries yet, or None once all have.
         built_count: how many rows the cursor has passed.
         changed: the earlier keys whose entries may be out of date.
     """
 
-    def __init__(self, contents: dict[str, IndexContent]) -> None:
+    def __init__(self, contents: dict[str, IndexContent], reading: str) -> None:
+        self.reading: str | None = reading
+        self.hanging_keys: tuple[bytes, ...] = ()
         self.contents = contents
         self.cursor: bytes | None = b""
         self.built_count = 0
@@ -227,5 +245,7 @@ class TableIndexes:
 
     def note(self, key: bytes) -> None:
         """Note that a row was stored or deleted."""
+        if key in self.hanging_keys:
+            self.reading = None
         if self.cursor is None or key < self.cursor:
             self.changed.add(key)

@@ -11,6 +11,7 @@ from typing import Any, Generic, Self, TypeVar, get_args
 from raft.errors import BadConfiguration
 from raft.objects.durable import keys
 from raft.objects.durable.declaration import decorated_defaults
+from raft.objects.durable.fields import Field
 from raft.objects.durable.indexes.definition import USAGE, Declared, Definition, Duplicate
 from raft.objects.durable.indexes.entries import AFTER_KEYS, IndexContent, SortedEntries, split
 from raft.objects.durable.indexes.tracking import Indexes
@@ -71,16 +72,16 @@ class Index(OnlyForDurable, Generic[T, K, V]):
         if (instance := self._instance) is None:
             raise TypeError(f"this index belongs to no object; {USAGE}, and use self.NAME")
         found = binding_of(getattr(instance, str(self._arguments[0]), None))
-        if found is None or not found[1].is_recorded:
-            return _Scanned(instance, self._source)
+        if found is None:
+            return _Scanned(instance, self._source, instance._raft_plan().fields)
         binding, field = found
         field.check_usable()
         # A query may spend its time on look-ups that find nothing.
         if binding.unit.rows is None or binding.unit.call.reason:
             binding.unit.touch(field, b"")
         definition = binding.indexes.definitions.get(self._source)
-        if definition is None:
-            return _Scanned(instance, self._source)
+        if definition is None or not field.is_recorded:
+            return _Scanned(instance, self._source, binding.fields)
         return _Stored(binding.unit, binding.indexes, definition)
 
     def get(self, value: T | None, /) -> V | None:
@@ -102,7 +103,7 @@ class Index(OnlyForDurable, Generic[T, K, V]):
             value = split(entry)[0]
             low = value + AFTER_KEYS
             if source.has_value(value):
-                yield source.definition.values.key_of(value)
+                yield source.definition.values.readable_key(value)
 
     def find(self, value: T | None, /, *, reverse: bool = False) -> Sequence[tuple[K, V]]:
         """Return the keys and rows with this value. None finds nothing."""
@@ -122,10 +123,13 @@ class Index(OnlyForDurable, Generic[T, K, V]):
         """Return those whose value is from `start` up to but not including `end`.
 
         None leaves that side open. A row with several such values appears once for each.
+        As in Python, a datetime with a zone cannot be compared with one without, so the look-up
+        then fails. `datetime.min` and `datetime.max` are bounds for both kinds.
         """
-        encoded = self._open().definition.encoded
-        low = b"" if start is None else encoded(start)
-        return _Found(self, low, AFTER_KEYS if end is None else encoded(end), reverse)
+        definition = self._open().definition
+        low = b"" if start is None else definition.encoded(start)
+        high = AFTER_KEYS if end is None else definition.encoded(end)
+        return _Found(self, low, high, reverse, definition.values.has_times)
 
 
 class _Stored:
@@ -146,16 +150,16 @@ class _Stored:
         for entry in entries:
             content = unit.store[field.table].get(key := split(entry)[1])
             if content is not MISSING and self._indexes.has_entry(self.definition, key, entry):
-                yield field.key_of(key), unit.read(field, key, content)
+                yield field.readable_key(key), unit.read(field, key, content)
 
 
 class _Scanned:
-    """An index of an object that no node serves. Each look-up scans the table."""
+    """An index that no node keeps, as of a table that no leader has yet. Each look-up is a scan."""
 
-    def __init__(self, instance: Any, index: Index[Any, Any, Any]) -> None:
+    def __init__(self, instance: Any, index: Index[Any, Any, Any], fields: list[Field]) -> None:
         kind = type(instance)
         name = next(at for it in kind.__mro__ for at, each in vars(it).items() if each is index)
-        self.definition = Definition(declared_by(name, index), kind._raft_plan().fields)
+        self.definition = Definition(declared_by(name, index), fields)
         self.table: Table[Any, Any] = getattr(instance, self.definition.field.name)
 
     def content(self) -> IndexContent:
@@ -188,8 +192,27 @@ def _first(source: _Stored | _Scanned, value: object) -> bytes | None:
 class _Found(Sequence[Any]):
     """The rows with entries from `low` up to `high`, as they are at each use."""
 
-    def __init__(self, index: Index[Any, Any, Any], low: bytes, high: bytes, reverse: bool) -> None:
-        self._open, self._range, self._reverse = index._open, (low, high), bool(reverse)
+    def __init__(
+        self,
+        index: Index[Any, Any, Any],
+        low: bytes,
+        high: bytes,
+        reverse: bool,
+        compares_times: bool = False,
+    ) -> None:
+        self._index = index
+        self._range = low, high
+        self._reverse = bool(reverse)
+        self._compares_times = compares_times
+
+    def _open(self) -> tuple[_Stored | _Scanned, SortedEntries, bytes, bytes]:
+        source = self._index._open()
+        entries = source.entries()
+        low, high = self._range
+        if self._compares_times:
+            low = source.definition.values.comparable(low, entries.has_prefix)
+            high = source.definition.values.comparable(high, entries.has_prefix)
+        return source, entries, low, high
 
     def __repr__(self) -> str:
         return f"<{len(self)} rows of an Index>"
@@ -203,28 +226,29 @@ class _Found(Sequence[Any]):
         return super().__contains__(pair)
 
     def __len__(self) -> int:
-        return self._open().entries().count(*self._range)
+        _, entries, low, high = self._open()
+        return entries.count(low, high)
 
     def __bool__(self) -> bool:
-        return self._open().entries().first(*self._range) is not None
+        _, entries, low, high = self._open()
+        return entries.first(low, high) is not None
 
     def __iter__(self) -> Iterator[Any]:
-        source = self._open()
-        return source.pairs(source.entries().between(*self._range, self._reverse))
+        source, entries, low, high = self._open()
+        return source.pairs(entries.between(low, high, self._reverse))
 
     def __reversed__(self) -> Iterator[Any]:
-        source = self._open()
-        return source.pairs(source.entries().between(*self._range, not self._reverse))
+        source, entries, low, high = self._open()
+        return source.pairs(entries.between(low, high, not self._reverse))
 
     def __getitem__(self, at: Any) -> Any:
-        source = self._open()
-        entries = source.entries()
-        wanted = range(count := entries.count(*self._range))[at]
+        source, entries, low, high = self._open()
+        wanted = range(count := entries.count(low, high))[at]
         if is_single := isinstance(wanted, int):
             wanted = range(wanted, wanted + 1)
         is_back, step = wanted.step < 0, abs(wanted.step)
         skipped, most = count - 1 - wanted.start if is_back else wanted.start, len(wanted) * step
-        found = entries.between(*self._range, self._reverse != is_back, skipped, most)
+        found = entries.between(low, high, self._reverse != is_back, skipped, most)
         pairs = list(source.pairs(islice(found, 0, most, step)))
         return pairs[0] if is_single else pairs
 
@@ -249,7 +273,8 @@ def refuse_unbound(attributes: dict[str, Any]) -> None:
 
 def check_without_node(instance: Any) -> Callable[[], None]:
     """Return a function that raises if a node would refuse what has changed until its call."""
-    sources = [_Scanned(instance, each) for each in instance._raft_indexes.values()]
+    fields = instance._raft_plan().fields
+    sources = [_Scanned(instance, each, fields) for each in instance._raft_indexes.values()]
     before = [each.content() for each in sources]
 
     def check() -> None:

@@ -81,14 +81,18 @@ class _Edit:
 
     def check_unique(self, start: int = 0) -> None:
         """Raise `Duplicate` if a row in `log[start:]` has gained a value that another has."""
-        if self.content.is_abandoned and self.definition.is_unique and self.log[start:]:
+        is_abandoned = self.content.is_abandoned and self.definition.is_unique
+        if is_abandoned and any(map(self.content.of, self.log[start:])):
             raise CommandError("bad-value", abandoned_text(self.definition))
-        for key in self.log[start:] if self.content.duplicate_count else ():
+        is_unknown = self.content.unknown_count and self.definition.is_unique
+        for key in self.log[start:] if self.content.duplicate_count or is_unknown else ():
             for entry in {*(self.content.of(key) or ())}.difference(self.before[key] or ()):
                 if (other := self.content.other_key(entry)) is not None:
                     error = Duplicate(self.definition.name)
                     error._keys = key, other
                     raise error
+                if is_unknown:
+                    raise self.definition.unknown_error()
 
 
 class Indexes:
@@ -116,6 +120,11 @@ class Indexes:
 
     def content(self, definition: Definition) -> IndexContent:
         """Return an index as the running command or query must see it, or raise `CommandError`."""
+        if (content := self._content(definition)).unknown_count:
+            raise definition.unknown_error()
+        return content
+
+    def _content(self, definition: Definition) -> IndexContent:
         if definition not in self._edits or not self._edits[definition].before:
             content = self.builder.current(definition.field).contents[definition.name]
             if content.failed_count and (fault := self.builder.fault_of(definition)):
@@ -237,17 +246,18 @@ class Indexes:
         """Index the changed rows of a command, and raise if it must fail or run again."""
         if self._edits:
             self._verify()
-        for edit in self._edits.values():
-            # A row may have been changed back since the last look-up.
-            for key in edit.before.keys() & (edit.recent or ()):
-                edit.store(key, edit.entries(key))
+        # Look-ups have indexed objects, which may differ from their stored forms, as by a zone.
+        unchanged = {(edit, key) for edit in self._edits.values() for key in edit.before}
         for field, key, _, content in changed:
             for each in self.builder.tables.get(field, ()):
-                if key not in (edit := self._edit(each)).trusted or edit.content.of(key) is None:
-                    is_broken = (
-                        each.is_unique and edit.content.failed_count and self.builder.fault_of(each)
-                    )
-                    edit.store_final(key, content or MISSING, bool(is_broken))
+                edit = self._edit(each)
+                unchanged.discard((edit, key))
+                is_broken = (
+                    each.is_unique and edit.content.failed_count and self.builder.fault_of(each)
+                )
+                edit.store_final(key, content or MISSING, bool(is_broken))
+        for edit, key in unchanged:
+            edit.store(key, edit.before[key])
         for edit in self._edits.values():
             edit.check_unique()
 

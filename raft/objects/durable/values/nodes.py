@@ -10,6 +10,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from raft.objects.durable.shapes import Misfit, Release, Shape
+from raft.objects.durable.values.placeholders import placeholder
 
 MACHINE_VERSION: Final = 2
 """The newest version of the state machine. txraft 0.3.0 has version 1."""
@@ -44,6 +45,7 @@ class Loading:
         is_input: whether a caller gave the value. Then validators run, and unknown fields are
             refused.
         is_json: whether bytes and infinite floats are strings.
+        is_lenient: whether a value that only a newer release can read becomes a placeholder.
         unknown: collects the stored fields that this code lacks.
         retired: for the stored arguments of a timer, the names in the class statement. Those fields
             are left out, and no validator refuses what it accepted when the timer was started.
@@ -65,6 +67,7 @@ class Loading:
         "has_inline_extras",
         "is_input",
         "is_json",
+        "is_lenient",
         "keeps_given",
         "refuses_ambiguity",
         "refuses_renaming",
@@ -81,6 +84,7 @@ class Loading:
         self.refuses_ambiguity = self.refuses_renaming = self.keeps_given = self.carries = False
         self.checks_constraints = checks_limits and is_input
         self.has_inline_extras = is_json
+        self.is_lenient = False
         self.deleted: Collection[str] = ()
 
     def decode_json(self, text: str | bytes) -> Any:
@@ -93,6 +97,8 @@ class Loading:
 
 
 READING: Final = Loading()
+LENIENT: Final = Loading()
+LENIENT.is_lenient = True
 RECEIVING: Final = Loading()
 RECEIVING.carries = True
 UNMARKED: Final = Loading()
@@ -208,6 +214,8 @@ class Node:
         """Load a value that a release with a wider union has tagged, or raise `Misfit`."""
         if is_wrapper(plain) and plain[TAG] in (self.head().tag, self.recorded_tag):
             return self.load(plain[VALUE], how)
+        if how.is_lenient:
+            return placeholder(plain)
         raise self.misfit(plain)
 
     def misfit(self, found: object) -> Misfit:

@@ -206,6 +206,8 @@ class Record(Node):
         if type(plain) is not dict or (TAG in plain and is_wrapper(plain)):
             return self.load_other(plain, how)
         if TAG in plain and not self._is_own(plain):
+            if how.is_lenient:
+                return self.load_other(plain, how)
             raise Misfit(f"expected {self.tag}, got another record")
         if EXTRAS in plain:
             plain = self._with_declared_extras(plain)

@@ -17,6 +17,7 @@ import msgspec
 
 from raft.objects.durable.shapes import Misfit, Shape
 from raft.objects.durable.values.nodes import INPUT, Dumping, Loading, Node, report_once
+from raft.objects.durable.values.placeholders import placeholder, unknown_member
 from raft.objects.durable.values.pydantic_support import Adapter
 
 NATIVE: Final = (NoneType, bool, int, float, str, bytes)
@@ -227,7 +228,13 @@ class Choice(Node):
                 # A hook or a boundary that replaces a stored value would make a rewrite lose it.
                 if how.is_input or getattr(found, "value", None) == plain:
                     return found
-        raise self._no_member()
+        if not how.is_lenient:
+            raise self._no_member()
+        if all(kind is not type(plain) for kind, _ in self._by_plain):
+            return placeholder(plain)
+        if self._class is not None:
+            return unknown_member(self._class, plain, self._is_by_name)
+        return plain if type(plain) in self.classes else placeholder(plain)
 
     def _no_member(self) -> Misfit:
         values = ", ".join(repr(plain) for _, plain in islice(self._by_plain, 10))

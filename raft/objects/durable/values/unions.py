@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from raft.objects.durable.shapes import Misfit, Release, Shape
 from raft.objects.durable.values.nodes import (
+    READING,
     TAG,
     VALUE,
     Dumping,
@@ -18,6 +19,7 @@ from raft.objects.durable.values.nodes import (
     Node,
     is_wrapper,
 )
+from raft.objects.durable.values.placeholders import placeholder
 
 
 class Union(Node):
@@ -106,6 +108,10 @@ class Union(Node):
         member, inner = self._member_of(plain)
         if member is not None:
             return member.load(inner, how)
+        if how.is_lenient:
+            with suppress(Misfit):
+                return self.load(plain, READING)
+            return placeholder(plain)
         if type(plain) is dict and TAG in plain and (is_wrapper(plain) or not self._has_dict):
             raise Misfit(f"its {TAG} is no member of {self.head()}")
         return self._load_untagged(plain, how)
