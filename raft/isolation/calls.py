@@ -146,9 +146,8 @@ class CallAborted(Exception):
         """Name the method and its line."""
         text = "The {kind} {event}. It was at {line}, and has changed nothing"
         _log.warn(text, kind=self.call.kind, event=str(self), line=self.call.line)
-        # An error tracker groups records by their format, so that names the method.
-        subject = f"The {self.call.kind} {self.call.name}()".replace("%", "%%")
-        report_call(subject + " was interrupted %s, at %s", self.call.reason, self.call.line)
+        # This exception has no traceback, whose variables would lead to the node's whole state.
+        report_call(self.call.line, CallAborted(self.call))
 
 
 class CallSite:

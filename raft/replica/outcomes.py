@@ -15,11 +15,9 @@ A result that cannot be encoded becomes `ResultDropped`, because the command was
 
 from __future__ import annotations
 
-import logging
 import os
 import traceback
 from collections.abc import Callable
-from contextlib import suppress
 from math import isnan
 from typing import Final, cast
 
@@ -40,6 +38,7 @@ from raft.interfaces import Value
 from raft.replica.digest import SHORT_BYTES, Digest
 from raft.replica.error_facts import HOST_ERRORS, class_name
 from raft.replica.error_facts import encoded_error as encoded_error
+from raft.runtime.application_log import report_call
 from raft.runtime.rate_limited_log import RateLimitedLog
 
 Result = tuple[str, bytes]
@@ -57,9 +56,6 @@ _UNFIT_DIGEST: Final = CommandFailed.code.encode()
 """The digest's input for a result that cannot be encoded. It is the same in every release."""
 
 _log = Logger()
-_application_log = logging.getLogger("raft.calls")
-# Without any handler, `logging` would print what the node's own log has already.
-_application_log.addHandler(logging.NullHandler())
 
 
 class Outcomes:
@@ -198,9 +194,7 @@ class Outcomes:
         if self.tracebacks is not None:
             text = "A call has failed, because the state machine raised an exception:\n{traceback}"
             if self.tracebacks.allows(text, place):
-                # A handler of the application must not stop the node.
-                with suppress(Exception):
-                    _application_log.error("A call has failed in %s", place, exc_info=error)
+                report_call(place, error)
             self.tracebacks.warn(text, place, traceback=_Traceback(error), is_in_logging=True)
             return
         self._log_once(place)(
