@@ -113,7 +113,7 @@ testing             interfaces internal_interfaces machines node.bounds node.con
 testing             node.integrity node.log node.requests node.service node.settings node.snapshots
 testing             node.turn node.upgrades node.watchdog numbering replica runtime security storage
 testing             transport
-worker              aio blocking bridge client coordination errors machines objects testing
+worker              aio blocking bridge client coordination errors machines objects runtime testing
 tools.chaos         aio blocking client codec config errors interfaces replica testing transport
 tools.bench         client codec config errors node.service ops runtime security storage tap testing
 tools.bench         transport

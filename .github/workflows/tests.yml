@@ -43,6 +43,12 @@ jobs:
       - name: Allow the user namespaces in which the runbooks are tested
         if: runner.os == 'Linux'
         run: sudo sysctl --ignore --write kernel.apparmor_restrict_unprivileged_userns=0
+      - name: Install PostgreSQL, without which the test of Django then fails
+        if: matrix.environment == 'clocks'
+        run: |
+          sudo apt-get update -qq
+          sudo apt-get install -qq postgresql
+          echo "RAFT_POSTGRES=$(dirname /usr/lib/postgresql/*/bin/initdb | tail -n 1)" >> "$GITHUB_ENV"
       - run: tox -e ${{ matrix.environment }}
         env:
           # With this variable the runbooks fail where they would be skipped.

@@ -572,6 +572,7 @@ class AsyncItem(Generic[V]):
         self._item, given = item, item.value
         self.queue, self.id, self.value = given.queue, given.id, given.value
         self.token, self.attempt, self.due = given.token, given.attempt, given.due
+        self._finishing = given._finishing
 
     def __repr__(self) -> str:
         return f"<AsyncItem {self.id} of {self.queue!r}>"

@@ -623,6 +623,7 @@ class BlockingItem(Generic[V]):
         self._item, given = item, item.value
         self.queue, self.id, self.value = given.queue, given.id, given.value
         self.token, self.attempt, self.due = given.token, given.attempt, given.due
+        self._finishing = given._finishing
 
     def __repr__(self) -> str:
         return f"<BlockingItem {self.id} of {self.queue!r}>"

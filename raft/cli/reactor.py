@@ -51,9 +51,8 @@ def perform(
     def interrupted(reactor: Any, working: Deferred[None]) -> Deferred[None] | None:
         if working.called:
             return None
-        for number in (signal.SIGINT, signal.SIGTERM):
-            # Python restores the default action at its exit, which would change the exit code.
-            signal.signal(number, signal.SIG_IGN)
+        # A program that the work starts from here on would inherit SIG_IGN.
+        _handle_stop_signals(lambda *_: None)
         ended: Deferred[None] = Deferred()
         interruptions.append(ended)
         working.addBoth(ended.callback)
@@ -66,7 +65,14 @@ def perform(
         # `react` always ends with SystemExit, but the caller chooses the exit code.
         pass
     if interruptions:
+        # At its exit, Python replaces a handler with the default action, which sets the exit code.
+        _handle_stop_signals(signal.SIG_IGN)
         raise click.Abort
     if errors:
         raise errors[0]
     return results[0]
+
+
+def _handle_stop_signals(action: Any) -> None:
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, action)

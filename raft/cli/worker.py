@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import io
 import logging
 import os
 import sys
@@ -17,6 +18,7 @@ import click
 from raft.cli.cluster_options import Cluster, cluster_options
 from raft.cli.reactor import END_SECONDS, perform
 from raft.errors import BadConfiguration, cause_of
+from raft.runtime.application_log import logger
 from raft.runtime.stop_signals import reset_in_forks
 
 if TYPE_CHECKING:
@@ -40,7 +42,10 @@ def worker(cluster: Cluster, as_json: bool, name: str) -> None:
     from twisted.internet.defer import CancelledError, Deferred
 
     del as_json
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(line_buffering=True)
     found = _load(name)
+    _refuse_late_patch()
     given = click.get_current_context().params["timeout_seconds"]
     seconds = given or max(cluster.timeout_seconds, CALL_SECONDS)
     _start_logging()
@@ -50,14 +55,14 @@ def worker(cluster: Cluster, as_json: bool, name: str) -> None:
         client = cluster.client(reactor, sessions=True, timeout_seconds=seconds)
         service = found.service(client)
         service.startService()
-        logging.getLogger("raft.worker").info("Waiting for jobs in: %s", ", ".join(found._queues))
+        logger("raft.worker").info("Waiting for jobs in: %s", ", ".join(found._queues))
         with suppress(CancelledError):
             await Deferred()
         await service.stopService()
         await client.close()
 
     with suppress(click.Abort):
-        perform(work, found._stop_seconds + END_SECONDS)
+        perform(work, found._settings.stop_seconds + END_SECONDS)
     _end_abandoned_jobs()
 
 
@@ -98,6 +103,18 @@ def _load(name: str) -> Worker:
             f"{name} is no Worker; name a variable such as `worker = raft.worker.Worker()`"
         )
     return found
+
+
+def _refuse_late_patch() -> None:
+    """Refuse threads that are greenlets beside a reactor whose waits would block them all."""
+    from twisted.internet import reactor
+
+    has_greenlets = threading.get_ident.__module__ != "_thread"
+    if has_greenlets and type(reactor).__name__ in ("EPollReactor", "KQueueReactor"):
+        raise click.ClickException(
+            "gevent or eventlet has patched the threads, but not Twisted's reactor; patch all "
+            "modules, in the first lines of the worker's module"
+        )
 
 
 def _start_logging() -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, MutableMapping
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -15,12 +14,14 @@ from twisted.python.failure import Failure
 from raft.coordination.access import Access
 from raft.coordination.blocks import ErrorType
 from raft.coordination.deferreds import shielded, unheard
+from raft.coordination.finishing import Finishing
 from raft.coordination.leases import Lease
 from raft.coordination.waiters import AT_QUEUE, WaitingRequest
 from raft.errors import BadCommand, CommandError, LeaseLost
 from raft.interfaces import Value
 from raft.machines.coordination.checks import LONGEST_SECONDS
 from raft.machines.coordination.queues import ATTEMPTS, backoff_seconds
+from raft.runtime.application_log import logger
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
@@ -32,9 +33,6 @@ else:
     from typing import TypeVar
 
     V = TypeVar("V")
-
-_log = logging.getLogger(__name__)
-"""Unlike Twisted's log, it reaches standard error in a worker that has configured nothing."""
 
 
 def job_type(hint: object) -> JobType | None:
@@ -51,7 +49,8 @@ def job_type(hint: object) -> JobType | None:
 class Item(Generic[V]):
     """One delivery of an item. `async with` calls `done` on exit, or `back` after an exception.
 
-    If the delivery has already ended by then, the exit raises `LeaseLost`.
+    It also calls `back` if a command with `finishing` has failed or was not awaited. If the
+    delivery has already ended by then, the exit raises `LeaseLost`.
 
     Attributes:
         queue: the name of its queue.
@@ -74,6 +73,8 @@ class Item(Generic[V]):
     is_settled: bool = False
     _delay: float = field(default=0, repr=False)
     _seconds: float = field(default=LONGEST_SECONDS, repr=False)
+    _finishing: Finishing = field(factory=Finishing, init=False, repr=False)
+    _lease_hint: str = field(default="", init=False, repr=False)
 
     @property
     def proof(self) -> list[Value]:
@@ -127,9 +128,11 @@ class Item(Generic[V]):
         return self._place.release_with(write).addCallback(self._settled)
 
     def _time_limit_hint(self) -> str:
-        """Return the end of the message of `LeaseLost`, if the time limit may be its cause."""
-        if self.is_settled or self._place.lease.is_lost or self._seconds == LONGEST_SECONDS:
+        """Return the end of the message of `LeaseLost`, if a time limit may be its cause."""
+        if self.is_settled:
             return ""
+        if self._place.lease.is_lost or self._seconds == LONGEST_SECONDS:
+            return self._lease_hint
         return (
             f". The item's time limit was {self._seconds:g} s; for longer work, give get() more "
             "`seconds`, call extend(), or use raft.worker.Worker, which has no limit"
@@ -157,6 +160,18 @@ class Item(Generic[V]):
         self.is_settled = True
         return answer
 
+    async def _end_block(self) -> bool:
+        if self._finishing.is_required:
+            # A Deferred keeps a caught `Refusal` until its running callback has returned.
+            await self._place.access.sleep(0)
+        if self.is_settled:
+            return True
+        if not self._finishing.is_required:
+            return await self.done()
+        text = "Item %s of the queue %r is not done, and is put back"
+        logger(__name__).error(text, self.id, self.queue, exc_info=self._finishing.error())
+        return await self.back()
+
     async def __aenter__(self) -> Self:
         return self
 
@@ -166,7 +181,7 @@ class Item(Generic[V]):
         hint = self._time_limit_hint()
         if kind is not None:
             await self._place.access.clean_up(self.back, kind)
-        elif not await shielded(self.done()):
+        elif not await shielded(Deferred.fromCoroutine(self._end_block())):
             raise LeaseLost(
                 f"item {self.id} of {self.queue} was taken back before it was done; another "
                 f"worker may receive it{hint}"
@@ -254,7 +269,8 @@ class WorkQueue(Generic[V]):
             except ValueError as error:
                 # A worker of a newer release may know its type. If none does, it ends as failed.
                 text = "Item %s of the queue %r has another type, and is put back: %s"
-                _log.warning(text, item.id, self.name, error)
+                # Unlike Twisted's log, this reaches standard error without any configuration.
+                logger(__name__).warning(text, item.id, self.name, error)
                 await item.back(backoff_seconds(item.attempt))
             except Exception:
                 unheard(item.leave())

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self, cast
 
@@ -43,7 +43,7 @@ from raft.objects.base import PLAIN_ERRORS, ClassPlan, ClusterObject, PlannedCal
 from raft.objects.changes import QUERY, Change
 from raft.objects.durable.base import Durable
 from raft.objects.durable.operations import Call
-from raft.objects.methods import Remote, ReturnsCoroutines, ReturnsDeferreds
+from raft.objects.methods import Refusal, Remote, ReturnsCoroutines, ReturnsDeferreds
 
 PAUSE_SECONDS: Final = 0.1
 """The backoff of `next_change` while the cluster has no leader."""
@@ -118,6 +118,16 @@ def _is_limit(name: str) -> bool:
     from raft.objects.timers import LIMIT_NAME
 
     return name in LIMITS or name == LIMIT_NAME
+
+
+def _is_caught_check() -> Callable[[], bool]:
+    """Return a function that is false while the current task has an unretrieved exception."""
+    try:
+        task = asyncio.current_task()
+    except RuntimeError:
+        task = None
+    # asyncio has no public form of this attribute.
+    return lambda: not getattr(task, "_log_traceback", True)
 
 
 class _Proxy(Remote):
@@ -205,6 +215,7 @@ class _Proxy(Remote):
         other._connect(self._via, self._timeout if timeout is _UNCHANGED else timeout)
         other._using_hold = self._using_hold if holding is _UNCHANGED else holding
         other._using_item = self._using_item if finishing is _UNCHANGED else finishing
+        other._raft_finishing = getattr(other._using_item, "_finishing", None)
         other._is_conditional = (other._using_hold, other._using_item) != (None, None)
         return cast("Self", other)
 
@@ -215,6 +226,17 @@ class _Proxy(Remote):
                 "@command or @query above it"
             )
         return operation
+
+    def _begin_finishing(self, operation: PlannedMethod) -> bool:
+        """Return whether this call removes an item, and if so record that it is in flight."""
+        if is_finishing := self._raft_finishing is not None and operation.is_command:
+            self._raft_finishing.begin()
+        return is_finishing
+
+    def _end_finishing(
+        self, error: BaseException | None = None, is_caught: Callable[[], bool] = lambda: True
+    ) -> None:
+        self._raft_finishing.end(error, is_caught if isinstance(error, Refusal) else bool)
 
     def _send(self, operation: PlannedMethod, call: PlannedCall) -> Any:
         if self._may_be_taking_over and _runs_former_engine(self._via):
@@ -313,9 +335,19 @@ class DeferredProxy(_Proxy, ReturnsDeferreds):
     def _call(self, name: str, /, *args: object, **named: object) -> Deferred[Any]:
         operation = self._operation_named(name)
         try:
-            return self._send_call(operation, operation.call(args, named, False))
+            sent = self._send_call(operation, operation.call(args, named, False))
         except BadCommand as error:
-            return fail(error)
+            sent = fail(error)
+        return (
+            sent.addBoth(self._finishing_ended, sent) if self._begin_finishing(operation) else sent
+        )
+
+    def _finishing_ended(self, result: Any, sent: Deferred[Any]) -> Any:
+        if isinstance(result, Failure):
+            self._end_finishing(result.value, lambda: sent.result is not result)
+        else:
+            self._end_finishing()
+        return result
 
     def _send_call(self, operation: PlannedMethod, call: PlannedCall) -> Deferred[Any]:
         sent: Deferred[Any] = self._send(operation, call)
@@ -352,6 +384,17 @@ class AsyncProxy(_Proxy, ReturnsCoroutines):
 
     async def _call(self, name: str, /, *args: object, **named: object) -> Any:
         operation = self._operation_named(name)
+        if not self._begin_finishing(operation):
+            return await self._send_call(operation, args, named)
+        try:
+            result = await self._send_call(operation, args, named)
+        except BaseException as error:
+            self._end_finishing(error, _is_caught_check())
+            raise
+        self._end_finishing()
+        return result
+
+    async def _send_call(self, operation: PlannedMethod, args: Any, named: Any) -> Any:
         call = operation.call(args, named, False)
         while True:
             try:
@@ -388,6 +431,17 @@ class BlockingProxy(_Proxy):
 
     def _call(self, name: str, /, *args: object, **named: object) -> Any:
         operation = self._operation_named(name)
+        if not self._begin_finishing(operation):
+            return self._send_call(operation, args, named)
+        try:
+            result = self._send_call(operation, args, named)
+        except BaseException as error:
+            self._end_finishing(error)
+            raise
+        self._end_finishing()
+        return result
+
+    def _send_call(self, operation: PlannedMethod, args: Any, named: Any) -> Any:
         call = operation.call(args, named, not getattr(self._via, "_may_resume", False))
         while True:
             try:

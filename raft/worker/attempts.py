@@ -1,14 +1,106 @@
-"""The start and the end of one attempt at a job."""
+"""One attempt at a job, which runs in the same way in a service and in `drain`."""
 
 from __future__ import annotations
 
+import asyncio
+import inspect
+import logging
+import time
+from collections.abc import Callable, Iterator
 from traceback import format_exception_only
+from typing import Final
 
+from attrs import define
 from twisted.internet.defer import Deferred, succeed
+from twisted.python.failure import Failure
 
+from raft.bridge.remote import Bound
+from raft.client import RaftClient
 from raft.coordination import Coordination, Item
 from raft.machines.coordination.checks import LONGEST_SECONDS
 from raft.machines.coordination.queues import ERROR_BYTES
+from raft.runtime.application_log import logger
+from raft.worker.handlers import Handler
+
+POLL_SECONDS: Final = 0.01
+"""The interval for checking on a `finishing` call that a handler has left in flight."""
+
+
+def log() -> logging.Logger:
+    """Return the logger of workers."""
+    return logger("raft.worker")
+
+
+@define(eq=False)
+class Attempt:
+    """A call of a handler. It lasts until the job's `finishing` call, if any, has ended.
+
+    Attributes:
+        report: gets the error, in the handler's thread and context.
+        error: why the attempt has failed, once it has.
+        has_succeeded: whether the job may be removed.
+    """
+
+    handler: Handler
+    item: Item
+    client: Bound[RaftClient]
+    report: Callable[[Item, BaseException], None]
+    error: BaseException | None = None
+    has_succeeded: bool = False
+
+    def run_blocking(self) -> None:
+        """Run a handler that takes a `BlockingItem`."""
+        try:
+            self.handler.call(self.item, self.client)
+            for seconds in self._waits():
+                time.sleep(seconds)
+        except BaseException as error:
+            self._fail(error)
+
+    async def run_in_asyncio(self) -> None:
+        """Run a handler that takes an `AsyncItem`."""
+        try:
+            await self.handler.call(self.item, self.client)
+            if not self.item.is_settled:
+                # This starts a task that the handler has just created for its call.
+                await asyncio.sleep(0)
+            for seconds in self._waits():
+                await asyncio.sleep(seconds)
+        except BaseException as error:
+            self._fail(error)
+
+    async def run_in_reactor(self) -> None:
+        """Run a handler that takes an `Item`."""
+        try:
+            # `maybeDeferred` would give a coroutine another context than that of the report.
+            result = self.handler.call(self.item, self.client)
+            while inspect.isawaitable(result):
+                result = await result
+            if isinstance(result, Failure):
+                result.raiseException()
+            if not self.item.is_settled and self.item._finishing.is_required:
+                # A Deferred keeps a caught `Refusal` until its running callback has returned.
+                await self.item._place.access.sleep(0)
+            for seconds in self._waits():
+                await self.item._place.access.sleep(seconds)
+        except GeneratorExit:
+            raise
+        except BaseException as error:
+            self._fail(error)
+
+    def _waits(self) -> Iterator[float]:
+        """Yield delays while a `finishing` call is in flight; raise unless it has succeeded."""
+        finishing = self.item._finishing
+        if finishing.is_required:
+            while finishing.running and not self.item.is_settled:
+                yield POLL_SECONDS
+            if not self.item.is_settled:
+                raise finishing.error()
+        self.has_succeeded = True
+
+    def _fail(self, error: BaseException) -> None:
+        self.error = error
+        self.report(self.item, error)
 
 
 def take(coordination: Coordination, queue: str) -> Deferred[Item]:

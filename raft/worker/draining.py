@@ -6,14 +6,16 @@ import asyncio
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from contextvars import Context, copy_context
 from typing import TYPE_CHECKING, Any
 
-from twisted.internet.defer import maybeDeferred
+from twisted.internet.defer import Deferred
 
 from raft.aio import AsyncItem
 from raft.bridge.recipes import RemoteCoordination
 from raft.coordination import Item
-from raft.worker.attempts import settle, take
+from raft.worker.attempts import Attempt, settle, take
+from raft.worker.contexts import independent_copy
 from raft.worker.dispatch import Dispatcher
 
 if TYPE_CHECKING:
@@ -39,15 +41,24 @@ def drain(cluster: InProcessCluster, dispatchers: list[Dispatcher]) -> int:
 def _attempt(
     remote: RemoteCoordination, dispatcher: Dispatcher, item: Item, run_async: Callable[..., object]
 ) -> None:
-    client, error = remote.bound(remote.client.get()), None
+    context = independent_copy(copy_context())
+    error = None
+
+    def in_reactor(work: Callable[[Any], Any]) -> Any:
+        return remote.call(lambda inner: context.run(Deferred.fromCoroutine, work(inner))).wait()
+
     try:
-        handler = remote.call(lambda inner: dispatcher.prepare(item, inner)).wait()
+        handler = in_reactor(lambda inner: dispatcher.prepare(item, inner))
+        attempt = Attempt(handler, item, remote.bound(remote.client.get()), lambda *_: None)
         if handler.item_class is Item:
-            remote.call(lambda _: maybeDeferred(handler.call, item, client)).wait()
+            in_reactor(lambda _: attempt.run_in_reactor())
         elif handler.item_class is AsyncItem:
-            run_async(handler.call(item, client))
+            run_async(attempt.run_in_asyncio(), context)
         else:
-            handler.call(item, client)
+            # In the test's own thread, the handler shares the test's database transaction.
+            context.run(attempt.run_blocking)
+        if attempt.error is not None:
+            raise attempt.error
     except BaseException as raised:
         error = raised
         raise
@@ -56,11 +67,11 @@ def _attempt(
 
 
 @contextmanager
-def _event_loop() -> Iterator[Callable[[Any], object]]:
+def _event_loop() -> Iterator[Callable[[Any, Context], object]]:
     """Yield a function that runs a coroutine in another thread, as the test may be in a loop."""
     runner = asyncio.Runner()
     with ThreadPoolExecutor(1) as pool:
         try:
-            yield lambda work: pool.submit(runner.run, work).result()
+            yield lambda work, context: pool.submit(runner.run, work, context=context).result()
         finally:
             pool.submit(runner.close)

@@ -1,5 +1,7 @@
 """The threads and the asyncio loop in which handlers run.
 
+A thread ends with a job that fails, because the cause may be thread-local, such as a broken
+connection. Other threads are reused, as starting one is a large part of the cost of a short job.
 All threads are daemons, so that a hung job does not prevent the exit of the process.
 """
 
@@ -11,19 +13,20 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
-from queue import SimpleQueue
+from itertools import count
 from typing import Any
 
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.defer import Deferred
 
 from raft.aio import AsyncItem
 from raft.bridge.remote import Bound
 from raft.bridge.thread import Call, ReactorThread
 from raft.client import RaftClient
 from raft.coordination import Item
-from raft.worker.handlers import Handler
+from raft.worker.attempts import Attempt
+from raft.worker.django_connections import ClosingThreadPool, await_and_close, run_and_close
 
-Outcome = Deferred[BaseException | None]
+_numbers = count(1)
 
 
 class _ServiceThread(ReactorThread):
@@ -50,74 +53,86 @@ class _ServiceThread(ReactorThread):
         self._deliver()
 
 
+class _JobThread:
+    """A thread that runs one function at a time. With gevent it is a greenlet."""
+
+    def __init__(self) -> None:
+        self._work: Callable[[], None] | None = None
+        # Unlike a `SimpleQueue`, a lock is patched whenever threads are.
+        self._has_work = threading.Lock()
+        self._has_work.acquire()
+        threading.Thread(
+            target=self._serve, name=f"raft worker {next(_numbers)}", daemon=True
+        ).start()
+
+    def submit(self, work: Callable[[], None] | None) -> None:
+        """Let the idle thread run `work`, or end if that is None."""
+        self._work = work
+        self._has_work.release()
+
+    def _serve(self) -> None:
+        while self._has_work.acquire() and self._work is not None:
+            self._work()
+
+
 class Executor:
     """Runs each handler where its declaration says. Use it in the reactor's thread only."""
 
     def __init__(self, client: RaftClient) -> None:
         self._reactor_thread = _ServiceThread(client.reactor)
-        self._client = Bound(self._reactor_thread, client)
-        self._work: SimpleQueue[tuple[Callable[[], object], Outcome] | None] = SimpleQueue()
-        self._threads = self._busy_threads = 0
+        self.client = Bound(self._reactor_thread, client)
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._idle_threads: list[_JobThread] = []
+        self._is_closed = False
         self._tasks: set[object] = set()
 
-    def run(self, handler: Handler, item: Item) -> Outcome:
-        """Fire with what the handler raises, or with None."""
-        work = partial(handler.call, item, self._client)
-        if handler.item_class is Item:
-            return maybeDeferred(work).addCallbacks(lambda _: None, lambda it: it.value)
-        return self._in_loop(work) if handler.item_class is AsyncItem else self._in_thread(work)
+    def run(self, attempt: Attempt, context: Context) -> Deferred[None]:
+        """Run an attempt in `context`, and fire when it has ended."""
+        if attempt.handler.item_class is Item:
+            return context.run(Deferred.fromCoroutine, attempt.run_in_reactor())
+        ended: Deferred[None] = Deferred()
+        if attempt.handler.item_class is AsyncItem:
+            self._running_loop().call_soon_threadsafe(self._start, attempt, ended, context=context)
+        else:
+            thread = self._idle_threads.pop() if self._idle_threads else _JobThread()
+            thread.submit(partial(context.run, self._in_thread, thread, attempt, ended))
+        return ended
 
     def close(self) -> None:
         """Cancel the asyncio tasks, and let each thread end after its job."""
-        for _ in range(self._threads):
-            self._work.put(None)
+        self._is_closed = True
+        while self._idle_threads:
+            self._idle_threads.pop().submit(None)
         if self._loop is not None:
             self._loop.call_soon_threadsafe(self._loop.stop)
 
-    def _in_thread(self, work: Callable[[], object]) -> Outcome:
-        if self._busy_threads == self._threads:
-            name = f"raft worker {self._threads + 1}"
-            threading.Thread(target=self._serve, name=name, daemon=True).start()
-            self._threads += 1
-        self._busy_threads += 1
-        outcome: Outcome = Deferred()
-        self._work.put((work, outcome))
-        return outcome
+    def _in_thread(self, thread: _JobThread, attempt: Attempt, ended: Deferred[None]) -> None:
+        def end() -> None:
+            if attempt.has_succeeded and not self._is_closed:
+                self._idle_threads.append(thread)
+            else:
+                thread.submit(None)
+            ended.callback(None)
 
-    def _serve(self) -> None:
-        for work, outcome in iter(self._work.get, None):
-            error = None
-            try:
-                Context().run(work)
-            except BaseException as raised:
-                error = raised
-            self._reactor_thread.submit(partial(self._thread_finished, outcome, error))
+        try:
+            run_and_close(attempt.run_blocking)
+        finally:
+            self._reactor_thread.submit(end)
 
-    def _thread_finished(self, outcome: Outcome, error: BaseException | None) -> None:
-        self._busy_threads -= 1
-        outcome.callback(error)
-
-    def _in_loop(self, work: Callable[[], Any]) -> Outcome:
+    def _running_loop(self) -> asyncio.AbstractEventLoop:
         if self._loop is None:
             loop = asyncio.new_event_loop()
+            loop.set_default_executor(ClosingThreadPool(thread_name_prefix="asyncio"))
             name = "raft worker asyncio"
             threading.Thread(target=_run_loop, args=[loop], name=name, daemon=True).start()
             self._loop = loop
-        outcome: Outcome = Deferred()
-        asyncio.run_coroutine_threadsafe(self._await(work, outcome), self._loop)
-        return outcome
+        return self._loop
 
-    async def _await(self, work: Callable[[], Any], outcome: Outcome) -> None:
+    def _start(self, attempt: Attempt, ended: Deferred[None]) -> None:
         # The loop has only a weak reference to a task.
-        self._tasks.add(task := asyncio.current_task())
-        error = None
-        try:
-            await work()
-        except BaseException as raised:
-            error = raised
-        self._tasks.discard(task)
-        self._reactor_thread.submit(partial(outcome.callback, error))
+        self._tasks.add(task := asyncio.create_task(await_and_close(attempt.run_in_asyncio)))
+        task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(lambda _: self._reactor_thread.submit(partial(ended.callback, None)))
 
 
 def _run_loop(loop: asyncio.AbstractEventLoop) -> None:

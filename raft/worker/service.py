@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-import logging
 import math
-from typing import Any, Final
+from contextlib import suppress
+from contextvars import Context, copy_context
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, succeed
@@ -13,31 +15,37 @@ from raft.client import RaftClient
 from raft.coordination import Coordination, Item
 from raft.coordination.deferreds import Signal, unheard
 from raft.errors import RaftError
-from raft.worker.attempts import settle, take
+from raft.worker.attempts import Attempt, log, settle
+from raft.worker.contexts import independent_copy
 from raft.worker.dispatch import Dispatcher
 from raft.worker.executor import Executor
+from raft.worker.slots import Slots
 
-RETRY_SECONDS: Final = 1.0
 WARNING_SECONDS: Final = 60.0
 LONG_JOB_MINUTES: Final = 10
 
-_log = logging.getLogger("raft.worker")
+
+class Settings(NamedTuple):
+    """The arguments of `Worker`."""
+
+    concurrency: int
+    stop_seconds: float
+    lease_seconds: float
 
 
 class WorkerService(Service):
     """See `Worker.service`. It can be started again after a stop."""
 
-    def __init__(
-        self, client: RaftClient, queues: list[Dispatcher], concurrency: int, stop_seconds: float
-    ) -> None:
-        self._client, self._slots, self._stop_seconds = client, queues * concurrency, stop_seconds
+    def __init__(self, client: RaftClient, queues: list[Dispatcher], settings: Settings) -> None:
+        self._start = partial(_Run, client, queues, settings, independent_copy(copy_context()))
+        self._stop_seconds = settings.stop_seconds
         self._run: _Run | None = None
 
     def startService(self) -> None:
         """Begin to take jobs. The cluster need not be up."""
         if not self.running:
             super().startService()  # type: ignore[no-untyped-call]
-            self._run = _Run(self._client, self._slots)
+            self._run = self._start()
 
     def stopService(self) -> Deferred[None]:
         """Take no more jobs, and fire when the running ones have ended or were given up."""
@@ -46,68 +54,77 @@ class WorkerService(Service):
 
 
 class _Run:
-    """The service from one start to its stop. Each *slot* does one job after another."""
+    """The service from one start to its stop."""
 
-    def __init__(self, client: RaftClient, slots: list[Dispatcher]) -> None:
+    def __init__(
+        self, client: RaftClient, queues: list[Dispatcher], settings: Settings, context: Context
+    ) -> None:
         # In the handlers' session, each request for a job would wait for their commands (rule C8).
         self._client = client._second_session()
-        self._coordination, self._executor = Coordination(self._client), Executor(client)
+        self._coordination = Coordination(self._client, lease_seconds=settings.lease_seconds)
+        self._executor = Executor(client)
+        self._context = context
+        self._lease_hint = (
+            f". A worker loses its jobs if it cannot renew its lease for {settings.lease_seconds:g}"
+            " s; if busy handlers delay that, raise Worker(lease_seconds=) or lower its concurrency"
+        )
         self._reactor = client.reactor
         self._is_stopping = self._has_given_up = self._has_stopped = False
         self._stopped = Signal()
         self._warned_at = -math.inf
-        self._waiting: dict[Deferred[Any], None] = {}
         self._reminders: dict[Item, Any] = {}
         """The delayed call that logs a long job, for each running one."""
-        self._slots = [Deferred.fromCoroutine(self._serve(each)) for each in slots]
+        self._slots = [
+            Slots(
+                self._coordination,
+                it.queue,
+                settings.concurrency,
+                partial(self._serve, it),
+                self._warn,
+            )
+            for it in queues
+        ]
+        for slots in self._slots:
+            slots.add()
 
-    async def _serve(self, dispatcher: Dispatcher) -> None:
+    async def _serve(self, dispatcher: Dispatcher, slots: Slots) -> None:
         settled: Deferred[Any] = succeed(None)
-        while (item := await self._next_job(dispatcher.queue)) is not None:
+        while (item := await slots.next_job()) is not None:
+            item._lease_hint = self._lease_hint
             error = await self._attempt(dispatcher, item)
             if self._has_given_up:
-                _log.warning("%s did not end before the stop, and is given up", _named(item))
+                log().warning("%s did not end before the stop, and is given up", _named(item))
                 return
-            if error is not None:
-                _log.error("%s has failed", _named(item), exc_info=error)
             # This is not awaited, so that it shares a commit with the request for the next job.
             settled = unheard(settle(item, error).addCallback(_warn_if_lost, item))
         await settled
 
-    def _takes_jobs(self) -> bool:
-        return not (self._is_stopping or self._client.is_closed)
+    def _warn(self, error: RaftError) -> None:
+        if (now := self._reactor.seconds()) >= self._warned_at + WARNING_SECONDS:
+            self._warned_at = now
+            log().warning("The worker cannot take jobs, and keeps trying: %s", error)
 
-    async def _next_job(self, queue: str) -> Item | None:
-        """Wait for a job through any outage, or return None at the stop."""
-        while self._takes_jobs():
-            try:
-                item: Item | None = await self._until_stop(take(self._coordination, queue))
-                return item
-            except RaftError as error:
-                if not self._takes_jobs():
-                    break
-                if (now := self._reactor.seconds()) >= self._warned_at + WARNING_SECONDS:
-                    self._warned_at = now
-                    _log.warning("The worker cannot take jobs, and keeps trying: %s", error)
-            await self._until_stop(self._coordination._access.sleep(RETRY_SECONDS))
-        return None
-
-    async def _until_stop(self, waiting: Deferred[Any]) -> Any:
-        self._waiting[waiting] = None
-        try:
-            return await waiting
-        except CancelledError:
-            return None
-        finally:
-            del self._waiting[waiting]
+    def _report(self, item: Item, error: BaseException) -> None:
+        if not self._has_given_up:
+            # A faulty log filter of the application must not end the slot.
+            with suppress(Exception):
+                log().error("%s has failed", _named(item), exc_info=error)
 
     async def _attempt(self, dispatcher: Dispatcher, item: Item) -> BaseException | None:
         """Run a job, and return its error or None."""
         self._remind(item, 0)
+        context = independent_copy(self._context)
         try:
-            handler = await dispatcher.prepare(item, self._coordination)
-            return await self._executor.run(handler, item)
+            # The job's class may have validators, which are the application's code too.
+            preparing = dispatcher.prepare(item, self._coordination)
+            handler: Any = await context.run(Deferred.fromCoroutine, preparing)
+            attempt = Attempt(handler, item, self._executor.client, self._report)
+            await self._executor.run(attempt, context)
+            if not attempt.has_succeeded and attempt.error is None:
+                raise CancelledError("the job's task was cancelled before its handler began")
+            return attempt.error
         except Exception as error:
+            context.copy().run(self._report, item, error)
             return error
         finally:
             if (reminder := self._reminders.pop(item)).active():
@@ -115,7 +132,7 @@ class _Run:
 
     def _remind(self, item: Item, minutes: int) -> None:
         if minutes:
-            _log.warning("%s has been running for %d minutes", _named(item), minutes)
+            log().warning("%s has been running for %d minutes", _named(item), minutes)
         self._reminders[item] = self._reactor.callLater(
             60 * LONG_JOB_MINUTES, self._remind, item, minutes + LONG_JOB_MINUTES
         )
@@ -128,14 +145,13 @@ class _Run:
         return succeed(None) if self._has_stopped else self._stopped.wait()
 
     async def _stop(self, seconds: float) -> None:
-        _log.info("The worker stops after its %d running job(s)", len(self._reminders))
-        for waiting in list(self._waiting):
-            waiting.cancel()
+        log().info("The worker stops after its %d running job(s)", len(self._reminders))
+        running = [slot for slots in self._slots for slot in slots.stop()]
         limit = unheard(self._coordination._access.sleep(seconds))
-        DeferredList(self._slots).addCallback(lambda _: limit.cancel())
+        DeferredList(running).addCallback(lambda _: limit.cancel())
         await limit
         self._has_given_up = True
-        for slot in self._slots:
+        for slot in running:
             slot.cancel()
         self._executor.close()
         await self._coordination.close()
@@ -150,4 +166,5 @@ def _named(item: Item) -> str:
 
 def _warn_if_lost(was_running: bool, item: Item) -> None:
     if not was_running:
-        _log.warning("%s was no longer this worker's at its end; it may run again", _named(item))
+        text = "%s was no longer this worker's at its end; it may run again%s"
+        log().warning(text, _named(item), item._lease_hint)

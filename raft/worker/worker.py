@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, TypeVar
 from twisted.application.service import Service
 
 from raft.client import RaftClient
+from raft.coordination.leases import checked_ttl
 from raft.coordination.waiters import MOST_WAITING
 from raft.errors import BadConfiguration, CommandError
 from raft.machines.coordination.checks import LONGEST_SECONDS
@@ -15,7 +16,7 @@ from raft.objects.coordination import checked_name
 from raft.worker.dispatch import Dispatcher
 from raft.worker.draining import drain
 from raft.worker.handlers import Handler
-from raft.worker.service import WorkerService
+from raft.worker.service import Settings, WorkerService
 
 if TYPE_CHECKING:
     from raft.testing import InProcessCluster
@@ -26,12 +27,16 @@ F = TypeVar("F", bound=Callable[..., object])
 class Worker:
     """The handlers of jobs, by queue and by type. `raft worker module:name` runs them."""
 
-    def __init__(self, *, concurrency: int = 8, stop_seconds: float = 25) -> None:
+    def __init__(
+        self, *, concurrency: int = 8, stop_seconds: float = 25, lease_seconds: float = 10
+    ) -> None:
         """Create a worker without handlers.
 
         Args:
             concurrency: how many jobs of each queue run at once.
             stop_seconds: how long a stop waits for the running jobs.
+            lease_seconds: how long a worker keeps its jobs while it is dead, cut off, or too busy
+                to renew its lease.
 
         Raises:
             BadConfiguration: a number is out of range.
@@ -44,7 +49,9 @@ class Worker:
             raise BadConfiguration(
                 f"stop_seconds is {stop_seconds!r}; give seconds from 0 to {LONGEST_SECONDS}"
             )
-        self._concurrency, self._stop_seconds = concurrency, stop_seconds
+        self._settings = Settings(
+            concurrency, stop_seconds, checked_ttl("lease_seconds", lease_seconds)
+        )
         self._queues: dict[str, Dispatcher] = {}
 
     def handler(self, queue: str) -> Callable[[F], F]:
@@ -76,12 +83,14 @@ class Worker:
     def service(self, client: RaftClient) -> Service:
         """Return a Twisted service that runs the handlers. Close `client` after it has stopped.
 
+        Each job starts with its own copy of the context variables as they are at this call.
+
         Raises:
             BadConfiguration: there is no handler, or the client has no sessions.
         """
         if not isinstance(client, RaftClient) or not client.has_sessions:
             raise BadConfiguration("client: give a RaftClient with sessions, as it has by default")
-        return WorkerService(client, self._dispatchers(), self._concurrency, self._stop_seconds)
+        return WorkerService(client, self._dispatchers(), self._settings)
 
     def drain(self, cluster: InProcessCluster) -> int:
         """In a test, run one job after another until none is ready, and return their number.

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pydantic import BaseModel
 
 from raft.blocking import BlockingItem
-from raft.objects import AsyncProxy, BlockingProxy, DeferredProxy, Durable, command, query
+from raft.objects import AsyncProxy, BlockingProxy, DeferredProxy, Durable, Refusal, command, query
 from raft.worker import Worker
 
 
@@ -35,6 +35,9 @@ class Patch(BaseModel):
     name: str = ""
 
 
+class Declined(Refusal): ...
+
+
 KINDS = {each.__name__: each for each in (Charge, Fee, LateFee, Refund, Patch, dict)}
 
 
@@ -49,6 +52,10 @@ class App(Durable, renamed={"Refund": "Repayment"}):
     @command
     def note(self, text: str) -> None:
         self.notes += (text,)
+
+    @command
+    def decline(self, crashes: bool = False) -> None:
+        raise ValueError if crashes else Declined
 
     @query
     def seen(self) -> list[str]:

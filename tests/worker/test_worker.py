@@ -59,7 +59,7 @@ def test_each_job_goes_to_the_handler_of_its_nearest_class(raft_cluster, drains)
         assert worker.drain(raft_cluster) == 6
     else:
         (running := worker.service(raft_cluster.client())).startService()
-        assert until(lambda: queue.counts()["waiting"] == 8, 30)
+        assert until(lambda: len(app.seen()) == 6, 30)
         raft_cluster.run(running.stopService())
     assert app.seen() == [
         "asyncio LateFee",
@@ -142,7 +142,7 @@ def test_a_worker_outlasts_a_late_start_and_the_loss_of_its_lease(raft_cluster, 
     raft_cluster.until(lambda: len(attempts) == 2)
     for each in attempts:
         each.callback(None)
-    raft_cluster.until(lambda: counts(raft_cluster) == {"waiting": 8})
+    raft_cluster.until(lambda: counts(raft_cluster) == {"waiting": 1})
     assert caplog.text.count("no longer this worker's") == 1
 
 
@@ -209,6 +209,7 @@ def test_a_wrong_worker_is_refused(raft_cluster):
     for text, call in {
         "oncurrency is 0": lambda: Worker(concurrency=0),
         "top_seconds is -1": lambda: Worker(stop_seconds=-1),
+        "ease_seconds is 0": lambda: Worker(lease_seconds=0),
         "in_thread": lambda: Worker().handler(in_thread),
         "no handler": lambda: Worker().drain(raft_cluster),
         "RaftClient": lambda: Worker().service(raft_cluster),

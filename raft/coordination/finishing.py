@@ -1,0 +1,52 @@
+"""The progress of the commands that a proxy calls with `finishing=item`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from raft.errors import BadConfiguration
+
+
+class Finishing:
+    """Tells whether an item may be removed although no command has removed it.
+
+    Attributes:
+        running: has an element for each call in flight. Unlike a counter, a list needs no lock.
+    """
+
+    def __init__(self) -> None:
+        self.running: list[None] = []
+        self._command = ""
+        self._error: BaseException | None = None
+        self._is_handled: Callable[[], bool] = bool
+
+    def expect(self, command: str) -> None:
+        """Record that the application is about to call `command`."""
+        self._command = command
+        self._error = None
+        self._is_handled = bool
+
+    def begin(self) -> None:
+        """Record the start of a call."""
+        self.running.append(None)
+
+    def end(self, error: BaseException | None, is_handled: Callable[[], bool]) -> None:
+        """Record the end of a call. `is_handled` tells whether a `Refusal` of it was caught."""
+        self._error = error
+        self._is_handled = is_handled
+        self.running.pop()
+
+    @property
+    def is_required(self) -> bool:
+        """Whether only a command may remove the item."""
+        return bool(self.running) or (bool(self._command) and not self._is_handled())
+
+    def error(self) -> BaseException:
+        """Return the reason for which no command has removed the item."""
+        call = f"{self._command}() with finishing="
+        if self._error is None:
+            return BadConfiguration(f"the call of {call} was not completed; call it and await it")
+        self._error.add_note(
+            f"The job is not done, because {call} has failed. To end it anyway, call its done()."
+        )
+        return self._error

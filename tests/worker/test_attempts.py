@@ -1,0 +1,247 @@
+"""What a job starts with, when it counts as done, and which worker gets it."""
+
+import asyncio
+import decimal
+import inspect
+import logging
+import threading
+from contextlib import suppress
+from contextvars import Context, ContextVar
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from raft.aio import AsyncItem
+from raft.blocking import BlockingItem
+from raft.coordination import Item
+from raft.errors import RaftError
+from tests.contract.callers import until
+from tests.worker.app import App, Async, Blocking, Charge, Declined, Twisted
+from tests.worker.test_worker import counts, errors, start_slow_worker, worker_of
+
+pytestmark = [pytest.mark.raft_cluster(machine=App, nodes=1), pytest.mark.slow]
+ORDERS = ContextVar("orders")
+CLEANUPS = []
+
+
+def drain(cluster, worker):
+    while "ready" in counts(cluster):
+        with suppress(RaftError, OSError):
+            worker.drain(cluster)
+
+
+def serve(cluster, worker):
+    (running := worker.service(cluster.client())).startService()
+    assert until(lambda: counts(cluster).keys() <= {"waiting", "failed"}, 60)
+    cluster.run(running.stopService())
+
+
+def handler_of(kind, work):
+    def blocking(job: BlockingItem[Charge]):
+        work(job.value.number)
+
+    async def awaited(job: kind[Charge]):
+        work(job.value.number)
+
+    return blocking if kind is BlockingItem else awaited
+
+
+@pytest.mark.real_clock
+@pytest.mark.parametrize("run", [drain, serve])
+@pytest.mark.parametrize("kind", [BlockingItem, AsyncItem, Item])
+def test_each_job_has_its_own_copy_of_the_context(raft_cluster, run, kind):
+    seen = []
+
+    def work(number):
+        seen.append((str(round(decimal.Decimal("0.285"), 2)), [*ORDERS.get()]))
+        decimal.getcontext().rounding = decimal.ROUND_DOWN
+        ORDERS.get().append(number)
+
+    def program():
+        worker = worker_of(handler_of(kind, work), concurrency=1)
+        decimal.getcontext().rounding = decimal.ROUND_HALF_UP
+        ORDERS.set(["import"])
+        run(raft_cluster, worker)
+        work(2)
+
+    Blocking(raft_cluster).put("Charge", 2, attempts=1)
+    Context().run(program)
+    assert seen == [("0.29", ["import"])] * 3
+
+
+@pytest.mark.real_clock
+@pytest.mark.parametrize("kind", [BlockingItem, AsyncItem, Item])
+def test_a_failure_is_logged_once_in_the_context_of_its_job(raft_cluster, kind, monkeypatch):
+    def work(number):
+        ORDERS.set(number)
+        raise OSError
+
+    def note(record):
+        if record.levelno == logging.ERROR:
+            seen.append(ORDERS.get(None))
+            raise ValueError("a faulty filter")
+
+    seen = []
+    monkeypatch.setattr(logging.getLogger("raft.worker"), "filters", [note])
+    Blocking(raft_cluster).put("Charge", 2, attempts=1)
+    serve(raft_cluster, worker_of(handler_of(kind, work), concurrency=1))
+    assert seen == [0, 1]
+
+
+@pytest.mark.real_clock
+def test_a_thread_is_reused_until_a_job_fails_in_it(raft_cluster):
+    threads = []
+
+    def work(number):
+        threads.append(threading.current_thread())
+        if number == 1:
+            raise OSError
+
+    Blocking(raft_cluster).put("Charge", 4, attempts=1)
+    serve(raft_cluster, worker_of(handler_of(BlockingItem, work), concurrency=1))
+    assert [threads.index(each) for each in threads] == [0, 0, 2, 2]
+    assert until(lambda: not any(each.is_alive() for each in threads), 30)
+
+
+async def never_awaited(job: AsyncItem[Charge], app: Async):
+    note = app.using(finishing=job).note
+    assert inspect.iscoroutinefunction(note)
+    note("done").close()
+
+
+async def never_awaited_in_block(job: AsyncItem[Charge], app: Async):
+    async with job:
+        await never_awaited(job, app)
+
+
+async def task_in_flight(job: AsyncItem[Charge], app: Async):
+    CLEANUPS.append(asyncio.create_task(app.using(finishing=job).note("done")).result)
+
+
+def deferred_in_flight(job: Item[Charge], app: Twisted):
+    app.using(finishing=job).note("done")
+
+
+def error_swallowed(job: BlockingItem[Charge], app: Blocking):
+    with suppress(RaftError):
+        app.using(finishing=job).decline(crashes=True)
+
+
+def error_accepted(job: BlockingItem[Charge], app: Blocking):
+    error_swallowed(job, app)
+    job.done()
+
+
+def error_retried(job: BlockingItem[Charge], app: Blocking):
+    error_swallowed(job, app)
+    app.using(finishing=job).note("done")
+
+
+def only_a_query(job: BlockingItem[Charge], app: Blocking):
+    app.using(finishing=job).seen()
+
+
+def refusal_caught(job: BlockingItem[Charge], app: Blocking):
+    with suppress(Declined):
+        app.using(finishing=job).decline()
+
+
+async def refusal_of_task_caught(job: AsyncItem[Charge], app: Async):
+    with suppress(Declined):
+        await asyncio.gather(app.using(finishing=job).decline())
+
+
+async def refusal_of_deferred_caught(job: Item[Charge], app: Twisted):
+    with suppress(Declined):
+        await app.using(finishing=job).decline()
+
+
+async def refusal_caught_in_block(job: Item[Charge], app: Twisted):
+    async with job:
+        await refusal_of_deferred_caught(job, app)
+
+
+async def refusal_of_task_unseen(job: AsyncItem[Charge], app: Async):
+    await asyncio.wait([task := asyncio.create_task(app.using(finishing=job).decline())])
+    CLEANUPS.append(task.exception)
+
+
+async def refusal_of_deferred_unseen(job: Item[Charge], app: Twisted):
+    sent = app.using(finishing=job).decline()
+    CLEANUPS.append(lambda: sent.addErrback(bool))
+    await app.note("other")
+
+
+@pytest.mark.real_clock
+@pytest.mark.parametrize("run", [drain, serve])
+@pytest.mark.parametrize(
+    ("handler", "notes", "error"),
+    [
+        (never_awaited, [], "note() with finishing= was not completed"),
+        (never_awaited_in_block, [], "None"),
+        (task_in_flight, ["done"], ""),
+        (deferred_in_flight, ["done"], ""),
+        (error_swallowed, [], "call its done()"),
+        (error_accepted, [], ""),
+        (error_retried, ["done"], ""),
+        (only_a_query, [], ""),
+        (refusal_caught, [], ""),
+        (refusal_of_task_caught, [], ""),
+        (refusal_of_deferred_caught, [], ""),
+        (refusal_caught_in_block, [], ""),
+        (refusal_of_task_unseen, [], "Declined"),
+        (refusal_of_deferred_unseen, ["other"], "Declined"),
+    ],
+)
+def test_a_job_is_done_only_with_its_finishing_call(raft_cluster, run, handler, notes, error):
+    (app := Blocking(raft_cluster)).put("Charge", attempts=1)
+    run(raft_cluster, worker_of(handler))
+    while CLEANUPS:
+        CLEANUPS.pop()()
+    assert (app.seen(), counts(raft_cluster)) == (notes, {"failed": 1} if error else {})
+    assert error in str(errors(raft_cluster))
+
+
+def test_idle_workers_share_each_burst_of_jobs(raft_cluster):
+    workers = []
+    for _ in range(3):
+        workers.append(start_slow_worker(raft_cluster)[2])
+        raft_cluster.advance(1)
+    for count in 6, 24, 3, 6:
+        Blocking(raft_cluster).put("Charge", count)
+        raft_cluster.advance(2)
+        assert list(map(len, workers)) == [count // 3] * 3
+        for attempts in workers:
+            while attempts:
+                attempts.pop().callback(None)
+            raft_cluster.advance(2)
+        assert counts(raft_cluster) == {"waiting": 3}
+
+
+def test_an_idle_worker_returns_to_its_whole_concurrency(raft_cluster):
+    _, _, attempts = start_slow_worker(raft_cluster, concurrency=100)
+    for _ in range(2):
+        Blocking(raft_cluster).put("Charge", 100)
+        raft_cluster.until(lambda: len(attempts) == 100)
+        while attempts:
+            attempts.pop().callback(None)
+        raft_cluster.until(lambda: counts(raft_cluster) == {"waiting": 1})
+
+
+@pytest.mark.parametrize(("options", "notes"), [({}, []), ({"lease_seconds": 60}, ["done"])])
+def test_a_longer_lease_keeps_the_job_and_the_error_names_it(raft_cluster, caplog, options, notes):
+    async def handle(job: Item[Charge], app: Twisted):
+        await resumed
+        await app.using(finishing=job).note("done")
+
+    resumed = Deferred()
+    worker_of(handle, **options).service(client := raft_cluster.client()).startService()
+    Blocking(raft_cluster).put("Charge", attempts=1)
+    raft_cluster.advance(2)
+    raft_cluster.cut_off(client)
+    raft_cluster.advance(20)
+    raft_cluster.heal()
+    resumed.callback(None)
+    raft_cluster.advance(10)
+    assert Blocking(raft_cluster).seen() == notes
+    assert caplog.text.count("raise Worker(lease_seconds=)") == (0 if notes else 2)

@@ -1,0 +1,298 @@
+"""`raft worker` in programs that use Django with PostgreSQL, gevent, Sentry or `dictConfig`."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from raft.blocking import BlockingClient
+from raft.errors import RaftError
+from raft.testing.processes import ProcessCluster
+from tests.contract.callers import until
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
+
+CHECKOUT = Path(os.environ.get("RAFT_CHECKOUT") or Path(__file__).parents[2])
+APP = """
+import logging, time
+from raft.objects import Durable, Table, command, query
+
+class App(Durable):
+    rows: Table[int, str]
+
+    @command
+    def fill(self) -> None:
+        self.rows.update(dict.fromkeys(range(2000), "x" * 1000))
+        logging.getLogger("shop").error("full")
+
+    @command
+    def add(self, queue: str, values: list[str]) -> None:
+        for each in values:
+            self.enqueue(queue, each, attempts=1)
+
+    @command
+    def divide(self) -> float:
+        return 1 / 0
+
+    @command
+    def hang(self) -> None:
+        time.sleep(600)
+
+    @query
+    def stall(self) -> None:
+        time.sleep(600)
+"""
+WORKER = """
+import asyncio, os, subprocess, time
+from raft.aio import AsyncItem
+from raft.blocking import BlockingItem
+from raft.coordination import Item
+from raft.worker import Worker
+
+worker = Worker(stop_seconds=120)
+
+@worker.handler("thread")
+def in_thread(job: BlockingItem[str]):
+    work(job.value)
+    job.done()
+
+@worker.handler("asyncio")
+async def in_asyncio(job: AsyncItem[str]):
+    await async_work(job.value)
+    await job.done()
+
+@worker.handler("reactor")
+def in_reactor(job: Item[str]):
+    work(job.value)
+
+async def async_work(value):
+    work(value)
+"""
+QUEUES = ["asyncio", "reactor", "thread"]
+DICT_CONFIG = "import logging.config\nlogging.config.dictConfig({'version': 1})\n"
+
+
+class Program(ExitStack):
+    """A node and a worker."""
+
+    def __init__(self, path):
+        super().__init__()
+        self.path = path
+
+    def start_worker(self, code, address):
+        (self.path / "tasks.py").write_text(code)
+        main = [sys.executable, "-c", "from raft.cli.main import main; main()"]
+        with (self.path / "output").open("w") as output:
+            self.worker = subprocess.Popen(
+                [*main, "worker", "tasks:worker", "-e", address],
+                cwd=self.path,
+                env=os.environ | {"PYTHONUNBUFFERED": ""},
+                stdout=output,
+                stderr=output,
+            )
+        self.callback(self.enter_context(self.worker).kill)
+
+    def start(self, code, app=APP, **settings):
+        (self.path / "program.py").write_text(app)
+        settings["machine_path"] = str(self.path)
+        cluster = ProcessCluster(self.path / "nodes", 1, machine="program:App", settings=settings)
+        self.callback(cluster.destroy)
+        self.start_worker(code, cluster.addresses[0])
+        cluster.start_processes()
+        self.client = self.enter_context(BlockingClient(cluster.addresses, timeout_seconds=60))
+
+    def add(self, queue, *values):
+        self.client.write(["add", {"queue": queue, "values": list(values)}])
+
+    def run(self, queue, *values):
+        """Wait for these jobs, and return the number of failed jobs in their queue."""
+
+        def counts():
+            return self.client.read(["queue", queue])
+
+        self.add(queue, *values)
+        assert until(lambda: not any(map(counts().get, ("ready", "given"))), 60), self.output()
+        return counts()["failed"]
+
+    def output(self):
+        return (self.path / "output").read_text()
+
+    def expect(self, text):
+        assert until(lambda: text in self.output(), 60), self.output()
+
+
+@pytest.fixture
+def program(tmp_path):
+    with Program(tmp_path) as made:
+        yield made
+
+
+@pytest.fixture
+def postgres():
+    """Yield the directory of a server's socket, and a function that restarts the server."""
+    programs = os.environ.get("RAFT_POSTGRES") or max(
+        (it.parent for it in Path("/usr/lib/postgresql").glob("*/bin/initdb")), default=None
+    )
+    if not os.environ.get("RAFT_POSTGRES"):
+        pytest.importorskip("psycopg")
+        pytest.importorskip("django")
+        if not programs:
+            pytest.skip("PostgreSQL is missing; set RAFT_POSTGRES to the directory of its initdb")
+    # PostgreSQL refuses to run as root, and no other user can enter root's `tmp_path`.
+    user = "nobody" if os.geteuid() == 0 else None
+    with tempfile.TemporaryDirectory(dir="/tmp") as home:
+
+        def run(name, *words):
+            command = [Path(programs, name), "-D", f"{home}/data", *words]
+            subprocess.run(command, cwd=home, user=user, check=True, timeout=120)
+
+        if user:
+            shutil.chown(home, user)
+        run("initdb", "--no-sync", "--no-locale", "-E", "UTF8", "-A", "trust", "-U", "test")
+        run("pg_ctl", "start", "-l", "log", "-o", f"-F -h '' -k {home}")
+        try:
+            yield home, lambda: run("pg_ctl", "restart", "-l", "log")
+        finally:
+            run("pg_ctl", "stop", "-m", "immediate")
+
+
+DJANGO = """
+import django
+from django.conf import settings
+
+database = dict(ENGINE="django.db.backends.postgresql", NAME="postgres", USER="test", HOST=%r)
+settings.configure(DATABASES={"default": database | {"CONN_MAX_AGE": None}})
+django.setup()
+from django.db import connection, models
+
+class Row(models.Model):
+    class Meta:
+        app_label = "shop"
+
+with connection.schema_editor() as editor:
+    editor.create_model(Row)
+
+def work(value):
+    Row.objects.create()
+
+async def async_work(value):
+    await Row.objects.acreate()
+    await asyncio.to_thread(work, value)
+"""
+
+
+def test_no_django_job_fails_after_a_restart_of_postgresql(postgres, program):
+    import psycopg
+
+    home, restart = postgres
+    program.start(WORKER + DJANGO % home)
+    assert [program.run(it, *["before"] * 20) for it in ("thread", "asyncio")] == [0, 0]
+    restart()
+    assert [program.run(it, *["after"] * 20) for it in ("thread", "asyncio")] == [0, 0]
+    with psycopg.connect(host=home, user="test", dbname="postgres", autocommit=True) as database:
+        assert database.execute("select count(*) from shop_row").fetchone() == (120,)
+        clients = "select count(*) from pg_stat_activity where backend_type = 'client backend'"
+        assert until(lambda: database.execute(clients).fetchone() == (1,), 30)
+
+
+GEVENT = "from gevent import monkey\nmonkey.patch_all()\n"
+
+
+def test_a_worker_runs_and_stops_under_gevent(program):
+    pytest.importorskip("gevent")
+    program.start(GEVENT + WORKER + "def work(value): time.sleep(0.01)")
+    assert [program.run(queue, *"abcdefghijkl") for queue in QUEUES * 2] == [0] * 6
+    program.worker.terminate()
+    assert program.worker.wait(60) == 0
+    assert "Traceback" not in program.output()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the default reactor differs")
+def test_a_worker_refuses_a_reactor_that_gevent_has_not_patched(program):
+    pytest.importorskip("gevent")
+    program.start_worker("from twisted.internet import reactor\n" + GEVENT + WORKER, "unix:unused")
+    assert program.worker.wait(60) == 1
+    program.expect("gevent or eventlet has patched the threads")
+
+
+HELPER = """
+def work(value):
+    print("printed", value)
+    while not os.path.exists("stopping"):
+        time.sleep(0.02)
+    with subprocess.Popen(["sleep", "20"]) as helper:
+        helper.terminate()
+    raise OSError(f"the helper ended with {helper.returncode}")
+"""
+
+
+def test_output_failures_and_the_signals_of_children_get_through(program):
+    program.start(WORKER + DICT_CONFIG + HELPER)
+    program.add("thread", "early")
+    program.expect("printed early")
+    program.worker.terminate()
+    program.expect("The worker stops")
+    program.worker.terminate()
+    (program.path / "stopping").touch()
+    assert program.worker.wait(60) == 0
+    assert "OSError: the helper ended with -15" in program.output()
+
+
+TRANSPORT = """
+import functools, json, sentry_sdk
+
+class Transport(sentry_sdk.Transport):
+    def capture_envelope(self, envelope):
+        if event := envelope.get_event():
+            with open(%r, "a") as file:
+                file.write(json.dumps(event) + "\\n")
+
+sentry_sdk.init = functools.partial(
+    sentry_sdk.init, "http://key@localhost/1", transport=Transport, auto_enabling_integrations=False
+)
+"""
+TAGS = """
+sentry_sdk.set_tag("import", "yes")
+
+def work(value):
+    sentry_sdk.set_tag(value, "yes")
+    raise OSError(value)
+"""
+
+
+def test_sentry_gets_failed_jobs_and_calls_with_the_setup_of_the_manual(program):
+    pytest.importorskip("sentry_sdk")
+    manual = (CHECKOUT / "docs/howto/monitor.md").read_text("utf-8")
+    (setup,) = re.findall(r"```python\n([^`]*sentry_sdk[^`]*)```", manual)
+    (path := program.path / "events").touch()
+    setup = TRANSPORT % str(path) + setup + DICT_CONFIG
+
+    def events(logger):
+        found = map(json.loads, path.read_text().split("\n")[:-1])
+        return [each for each in found if each.get("logger") == logger]
+
+    def last_exception():
+        return events("raft.calls")[-1]["exception"]["values"][-1]
+
+    program.start(setup + WORKER + TAGS, APP + setup, call_timeout=1, busy_timeout=2)
+    assert [program.run(queue, queue) for queue in QUEUES] == [1, 1, 1]
+    assert [set(it["tags"]) for it in events("raft.worker")] == [{"import", it} for it in QUEUES]
+    program.client.write(["fill", {}])
+    with pytest.raises(RaftError):
+        program.client.write(["divide", {}])
+    assert last_exception()["type"] == "ZeroDivisionError"
+    for call, name in (program.client.write, "hang"), (program.client.read, "stall"):
+        with pytest.raises(RaftError):
+            call([name, {}], timeout=2)
+        text = f"{name}() was interrupted"
+        assert until(lambda text=text: text in last_exception()["value"], 60)
+        assert not last_exception().get("stacktrace", {}).get("frames")
+    assert len(events("shop")) == 1
+    assert path.stat().st_size < 1_000_000
