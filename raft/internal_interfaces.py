@@ -232,10 +232,20 @@ class RowCount(NamedTuple):
     table: str
     before: int
     after: int
+    is_copied: bool = False
+    """Whether the migration has read its former rows, which were still in the table."""
+
+    @property
+    def is_suspect(self) -> bool:
+        """Whether the migration may have lost or duplicated rows."""
+        return self.after < self.before or self.is_copied
 
     def __str__(self) -> str:
         verb = "shrinks" if self.after < self.before else "grows"
-        return f"the table {self.table} {verb} from {self.before:,} to {self.after:,} rows"
+        text = f"the table {self.table} {verb} from {self.before:,} to {self.after:,} rows"
+        if self.is_copied and verb == "grows":
+            text += f" (its former keys stay, unless the migration calls {self.table}.clear())"
+        return text
 
 
 class Migrated(NamedTuple):

@@ -211,6 +211,8 @@ def _print_problems(rows: Sequence[Row]) -> None:
             say(f"{row.id} last gave up the leadership because {reason}.")
         for member in said.get("members", ()):
             is_own = isinstance(member, dict) and member.get("id") == row.id
+            if is_own and (seconds := member.get("rehearsal_seconds")) is not None:
+                say(f"{row.id} has rehearsed the migration successfully, in {seconds} s.")
             for call in member.get("long_calls", ()) if is_own else ():
                 end = ", and still hangs in its thread" if call["was_interrupted"] else ""
                 say(f"On {row.id}, {describe_call(call)}{end}.")

@@ -73,6 +73,12 @@ class ClassPlan(Protocol):
         """Convert the plain keys of a change, or raise one of `PLAIN_ERRORS`."""
 
 
+def renamed_in_bases(kind: type) -> dict[str, str]:
+    """Return `renamed` of a class and all its bases. Only the nearest decides the stored names."""
+    bases = reversed(kind.__mro__)
+    return {at: it for each in bases for at, it in vars(each).get("_renamed", {}).items()}
+
+
 class ClusterObject:
     """The base of `Durable` and `Replicated`."""
 

@@ -10,6 +10,8 @@ another number of the session, which a program that resumes the session would us
 `BlockingProxy` repeats a command in another form, and only if its client's session is not saved.
 A `Durable` class needs another form only before the switch from a former base class. An embedded
 proxy asks its node about that, and sends the right form at once.
+
+The same commands, and all queries, are repeated while they wait for a migration.
 """
 
 from __future__ import annotations
@@ -39,6 +41,7 @@ from raft.errors import (
 )
 from raft.interfaces import Value
 from raft.internal_interfaces import NO_CALL
+from raft.objects import migration_retry
 from raft.objects.base import PLAIN_ERRORS, ClassPlan, ClusterObject, PlannedCall, PlannedMethod
 from raft.objects.changes import QUERY, Change
 from raft.objects.durable.base import Durable
@@ -149,6 +152,7 @@ class _Proxy(Remote):
         self._is_coordinated = kinds[0]._raft_has_coordination
         self._via, self._timeout = via, timeout
         self._may_be_taking_over = hasattr(via, "write_once") and issubclass(kinds[0], Durable)
+        self._raft_retry = migration_retry.MigrationRetry.of(via, timeout)
         self._options = () if timeout is None else (timeout,)
         if hasattr(via, "write_once"):
             self._write = via.write_once
@@ -282,6 +286,26 @@ class _Proxy(Remote):
                 raise LimitReached(error.detail) from None
         raise self._plan.typed(error) from None
 
+    async def _await_call(
+        self,
+        operation: PlannedMethod,
+        call: PlannedCall,
+        began: float,
+        sleep: Any,
+        left: float | None = None,
+    ) -> Any:
+        while True:
+            proxy = self if left is None else _Proxy.using(self, timeout=left)
+            try:
+                sent: Awaitable[Any] = proxy._send(operation, call)
+                return self._decode_result(await sent, operation)
+            except CommandError as error:
+                left = None if operation.is_command else self._raft_retry.next_timeout(error, began)
+                if left is None:
+                    self._rewrite_call(error, call)
+                else:
+                    await sleep(migration_retry.PAUSE_SECONDS)
+
     def _change_request(self, after: Change | None) -> Any:
         if after is None:
             return self._read([QUERY, -1, 0], *self._options)
@@ -351,13 +375,26 @@ class DeferredProxy(_Proxy, ReturnsDeferreds):
 
     def _send_call(self, operation: PlannedMethod, call: PlannedCall) -> Deferred[Any]:
         sent: Deferred[Any] = self._send(operation, call)
+        arguments = operation, call, 0.0 if operation.is_command else self._raft_retry.clock()
         return sent.addCallbacks(
-            self._decode_result, self._failed, (operation,), errbackArgs=(operation, call)
+            self._decode_result, self._failed, (operation,), errbackArgs=arguments
         )
 
-    def _failed(self, failure: Failure, operation: PlannedMethod, call: PlannedCall) -> Any:
+    async def _repeat_query(
+        self, operation: PlannedMethod, call: PlannedCall, began: float, left: float
+    ) -> Any:
+        await deferLater(self._via.reactor, migration_retry.PAUSE_SECONDS)
+        return await self._await_call(
+            operation, call, began, partial(deferLater, self._via.reactor), left
+        )
+
+    def _failed(
+        self, failure: Failure, operation: PlannedMethod, call: PlannedCall, began: float
+    ) -> Any:
         if not isinstance(error := failure.value, CommandError):
             return failure
+        if not operation.is_command and (left := self._raft_retry.next_timeout(error, began)):
+            return Deferred.fromCoroutine(self._repeat_query(operation, call, began, left))
         self._rewrite_call(error, call)
         return self._send_call(operation, call)
 
@@ -396,12 +433,8 @@ class AsyncProxy(_Proxy, ReturnsCoroutines):
 
     async def _send_call(self, operation: PlannedMethod, args: Any, named: Any) -> Any:
         call = operation.call(args, named, False)
-        while True:
-            try:
-                sent: Awaitable[Any] = self._send(operation, call)
-                return self._decode_result(await sent, operation)
-            except CommandError as error:
-                self._rewrite_call(error, call)
+        began = self._raft_retry.clock()
+        return await self._await_call(operation, call, began, self._sleep_function)
 
     async def next_change(self, after: Change | None = None) -> Change:
         """Return the changes since `after`, or at once the current revision if it is None.
@@ -442,12 +475,20 @@ class BlockingProxy(_Proxy):
         return result
 
     def _send_call(self, operation: PlannedMethod, args: Any, named: Any) -> Any:
-        call = operation.call(args, named, not getattr(self._via, "_may_resume", False))
+        may_repeat = not getattr(self._via, "_may_resume", False)
+        call = operation.call(args, named, may_repeat)
+        began = self._raft_retry.clock()
+        proxy = self
         while True:
             try:
-                return self._decode_result(self._send(operation, call), operation)
+                return self._decode_result(proxy._send(operation, call), operation)
             except CommandError as error:
-                self._rewrite_call(error, call)
+                left = self._raft_retry.next_timeout(error, began)
+                if left and (may_repeat or not operation.is_command):
+                    self._sleep_function(migration_retry.PAUSE_SECONDS)
+                    proxy = _Proxy.using(self, timeout=left)
+                else:
+                    self._rewrite_call(error, call)
 
     def next_change(self, after: Change | None = None) -> Change:
         """Return the changes since `after`, or at once the current revision if it is None.

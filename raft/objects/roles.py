@@ -25,7 +25,8 @@ T = TypeVar("T", bound=_Operation)
 
 def by_request_name(operations: Collection[T]) -> dict[str, T]:
     """Return the method that each name selects. A stored name, which proxies send, comes first."""
-    return {it.name: it for it in operations} | {it.stored_name: it for it in operations}
+    former = {getattr(it, "former_name", it.name): it for it in operations}
+    return former | {it.name: it for it in operations} | {it.stored_name: it for it in operations}
 
 
 def role_hook(instance: Any, operations: Collection[_Operation]) -> RoleHook | None:

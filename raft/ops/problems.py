@@ -579,7 +579,7 @@ def _migrating(member: Facts) -> Problem:
         return _problem(
             "rehearsal",
             id,
-            f"The other nodes serve the previous release, and the data is unchanged: {error}.",
+            f"The data is unchanged, and the previous release can serve it: {error}.",
             (f"Deploy to no other node. If a row is the cause, the log of {id} names it.", ""),
             (f"Once you correct such a row, {id} tries again:", "raft data set TABLE KEY VALUE"),
             (f"Or restart {id} with a corrected release, or with the previous one.", ""),
@@ -588,7 +588,7 @@ def _migrating(member: Facts) -> Problem:
         halt = f"If that is not intended, restart no other node, and roll {id} back.", ""
         return _problem("shrinking", id, f"When it runs, {warning}.", halt)
     if member["migration"] == "rehearsing":
-        effect = "It is a rehearsal, which changes nothing. The node is ready once that succeeds."
+        effect = "It is a rehearsal, which changes nothing."
         return _problem("migrating", id, effect, ("Wait before you restart the next node.", ""))
     cancel = "Wait for it. To cancel it, restart one node with the previous release.", ""
     return _problem("migrating", id, "Commands and timers wait until it ends; reads go on.", cancel)

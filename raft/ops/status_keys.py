@@ -78,6 +78,7 @@ KEYS: Final[Mapping[str, str]] = {
     "wants), `signed_by` and `trusts` (as in `tls`). For a `Durable` class also `long_calls` (the "
     "queries and migrations that are running in threads, each like `slow_call`), `migration` "
     "(rehearsing, rehearsed, running, or empty), `rehearsal_error`, `rehearsal_warning`, "
+    "`rehearsal_seconds` (of one that has succeeded, until the switch, or null), "
     "`blocking_queries` (why long ones have lately stayed in the reactor's thread), "
     "`paused_calls` (each with `method`, `calls` and the `seconds` that are left), "
     "`index_fault` (why the look-ups of an index fail, or empty) and "

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator
 from functools import lru_cache, reduce
 from operator import or_
 from types import UnionType
@@ -11,6 +11,7 @@ from typing import Annotated, Any, NamedTuple, Union, get_args, get_origin
 from raft.coordination import Coordination, Item
 from raft.errors import BadConfiguration, cause_of
 from raft.objects.durable.job_values import JobFacts, JobType
+from raft.objects.durable.values.job_names import all_names
 from raft.objects.durable.values.nodes import TAG, is_wrapper
 from raft.worker.handlers import Handler
 
@@ -56,7 +57,7 @@ class Dispatcher:
         tag = plain[TAG] if has_tag and not is_wrapper(plain) else ""
         if (route := self._route([tag])) is None and tag:
             facts = await access.retry(lambda: access.jobs.facts(self.queue, item.id))
-            route = self._route(_names(tag, JobFacts(*facts[: len(JobFacts._fields)]).renamed))
+            route = self._route(all_names(tag, JobFacts(*facts[: len(JobFacts._fields)]).renamed))
         handler, job_type = route or self._fallback(tag)
         if has_tag and not tag:
             # A client has put it as a member of a union, and only a union can read that form.
@@ -109,11 +110,3 @@ def _members(hint: Any) -> Iterator[Any]:
         yield from _members(hint.__value__)
     else:
         yield hint
-
-
-def _names(tag: str, renamed: Mapping[str, str]) -> list[str]:
-    """Return all names that the class with this stored name has had."""
-    names = [tag]
-    for name in names:
-        names += [it for pair in renamed.items() if name in pair for it in pair if it not in names]
-    return names

@@ -202,6 +202,20 @@ def test_a_wrong_migration_halts_the_deploy_until_its_row_is_corrected(start):
     assert until(lambda: shop.see("dict(self.prices)") == {"tea": 3, "water": 0}, 30)
 
 
+def test_with_manual_upgrades_the_first_node_rehearses_and_stays_ready(start):
+    shop = start(3, upgrades="manual")
+    first, second, third = shop.nodes
+    shop.do("self.prices['water'] = 'free'")
+    shop.deploy(migrating(), first)
+    assert "ValueError" in shop.problem(third, "rehearsal")
+    assert until(lambda: is_ready(first), 30)
+    shop.deploy(migrating(), second)
+    assert "ValueError" in shop.problem(second, "rehearsal")
+    shop.do("self.prices['water'] = '0'")
+    shop.problem(first, "shrinking")
+    assert "has rehearsed the migration successfully" in raft("status", "-e", first.address)
+
+
 def test_reads_go_on_during_a_migration_and_the_state_before_it_can_be_restored(start, tmp_path):
     shop = start()
     (node,) = shop.nodes

@@ -72,6 +72,7 @@ class Condition(msgspec.Struct, frozen=True):
     unindexed_rows: int = 0
     index_fault: str = ""
     directory_lost: bool = False
+    rehearsal_seconds: float | None = None
     blocking_queries: list[str] = []
     paused_calls: list[PausedCalls] = []
 

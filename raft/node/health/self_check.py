@@ -280,6 +280,7 @@ class SelfCheck:
             found["unindexed_rows"] = self._indexing.builder.backlog
         elif self._indexing is not None:
             found["index_fault"] = self._indexing.builder.fault
+        found["rehearsal_seconds"] = self._rehearsal and self._rehearsal.seconds
         evaluation = self._turn.pending.evaluation
         if evaluation is not None and evaluation.migration.has_begun:
             found["migration"] = "running"

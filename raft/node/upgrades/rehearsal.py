@@ -2,9 +2,9 @@
 
 This module enforces these rules:
 
-A14  With automatic upgrades, a node whose peers all run the former version tries its migration on a
-    copy of its state. It is not ready until that succeeds, and tries again after a failure. No
-    other node does so, because a fatal migration would then kill them all.
+A14  A node whose peers all run the former version tries its migration on a copy of its state, and
+    tries again after a failure. No other node does so, because a fatal migration would then kill
+    them all. With automatic upgrades, it is not ready until that succeeds.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class Rehearsal:
     is_current: Callable[[], bool]
     error: str = ""
     _shrinking: str = ""
-    _has_passed: bool = False
+    _seconds: float | None = None
     _task: MigrationTask | None = None
     _began_at: float = 0.0
     _not_before: float = -math.inf
@@ -55,20 +55,31 @@ class Rehearsal:
     def is_needed(self) -> bool:
         """Whether this is the first node of a deploy, and has not passed yet [RULES A14]."""
         upgrades = self.upgrades
-        if self._has_passed or not (upgrades.has_new_schema and self.machine.logs_outcomes):
+        has_passed = self._seconds is not None
+        if has_passed or not (upgrades.has_new_schema and self.machine.logs_outcomes):
             return False
         peers = upgrades.handshakes()
         is_first = bool(peers) and all(map(upgrades.runs_active_schema, peers))
-        return is_first and not upgrades.is_set_to_manual
+        if not upgrades.is_set_to_manual:
+            return is_first
+        # The node is ready, so the deploy may go on before there is a result.
+        has_begun = self._task is not None or bool(self.error)
+        is_alone = len(self.context.server.configuration.members) == 1
+        return (is_first or has_begun or is_alone) and not self.machine.migration_attempts()
+
+    @property
+    def seconds(self) -> float | None:
+        """The duration of a successful rehearsal, until the switch."""
+        return self._seconds if self._seconds is None or self.upgrades.has_new_schema else None
 
     @property
     def warning(self) -> str:
-        """The tables that will shrink, between a successful rehearsal and the switch."""
+        """The tables that will lose or duplicate rows, after a successful rehearsal."""
         return self._shrinking if self.upgrades.has_new_schema else ""
 
     def unready(self) -> str:
         """Return why the node is not ready, or ""."""
-        if not self.is_needed:
+        if not self.is_needed or self.upgrades.is_set_to_manual:
             return ""
         if self.error:
             return f"its migration would fail: {self.error}; its log has the details"
@@ -93,7 +104,7 @@ class Rehearsal:
     def _begin(self) -> None:
         context = self.context
         if not self.error:
-            _log.info("Rehearsing the migration on a copy of the data; the node is ready after it")
+            _log.info("Rehearsing the migration on a copy of the data")
         self._began_at = context.clock()
         time = context.replica.last_time_us / 1_000_000
         notices = Notices(context, math.inf)
@@ -115,9 +126,9 @@ class Rehearsal:
             self._not_before = now + RETRY_SECONDS + PAUSE_FACTOR * (now - self._began_at)
         else:
             self.error = ""
-            self._has_passed = True
+            self._seconds = round(now - self._began_at, 1)
             self._shrinking = ", and ".join(
-                str(it) for it in task.result.row_counts if it.after < it.before
+                str(it) for it in task.result.row_counts if it.is_suspect
             )
             text = "The rehearsal has succeeded in {seconds:.1f} s. Writes will wait about as long"
             _log.info(text, seconds=now - self._began_at)

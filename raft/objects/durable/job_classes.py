@@ -16,11 +16,15 @@ from functools import lru_cache
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
+from raft.isolation.calls import is_application
+from raft.objects.base import renamed_in_bases
 from raft.objects.durable import keys
+from raft.objects.durable.declaration import own_classes
 from raft.objects.durable.job_values import JobFacts, JobType, node_of_class
 from raft.objects.durable.jobs import Jobs
 from raft.objects.durable.shapes import Misfit, fingerprint
 from raft.objects.durable.values import unpack
+from raft.objects.durable.values.job_names import all_names
 from raft.objects.durable.values.nodes import TAG
 from raft.objects.durable.values.records import Record
 from raft.objects.table import Table
@@ -41,6 +45,10 @@ class JobClasses:
     def __init__(self, table: Table[tuple[str, str], JobClass], kind: Any) -> None:
         self._table = table
         self._kind = kind
+        self._renamed = renamed_in_bases(kind)
+        self._retired = sorted(
+            {it for each in kind.__mro__ for it in vars(each).get("_retired", ())}
+        )
         self._seen: dict[tuple[str, str], type] = {}
         """The classes that this process has put, by their modules and paths."""
 
@@ -86,16 +94,18 @@ class JobClasses:
         return found if isinstance(found, type) and (is_own or is_used) else None
 
     def _named(self, tag: str) -> type | None:
-        """Return the only class with this tag that the `Durable` class's module uses, or None."""
-        home = sys.modules.get(self._kind.__module__, sys)
-        package = home.__name__.partition(".")[0]
-        used = [it for it in list(vars(home).values()) if type(it) is ModuleType]
-        found: set[type] = set()
-        for module in home, *(it for it in used if it.__name__.partition(".")[0] == package):
-            for each in map(vars(module).get, (tag, *self._kind._renamed)):
-                if isinstance(each, type) and (_described(each) or [""])[0] == tag:
-                    found.add(each)
-        return found.pop() if len(found) == 1 else None
+        """Return the only class with this tag that the class or its nearest base uses, or None."""
+        names = all_names(tag, self._renamed)
+        for home in (
+            sys.modules.get(each.__module__, sys) for each in own_classes(self._kind)[::-1]
+        ):
+            package = home.__name__.partition(".")[0]
+            used = [it for it in list(vars(home).values()) if type(it) is ModuleType]
+            own = [it for it in used if is_application(it.__name__, _file_of(it), package)]
+            variables = (vars(it).get(name) for it in (home, *own) for name in names)
+            if found := {each for each in variables if isinstance(each, type) and _described(each)}:
+                return found.pop() if len(found) == 1 else None
+        return None
 
     def facts(self, queue: str, item: int, jobs: Jobs) -> JobFacts:
         """Return what a worker needs to know of a job."""
@@ -104,7 +114,7 @@ class JobClasses:
         # A client or txraft 0.3.0 may have put it, and neither records its class.
         if (tag := _tag_of(jobs.value_of(item))) and tag not in rows and (cls := self._named(tag)):
             pairs += [[at, tag] for at, it in rows.items() if self._class_of(it) not in (None, cls)]
-        return JobFacts(jobs.marks_of(item), pairs, dict(self._kind._renamed))
+        return JobFacts(jobs.marks_of(item), pairs, self._renamed, self._retired)
 
     def edited(self, rows: Iterable[tuple[bytes, bytes]]) -> dict[tuple[str, str], type]:
         """Return this release's classes with shapes that the stored `rows` have not accepted."""
@@ -119,7 +129,7 @@ class JobClasses:
     def problem(self, edited: dict[tuple[str, str], type], jobs: Jobs) -> str:
         """Return why a worker with an `edited` class could not read a pending job, or ""."""
         readers = {cls: JobType(cls) for cls in set(edited.values())}
-        facts = JobFacts(renamed=dict(self._kind._renamed))
+        facts = JobFacts(renamed=self._renamed, retired=self._retired)
         for queue, ids in jobs.pending_items(queue for queue, _ in edited).items():
             for each in map(jobs.value_of, ids):
                 if (cls := edited.get((queue, _tag_of(each)))) is None:
@@ -133,6 +143,10 @@ class JobClasses:
                         "each new one a default"
                     )
         return ""
+
+
+def _file_of(module: ModuleType) -> str:
+    return vars(module).get("__file__") or "<none>"
 
 
 def _tag_of(job: object) -> str:

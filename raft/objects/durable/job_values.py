@@ -14,6 +14,7 @@ from raft.objects.base import ClusterObject
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.values import check, unpack
 from raft.objects.durable.values.annotations import node_of
+from raft.objects.durable.values.job_names import JobNames, all_names
 from raft.objects.durable.values.marks import with_marks, without_marks
 from raft.objects.durable.values.models import models_in
 from raft.objects.durable.values.nodes import MACHINE_VERSION, TAG, Anything, Loading, Node, storing
@@ -38,7 +39,7 @@ def _subclass_named(cls: type, names: Container[Any]) -> type | None:
 def _renamed_for(hint: Any) -> dict[str, str]:
     """Return `renamed` of the replicated classes whose modules define or import a job's class.
 
-    So nodes and workers agree on the first names of its fields, as they do for a row.
+    It decides which names are written, and workers without types rely on that. Others accept all.
     """
     found = {at: it for each in get_args(hint) for at, it in _renamed_for(each).items()}
     if isinstance(hint, type) and record_class(hint) is not None:
@@ -94,12 +95,14 @@ class JobFacts(NamedTuple):
     Attributes:
         marks: its marks, or None if the cluster keeps none.
         distinct: the pairs of tags in its queue that are no two names of one class.
-        renamed: that of the `Durable` class.
+        renamed: that of the `Durable` class and its bases.
+        retired: likewise.
     """
 
     marks: bytes | None = None
     distinct: Sequence[Sequence[str]] = ()
     renamed: Mapping[str, str] = {}
+    retired: Sequence[str] = ()
 
 
 class PlainJob(NamedTuple):
@@ -162,7 +165,7 @@ class JobType:
         node, hint = self._node, self._hint
         how = Loading()
         # Without an entry in `renamed`, a renamed field would get its default.
-        how.refuses_renaming = True
+        how.job_names = JobNames(known.renamed, known.retired)
         how.refuses_ambiguity = has_tag = type(plain) is dict and TAG in plain
         how.carries = has_tag or not isinstance(node, Record)
         if isinstance(node, Record) and self._is_foreign(plain):
@@ -170,6 +173,10 @@ class JobType:
             # A view may leave fields out on purpose.
             how.carries = hint is not self._hint
             node = node if hint is self._hint else node_of_class(hint)
+        elif has_tag and type(plain[TAG]) is str:
+            tags = {each.tag for each in node.items if isinstance(each, Record)}
+            names = all_names(plain[TAG], known.renamed)
+            plain = {**plain, TAG: next(filter(tags.__contains__, names), plain[TAG])}
         plain = with_marks(plain, known.marks or b"")
         if isinstance(node, Record) and type(plain) is dict:
             # The class may have another name by now, or in the worker's own code.

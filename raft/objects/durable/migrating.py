@@ -52,6 +52,7 @@ class Migration:
         self._taken_in: dict[Field, int] = {}
         """The number of the migration that has asked for the former rows of such a field."""
         self._read: set[str] = set()
+        self._named_in_former: set[str] = set()
         self._step = 0
         self._edited = ""
         """A changed field whose former rows were edited in place, before any row was stored."""
@@ -90,6 +91,7 @@ class Migration:
 
     def former(self, name: str) -> Iterator[tuple[Any, Any]]:
         """See `Durable.former`."""
+        self._named_in_former.add(name)
         return ((keys.decode(key) if key else None, row) for key, row in self._former(name))
 
     def convert(self, field: Field, function: Callable[[Any], object]) -> None:
@@ -161,8 +163,12 @@ class Migration:
     def row_counts(self) -> list[RowCount]:
         """Return the tables whose number of rows the migrations have changed."""
         tables = [each for each in self._served.fields if each.is_table]
-        stores = self._first.store, self._fork
-        counts = [RowCount(it.name, *(each[it.table].count for each in stores)) for it in tables]
+        copied = self._named_in_former - {each.name for each in self._unfit}
+        first = self._first.store
+        counts = [
+            RowCount(it.name, first[it.table].count, self._fork[it.table].count, it.name in copied)
+            for it in tables
+        ]
         return [each for each in counts if each.before != each.after]
 
     def _check_timers(self) -> None:

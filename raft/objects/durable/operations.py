@@ -17,7 +17,7 @@ from attrs import define
 
 from raft.errors import BadCommand, CommandError
 from raft.internal_interfaces import NO_CALL
-from raft.objects.base import BAD_ARGUMENT
+from raft.objects.base import BAD_ARGUMENT, renamed_in_bases
 from raft.objects.durable.fields import bad_value
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.unit import Changed
@@ -102,6 +102,7 @@ class Operation:
     ) -> None:
         """Raise `Misfit` if the method `name` of `kind` cannot be called through a cluster."""
         self.name, self.stored_name = name, first_name(name, kind._renamed, {*present})
+        self.former_name = first_name(name, renamed_in_bases(kind), {*present})
         self.function, self.is_command = method.function, method.is_command
         self.recurrence = method.recurrence
         self.thread = method._raft_thread

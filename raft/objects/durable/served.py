@@ -21,6 +21,7 @@ from raft.objects.durable.indexes.tracking import Indexes
 from raft.objects.durable.local_state import LocalState, no_field
 from raft.objects.durable.operations import Operation
 from raft.objects.durable.plan import plan_of
+from raft.objects.durable.renamed_entries import warn_of_ineffective_entries
 from raft.objects.durable.schedules import schedules_of
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.shared_fields import Forwarding, reachable, unforwarded
@@ -50,6 +51,7 @@ class Served:
         self.kind: Any = type(instance)
         self.instance = instance
         self.plan = plan = plan_of(self.kind)
+        warn_of_ineffective_entries(plan)
         retired = self.kind._retired
         self.operations = [it for it in plan.operations.values() if it.name not in retired]
         self.timer_input = Loading(is_input=True)

@@ -168,6 +168,8 @@ class InProcessCluster:
             lambda *words: remote.call(lambda client: client.read(*words)).wait(),
             lambda query: remote.call(lambda client: news(client, query)).wait(),
             self.advance,
+            lambda: self.seconds,
+            remote.timeout_seconds,
         )
 
     @property

@@ -23,6 +23,8 @@ class BlockingCalls:
     read: Callable[..., Any]
     wait: Callable[[object], Any]
     _sleep: Callable[[float], None]
+    _seconds: Callable[[], float]
+    _timeout_seconds: float
 
 
 @frozen
@@ -47,6 +49,13 @@ class AsyncCalls:
         while not self.has_answer(query):
             await asyncio.sleep(STEP_SECONDS)
         return self.blocking.read(query)
+
+    @property
+    def _timeout_seconds(self) -> float:
+        return self.blocking._timeout_seconds
+
+    def _seconds(self) -> float:
+        return self.blocking._seconds()
 
     async def _sleep(self, seconds: float) -> None:
         self.blocking._sleep(seconds)

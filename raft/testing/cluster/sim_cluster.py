@@ -186,7 +186,9 @@ class SimCluster(Generic[M]):
             self._run_until(lambda: has_answer(query), WAIT_SECONDS)
             return self.read(query)
 
-        calls = BlockingCalls(self.write, self.read, wait, self.run)
+        calls = BlockingCalls(
+            self.write, self.read, wait, self.run, lambda: self.seconds, WAIT_SECONDS
+        )
         return AsyncCalls(calls, has_answer) if is_async else calls
 
     # Time and faults.

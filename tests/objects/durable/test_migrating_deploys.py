@@ -1,12 +1,24 @@
 """Calls go on while a release with a migration is deployed, and each value is converted once."""
 
+import asyncio
+import re
+from pathlib import Path
 from random import Random
 
 import pytest
 from twisted.internet.defer import gatherResults
 
 from raft.errors import CommandError
-from raft.objects import Durable, command, migration
+from raft.objects import (
+    AsyncProxy,
+    BlockingProxy,
+    DeferredProxy,
+    Durable,
+    Table,
+    command,
+    migration,
+    query,
+)
 from tests.node.deployment import Deployment, roll_out
 from tests.tiers import ci_and_deep
 
@@ -117,3 +129,98 @@ def test_a_version_without_a_migration_is_reported(logged_texts):
         roll_out(cluster, Second)
         assert cluster.write(["pay"]) == 200
     assert any("Version 2 has no migration" in each for each in logged_texts)
+
+
+class Text(Euros, version=2):
+    total: str = "0"
+
+    @command
+    def pay(self) -> int:
+        self.total = str(int(self.total) + 1)
+        return int(self.total)
+
+    @query
+    def paid(self) -> str:
+        return self.total
+
+    @migration(2)
+    def to_text(self) -> None:
+        ((_, total),) = self.former("total")
+        self.total = str(total)
+
+
+def called(cluster, base, method):
+    """Make a call with a timeout of 40 s, while the cluster's time passes."""
+    kind = type("Proxy", (base, Text), {})
+    proxy = kind(cluster.client() if base is DeferredProxy else cluster).using(timeout=40)
+    if base is AsyncProxy:
+
+        async def sleep(seconds):
+            cluster.advance(seconds)
+
+        proxy._sleep_function = sleep
+        return asyncio.run(getattr(proxy, method)())
+    result = getattr(proxy, method)()
+    return cluster.run(result) if base is DeferredProxy else result
+
+
+@pytest.mark.parametrize(
+    ("base", "method", "result"),
+    [
+        (BlockingProxy, "pay", 2),
+        *((base, "paid", "1") for base in (BlockingProxy, DeferredProxy, AsyncProxy)),
+    ],
+)
+def test_a_proxy_waits_for_the_migration_within_its_timeout(base, method, result):
+    with Deployment(Euros, nodes=1) as cluster:
+        cluster.write(["pay"])
+        cluster.deploy(Text)
+        other, visits = cluster.client(), []
+        for seconds in range(15):
+            other.reactor.callLater(seconds, lambda: visits.append(other.write(["visit"])))
+        other.reactor.callLater(15, other.finalize_upgrade)
+        assert called(cluster, base, method) == result
+        assert cluster.run(gatherResults(visits)) == [*range(1, 16)]
+
+
+def test_a_proxy_names_the_migration_before_its_timeout():
+    with Deployment(Euros, nodes=1) as cluster:
+        cluster.write(["pay"])
+        cluster.deploy(Text)
+        began = cluster.seconds
+        with pytest.raises(CommandError, match="the migration of total has not run"):
+            called(cluster, BlockingProxy, "pay")
+        assert 35 < cluster.seconds - began < 40
+
+
+def test_pipelined_commands_wait_for_the_migration_in_their_order():
+    with Deployment(Euros, nodes=1) as cluster:
+        cluster.write(["pay"])
+        cluster.deploy(Text)
+        client, calls = cluster.client(timeout_seconds=50), []
+        for _ in range(6):
+            calls.append(client.write(["pay"]))
+            cluster.advance(3)
+        cluster.migrate()
+        assert cluster.run(gatherResults(calls)) == [2, 3, 4, 5, 6, 7]
+
+
+@pytest.mark.parametrize("clears", [True, False])
+def test_the_recipe_for_new_keys_and_the_warning_without_its_clear(clears, logged_texts):
+    class First(Durable):
+        credits: Table[str, int]
+
+        @command
+        def fill(self) -> None:
+            self.credits.update(Sales=1, ops=2)
+
+    page = (Path(__file__).parents[3] / "docs/howto/migrations.md").read_text()
+    source = re.search(r"(?s)class Accounts.*?(?=```)", page)[0]
+    source += "    @query\n    def all(self): return dict(self.credits)"
+    exec(source if clears else source.replace(".clear()", ""), scope := dict(globals()))
+    with Deployment(First, nodes=1) as cluster:
+        cluster.write(["fill"])
+        cluster.deploy(scope["Accounts"])
+        cluster.migrate()
+        assert (cluster.read(["all"]) == {"sales": 1, "ops": 2}) is clears
+    assert any("credits.clear()" in each for each in logged_texts) is not clears

@@ -37,6 +37,12 @@ _CONFLICT: Final = (
 _unpack_session: Final = struct.Struct("<16xQQ").unpack_from
 
 
+def is_pipelined(request: Request) -> bool:
+    """Return whether a session has sent a request before the answer to an earlier one."""
+    sequence, low_mark = _unpack_session(request.payloads[0])
+    return bool(low_mark < sequence)
+
+
 def words_of(replica: Replica, payload: bytes, has_session: bool) -> Any:
     """Return the command in a payload, or None if it cannot be decoded."""
     command, codec = payload[SESSION_HEADER_BYTES:] if has_session else payload, replica.codec
@@ -55,7 +61,7 @@ class Fork:
         built: the entries that are complete, for the caller to take.
         last_entries: for each session, the number of the last entry with one of its commands.
         may_wait: whether a command that needs a migration is left for later, instead of failing.
-        is_waiting: becomes true when that happens.
+        waiting_method: the name of that command, when that happens.
         is_interrupted: whether a command was interrupted, so that nothing more may run on it.
     """
 
@@ -70,7 +76,7 @@ class Fork:
     built: list[Proposal] = Factory(list)
     last_entries: dict[bytes, int] = Factory(dict)
     may_wait: bool = False
-    is_waiting: bool = False
+    waiting_method: str | None = None
     is_interrupted: bool = False
     _ends: dict[bytes, int] = Factory(dict)
     """For each session, one more than the highest sequence number that has run on this fork."""
@@ -142,7 +148,7 @@ class Fork:
                 break
             outcome, writes, guard = ran
             if outcome[0] and runner.needs_migration and self.may_wait:
-                self.is_waiting = True
+                self.waiting_method = name
                 break
             outcomes.append(outcome)
             size_bytes = self._size_bytes + len(outcome[1])

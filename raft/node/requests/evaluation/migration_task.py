@@ -100,7 +100,7 @@ class MigrationTask:
             _log.error(text, subject=subject, error=str(result), row=row)
         elif result is not None:
             for each in result.row_counts:
-                log = _log.warn if each.after < each.before else _log.info
+                log = _log.warn if each.is_suspect else _log.info
                 log("In the {subject}, {row_count}", subject=subject, row_count=str(each))
             if excess := self.excess_of(result):
                 _log.warn("After the {subject}, {excess}", subject=subject, excess=excess)

@@ -11,17 +11,20 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable
 from enum import Enum, auto
+from itertools import takewhile
 from typing import Final
 
-from attrs import define, frozen
+from attrs import Factory, define, frozen
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
 from raft.errors import NotAppended
+from raft.formats.records import Kind
 from raft.internal_interfaces import Migrated, MigrationFailed
 from raft.node.context import NodeContext
-from raft.node.requests.evaluation.fork import Fork
+from raft.node.requests.evaluation.fork import Fork, is_pipelined, words_of
 from raft.node.requests.evaluation.migration_task import MigrationLimits, MigrationTask
+from raft.node.requests.evaluation.requests import Request
 from raft.replica.chain import NO_BASIS, Chain, Link
 
 _log = Logger()
@@ -29,7 +32,7 @@ _log = Logger()
 WAIT_SECONDS: Final = 10.0
 """Once in a term, the queue waits so long for a migration that its first command needs. This covers
 the restart of the last node, or a change of the leader. The command fails earlier if the timeout of
-any queued one is near."""
+any queued one is near. Pipelined commands wait longer if no others are behind them."""
 MOST_ATTEMPTS: Final = 2
 
 
@@ -74,6 +77,8 @@ class MigrationWait:
     """Whether the node is about to stop. It then takes its attempt back."""
     _wait_end: float = math.inf
     _resume_at: float = math.inf
+    _waiting_methods: set[str] = Factory(set)
+    _pipelining: set[bytes] = Factory(set)
     _backup: Deferred[None] | None = None
     _task: MigrationTask | None = None
     _basis: Link = NO_BASIS
@@ -102,25 +107,50 @@ class MigrationWait:
         """Whether the queue waits for the request to switch."""
         return self.state is State.EXPECTED and self.context.clock() < self._resume_at
 
-    def may_expect(self, now: float) -> bool:
-        """Return whether a command that needs the migration may still wait for it."""
-        return now < self._wait_end and not self.chain.machine.migration_error
+    @property
+    def may_expect(self) -> bool:
+        """Whether a command that needs the migration may wait for it."""
+        return not self.chain.machine.migration_error
 
-    def expect(self, urgent_times: Iterable[float]) -> bool:
-        """Wait at most until a queued command is urgent; return False if there is no time."""
+    def expect(self, method: str, queued: Iterable[Request]) -> bool:
+        """Wait for as long as all queued requests can; return False if there is no time."""
         now = self.context.clock()
         self._wait_end = min(self._wait_end, now + WAIT_SECONDS)
-        self._resume_at = min([self._wait_end, *urgent_times])
+        self._waiting_methods.add(method)
+        self._resume_at = math.inf
+        for each in takewhile(lambda _: now < self._resume_at, queued):
+            self.resume_for(each)
+        if self._resume_at == math.inf:
+            self._resume_at = self._wait_end
         self.state = State.EXPECTED if now < self._resume_at else State.IDLE
         return self.state is State.EXPECTED
 
-    def resume_by(self, time: float) -> None:
-        """Expect the request no longer than until `time`."""
-        self._resume_at = min(self._resume_at, time)
+    def resume_for(self, request: Request) -> None:
+        """Expect the request to switch no longer than this queued one can wait."""
+        end = math.inf if self._may_wait_longer(request) else self._wait_end
+        self._resume_at = min(self._resume_at, request.urgent_at, end)
+
+    def _may_wait_longer(self, request: Request) -> bool:
+        """Return whether a request is pipelined, and has only commands that need the migration.
+
+        Its client cannot repeat it without changing the order. A blocking client can, and could
+        not send the other threads' commands while this request waits.
+        """
+        if not request.session:
+            return request.batch.kind == Kind.SCHEMA
+        if is_pipelined(request):
+            self._pipelining.add(request.session)
+        replica = self.context.replica
+        calls = (words_of(replica, each, True) for each in request.payloads)
+        return request.session in self._pipelining and all(
+            type(each) is list and each and str(each[0]) in self._waiting_methods for each in calls
+        )
 
     def renew(self) -> None:
         """Allow another wait, in a new term or after a switch or restore."""
         self._wait_end = math.inf
+        self._waiting_methods.clear()
+        self._pipelining.clear()
 
     def end(self) -> None:
         """Stop waiting, and cancel a migration that has begun."""

@@ -208,7 +208,7 @@ class Evaluation:
             request = Request(batch, batch.payloads, session, size_bytes, self.waiting_bytes, now)
             self._waiting.append(request)
             if self.migration.state is State.EXPECTED:
-                self.migration.resume_by(request.urgent_at)
+                self.migration.resume_for(request)
 
     def _drop_expired(self) -> None:
         """Drop timed-out requests, which would fill the queue and delay their sessions' leases."""
@@ -344,7 +344,7 @@ class Evaluation:
             if is_new:
                 fork.record_types()
             self._must_record, deadline = False, context.clock() + SLICE_SECONDS
-            fork.may_wait = self.migration.may_expect(deadline)
+            fork.may_wait = self.migration.may_expect
             while self._waiting and self._advance(fork, self._waiting[0], deadline):
                 if context.clock() >= deadline:
                     break
@@ -366,9 +366,9 @@ class Evaluation:
                 return False
             self._start(request)
         has_run = fork.run(request, deadline)
-        if fork.is_waiting:
-            fork.is_waiting = False
-            if self.migration.expect(it.urgent_at for it in self._waiting if not it.batch.answered):
+        if (method := fork.waiting_method) is not None:
+            fork.waiting_method = None
+            if self.migration.expect(method, (it for it in self._waiting if not it.batch.answered)):
                 return False
             fork.may_wait = False
             has_run = fork.run(request, deadline)

@@ -10,6 +10,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from raft.objects.durable.shapes import Misfit, Release, Shape
+from raft.objects.durable.values.job_names import JobNames
 from raft.objects.durable.values.placeholders import placeholder
 
 MACHINE_VERSION: Final = 2
@@ -51,7 +52,8 @@ class Loading:
             are left out, and no validator refuses what it accepted when the timer was started.
         refuses_ambiguity: whether a value without a tag must fit only one tagged member of a
             union. Its writer had a narrower type, which is not recorded.
-        refuses_renaming: whether a record must not both lack a field and have an unknown one.
+        job_names: for a job, the names that explain why a record both lacks a field and has an
+            unknown one. Without an explanation it is refused.
         keeps_given: whether validators only check, because the value may have passed them before.
         checks_constraints: whether pydantic's constraints outside of models apply.
         carries: whether records remember their unknown fields, to send them back as arguments.
@@ -68,9 +70,9 @@ class Loading:
         "is_input",
         "is_json",
         "is_lenient",
+        "job_names",
         "keeps_given",
         "refuses_ambiguity",
-        "refuses_renaming",
         "retired",
         "unknown",
     )
@@ -81,7 +83,8 @@ class Loading:
         self.checks_limits, self.is_input, self.is_json = checks_limits, is_input, is_json
         self.unknown: FieldKeeper | None = None
         self.retired: Collection[str] | None = None
-        self.refuses_ambiguity = self.refuses_renaming = self.keeps_given = self.carries = False
+        self.refuses_ambiguity = self.keeps_given = self.carries = False
+        self.job_names: JobNames | None = None
         self.checks_constraints = checks_limits and is_input
         self.has_inline_extras = is_json
         self.is_lenient = False

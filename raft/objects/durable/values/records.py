@@ -12,6 +12,7 @@ from msgspec import UNSET
 from raft.objects.durable.shapes import Misfit, Part, Release, Shape
 from raft.objects.durable.values import marks
 from raft.objects.durable.values.carried_fields import CARRIED_FIELDS, Carried
+from raft.objects.durable.values.job_names import JobNames
 from raft.objects.durable.values.marks import (
     CARRIED,
     CONVERTED,
@@ -211,6 +212,8 @@ class Record(Node):
             raise Misfit(f"expected {self.tag}, got another record")
         if EXTRAS in plain:
             plain = self._with_declared_extras(plain)
+        if how.job_names is not None:
+            plain = self._with_job_names(plain, how.job_names)
         values, count = {}, len(plain)
         try:
             for name, stored_name, node, may_be_absent in self._slot_tuples:
@@ -227,8 +230,6 @@ class Record(Node):
                 # A command has given this timer a record with the fields of a newer release.
                 self._carry_unknown(made, plain)
             return made
-        if count and how.refuses_renaming:
-            self._check_not_renamed(plain)
         made = self._rebuilt(values, plain, how)
         if count and how.carries:
             self._carry_unknown(made, plain)
@@ -281,16 +282,28 @@ class Record(Node):
         unset = [at for at in marks.names_in(plain, UNSET_FIELDS) if at in fields]
         self._carry(record, Carried(fields, unset))
 
-    def _check_not_renamed(self, plain: dict[str, Any]) -> None:
-        unknown = {*self._unknown_in(plain)} - {*self.described.discriminator}
-        missing = [
-            it.name for it in self.slots if not (it.stored_name in plain or it.may_be_absent)
-        ]
+    def _with_job_names(self, plain: dict[str, Any], names: JobNames) -> dict[str, Any]:
+        """Return a job's record with this code's names for its fields."""
+        if not (unknown := self._unknown_in(plain)):
+            return plain
+        absent = self._stored_names - plain.keys()
+        own = {at: it for at in unknown for it in names.names_of(self.cls, at) if it in absent}
+        found = {own.get(at, at): each for at, each in plain.items()}
+        if own:
+            marks.move_masks(plain, found, own)
+        self._check_not_renamed(found, names)
+        return found
+
+    def _check_not_renamed(self, plain: dict[str, Any], names: JobNames) -> None:
+        unknown = {it for it in self._unknown_in(plain) if not names.is_retired(self.cls, it)}
+        unknown -= {*self.described.discriminator}
+        absent = (it.name for it in self.slots if not (it.stored_name in plain or it.may_be_absent))
+        missing = [each for each in absent if not names.is_retired(self.cls, each)]
         if unknown and missing:
             name = min(map(str, unknown))[:100]
             raise Misfit(
                 f"it has {name} and lacks {missing[0]}, which may be one field under two names",
-                "name it in `renamed` of the Durable class, and import that class in the worker. "
+                "name it in `renamed` of the Durable class, or the deleted one in `retired`. "
                 f"Or give {self.cls.__name__} both fields until such jobs are done",
             )
 
