@@ -59,7 +59,7 @@ class Network(Protocol):
         """Return whether messages can be sent to `peer`."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class TurnQueue:
     """Collects the events for the next turn, and decides when that turn runs.
 
@@ -219,7 +219,7 @@ class Serving:
         return self.call(timeout, lambda seconds: Deferred.fromCoroutine(work(seconds)))
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class NodeContext:
     """The state that a node's components share. Read a field on each use, and do not cache it.
 

@@ -4,6 +4,7 @@ import decimal
 import gc
 import sys
 import threading
+import traceback
 
 import pytest
 import pytest_twisted
@@ -13,6 +14,7 @@ from raft.client import RaftClient
 from raft.core.server import Options
 from raft.errors import CommandFailed
 from raft.isolation import threads, watch
+from raft.isolation.calls import package_of
 from raft.node.bounds import Bounds
 from tests.node.running import Nodes, outcome, until
 from tests.objects.durable.releases import module_of
@@ -358,3 +360,16 @@ async def test_a_bad_query_does_not_fail_the_others_of_its_batch(app):
     assert not hung.called
     assert ((await outcome(hung)).reason, await sound) == ("too-long", 1)
     await client.close()
+
+
+@pytest_twisted.ensureDeferred
+async def test_an_error_tracker_can_show_the_variables_of_the_frames_around_a_call(app):
+    def longest():
+        frames = [it for it, _ in traceback.walk_stack(None) if package_of(it) == "raft"]
+        return max(len(repr(each)) for it in frames for each in list(it.f_locals.values()))
+
+    app.module.longest = longest
+    await app.start()
+    await app.do("SEEN.append(longest())")
+    await app.node.read(["see", {"code": "longest()"}])
+    assert max(app.module.SEEN) < 100_000

@@ -27,7 +27,7 @@ Commands = Callable[[int], tuple[list[bytes], int]]
 """Given a proposal's request number, returns its commands and the kind of their entries."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class NodeLog:
     """The log records of one node.
 

@@ -73,7 +73,7 @@ def too_early(sequence_range: SequenceRange) -> NotAppended:
     )
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Batch:
     """Commands that are appended and answered together.
 

@@ -46,7 +46,7 @@ LINGER_SECONDS = 0.01
 """How long a command that only joins a queue may be delayed; see `IQueueingStateMachine`."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class PendingRequests:
     """Turns callers' requests into events for the core, and routes the core's answers back."""
 

@@ -23,7 +23,7 @@ BATCH_BYTES = 256
 """The approximate memory overhead of a batch, in addition to its queries."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class ReadBatch:
     """Queries that are answered together from a single state of the state machine."""
 

@@ -21,7 +21,7 @@ STEPS_AT_ONCE = 4
 """The maximum number of restore steps in one turn."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Installing:
     """Runs the steps of a restore. A later snapshot replaces one that is unfinished."""
 

@@ -106,7 +106,7 @@ class Threads:
         return idle
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Snapshots:
     """All snapshot activity of one node."""
 

@@ -37,7 +37,7 @@ APPLY_BYTES: Final = 256 * 1024
 NOTHING_BEGUN: Final = (0, 0, b"", 0)
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Applying:
     """Applies the entries that are both committed and saved to the node's state machine.
 

@@ -50,7 +50,7 @@ LOCAL_READ_SECONDS: Final = 0.01
 """After so much time for local reads, the next ones wait for a turn, so that peers are heard."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Turn:
     """Runs the turns of one node. Call `begin` once and `stop` once.
 

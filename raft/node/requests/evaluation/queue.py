@@ -68,7 +68,7 @@ _QUEUED: Final = frozenset({*_COMMANDS, Kind.SCHEMA, Kind.RESTORE})
 """The other kinds of entries neither read nor change the class's state, and pass the queue."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Evaluation:
     """Turns batches of commands into entries of outcomes, for a slice of time in each turn.
 

@@ -22,7 +22,7 @@ PIPELINED_RERUNS: Final = 3
 """After so many reruns of a request, nothing runs behind its entries that may be stale."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Request:
     """A batch that waits for the evaluation, or for the entries of its commands.
 
