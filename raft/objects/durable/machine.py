@@ -355,8 +355,8 @@ class DurableMachine:
         match words:
             case [name]:
                 return self.queries.answer(name, {}, may_move)
-            case [name, dict(given), {"marks": True}]:
-                return self.queries.answer(name, given, may_move, has_marks=True)
+            case [name, dict(given), {"marks": True} as terms]:
+                return self.queries.answer(name, given, may_move, terms)
             case [verb, str(queue), int(item)] if verb == JOB:
                 return [*self.commands.job_classes.facts(queue, item, self.coordination)]
             case [changes.QUERY, int(revision), int(history)]:

@@ -18,12 +18,9 @@ from raft.isolation.placement import MOVED, SLOW_SECONDS, UNKNOWN_DEADLINE, Need
 from raft.isolation.threads import CallThreads
 from raft.objects.durable.commands import Commands
 from raft.objects.durable.due_migrations import names_used
-from raft.objects.durable.operations import Operation
 from raft.objects.durable.served import Served
-from raft.objects.durable.sharing.search import Scope, Sharing
+from raft.objects.durable.sharing.queries import Searches
 from raft.objects.durable.store import Store
-from raft.objects.durable.values.models import nodes_in
-from raft.objects.durable.values.nodes import Node
 from raft.objects.roles import by_request_name
 
 PREPARE_SECONDS: Final = 0.001
@@ -43,11 +40,12 @@ class Queries:
     def isolate(self, clock: Callable[[], float], threads: CallThreads | None) -> list[Placement]:
         """Let long queries use `threads`, and return what decides that for each query."""
         served = self._commands.served
+        searches = Searches(served)
         self._threads = threads
         for each in served.operations:
             if not each.is_command:
                 thread = False if threads is None else each.thread
-                search = partial(sharing_of, served, each)
+                search = partial(searches.of, each)
                 self._placements[each.name] = Placement(each.name, thread, search, clock)
         return list(self._placements.values())
 
@@ -60,10 +58,10 @@ class Queries:
             builder.step(lambda: self._commands.clock() > end)
         return False
 
-    def answer(self, name: object, given: object, may_move: bool, has_marks: bool = False) -> Value:
+    def answer(self, name: object, given: object, may_move: bool, terms: Any = None) -> Value:
         """Answer from the live state. If it `may_move`, a long query raises `LongQuery`."""
         commands = self._commands
-        query = commands.operation(name, False, has_marks)
+        query = commands.operation(name, False, terms)
         call = Call(query.name, "query", commands.module, commands.deadline)
         placement = self._placements.get(query.name)
         if may_move and placement is not None and placement.needs_thread(call, given):
@@ -135,7 +133,7 @@ class View:
     def query(self, query: Any, timeout_seconds: float) -> Value:
         """See `IReadView`. It raises `NeedsReactor` if the query must run again there."""
         copy = self._copy
-        operation = copy.operation(query[0], False, has_marks=len(query) > 2)
+        operation = copy.operation(query[0], False, *query[2:])
         given = query[1] if query[1:] else {}
         call = Call(operation.name, "query", copy.module, time.monotonic() + timeout_seconds)
         if timeout_seconds <= 0 or not self._is_reusable:
@@ -186,21 +184,6 @@ class View:
         self._copy.served.unit.store = Store()
         if self._is_reusable:
             self._spare.append(self._copy)
-
-
-def sharing_of(served: Served, query: Operation) -> Sharing:
-    """Search for what a query shares with other calls."""
-
-    def classes_in(*nodes: Node) -> list[type]:
-        return [kind for node in nodes for each in nodes_in(node) for kind in each.classes]
-
-    fields = {
-        each.name: classes_in(each.node, each.key_node if each.is_table else each.node)
-        for each in served.fields
-    }
-    fields |= {it.name: fields[it.field.name] for it in served.indexes.definitions.values()}
-    scope = Scope(served.instance, served.kind, fields)
-    return Sharing(scope, query.function, classes_in(*query.arguments.values()))
 
 
 def _error_of(aborted: CallAborted) -> Exception:
