@@ -6,8 +6,8 @@ import textwrap
 import pytest
 
 from raft.objects import query
-from raft.objects.durable.queries import sharing_of
 from raft.objects.durable.served import Served
+from raft.objects.durable.sharing.queries import Searches
 from raft.objects.durable.store import Store
 from raft.objects.durable.timer_claims import HiddenFields
 from tests.objects.durable.releases import module_of
@@ -126,6 +126,21 @@ def logged(function):
 def tenant():
     SPACE.tenant = 1
     yield
+import pathlib
+EXPORT, CURRENT, TABLE, LANGUAGE = pathlib.Path("out"), Settings(), {"a": 1}, "en"
+def options(): return OPTIONS
+@cache
+def first_of(table): return table[1]
+@cache
+def pairs(key: int) -> tuple: return ({},)
+class Repository(typing.Generic[typing.AnyStr]):
+    known = {}
+Texts = Repository[str]
+@dataclass
+class Numbered:
+    id: int = dataclasses.field(default_factory=IDS.__next__)
+@tenant()
+def as_tenant(): ...
 FORMATS = {"a": lambda row: str(row)}
 
 class App(Durable):
@@ -135,6 +150,13 @@ class App(Durable):
     LIMITS = {"a": 1}
     def __init__(self):
         self.helper, self._cache = Derived(self.orders), {}
+        self.cached_total = lru_cache(8)(self.helper.total)
+    def priced(self, rates): return rates["a"]
+    def filled(self, into): into[1] = 1
+    @query
+    def what_if(self) -> None:
+        global LANGUAGE
+        LANGUAGE = CURRENT.rate = TABLE["a"] = 2
     @cached_property
     def everything(self): return list(self.orders)
     @logged
@@ -153,7 +175,7 @@ def search(body, change=lambda module: None):
     change(module)
     served = Served(module.App(), HiddenFields, Store())
     served.serve(None)
-    return module, sharing_of(served, served.plan.operations["report"])
+    return module, Searches(served).of(served.plan.operations["report"])
 
 
 @pytest.mark.parametrize(
@@ -176,6 +198,7 @@ def search(body, change=lambda module: None):
         "return WORD.match(name), re.sub(r'\\s+', '', name, flags=re.I), statistics.mean([1])",
         "from collections import Counter as C; import json as j; return C(j.loads(name))",
         "with contextlib.suppress(KeyError): raise Missing(type(self).LIMITS['a'])",
+        "return self.priced(RATES), copy.deepcopy(PLANS)[name].clear(), list[int]()",
         "return dict.fromkeys(COLUMNS, 0), ','.join(COLUMNS), sorted(name, key=str.lower)",
     ],
 )
@@ -232,6 +255,21 @@ def test_an_ordinary_report_may_move(body):
         ("self.noisy[1].counted()", "count"),
         ("Mark(1).note()", "noted"),
         ("return self.hooked[1]", "CACHE"),
+        ("self.filled(CACHE)", "CACHE"),
+        ("return self.cached_total()", "cached_total"),
+        ("return first_of(self.orders)", "first_of"),
+        ("return pairs(1)", "pairs"),
+        ("return CURRENT.rate", "another method"),
+        ("return TABLE[name]", "another method"),
+        ("return LANGUAGE", "another method"),
+        ("EXPORT.write_text(name)", "EXPORT"),
+        ("return Helper.__subclasses__()", "__subclasses__"),
+        ("fill.__dict__.setdefault(name, 1)", "fill"),
+        ("options()._memo[1] = 1", "_memo"),
+        ("Texts().known[1] = 1", "known"),
+        ("return Numbered()", "Numbered"),
+        ("as_tenant()", "as_tenant"),
+        ("[Noisy][0].count = 1", "Noisy"),
         ("return eval(name)", "eval"),
         ("return open(name)", "open"),
         ("return os.system(name)", "system"),

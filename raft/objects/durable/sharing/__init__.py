@@ -1,8 +1,10 @@
 """Finds out whether a query shares anything outside the fields with other calls.
 
+    queries    starts the search for the queries of a served object
     search     follows each object that the query's source can reach
     libraries  says what is known about the objects and functions of libraries
     members    finds the attributes and the implicit methods of an object, without running its code
+    sites      describes an expression's place in a call
     source     reads the syntax tree of a function
 
 Whatever these modules do not understand counts as shared.

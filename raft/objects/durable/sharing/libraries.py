@@ -15,9 +15,9 @@ from functools import cache
 from logging import Logger, LoggerAdapter
 from numbers import Number
 from operator import itemgetter
-from pathlib import PurePath
-from types import GenericAlias, MappingProxyType, NoneType, UnionType
-from typing import Any, Final
+from pathlib import PurePosixPath
+from types import MappingProxyType, NoneType, UnionType
+from typing import Any, Final, get_origin
 
 from raft.objects.durable.sharing.source import Source, last_name
 
@@ -30,7 +30,8 @@ _STATELESS: Final = _words(
     """abc array attr attrs base64 binascii bisect blake2 builtins calendar cmath collections
     contextlib copy csv dataclasses datetime dateutil decimal difflib enum fnmatch fractions
     functools graphlib gzip.compress gzip.decompress hashlib heapq hmac html io.BytesIO io.StringIO
-    ipaddress itertools json logging math msgspec numbers operator orjson os.getenv pathlib
+    ipaddress itertools json logging math msgspec numbers operator orjson os.getenv
+    pathlib.PurePath pathlib.PurePosixPath
     posixpath pprint pydantic pydantic_core pydantic_settings pytz raft.errors raft.objects
     random.Random re reprlib statistics string struct textwrap time types typing typing_extensions
     io._BufferedIOBase io._IOBase io._TextIOBase unicodedata urllib.parse uuid xml.etree
@@ -39,23 +40,23 @@ _STATELESS: Final = _words(
 """The modules and names that change nothing but their arguments, apart from `_STATEFUL`."""
 _STATEFUL: Final = _words(
     """__import__ chdir eval exec getcontext globals locals open redirect_stderr redirect_stdout
-    setcontext tzset"""
+    setcontext setfirstweekday tzset"""
 )
 _PLAIN_BASES: Final = _words(
     """abc argparse.Namespace argparse._AttributeHolder builtins.float builtins.int builtins.object
-    builtins.str builtins.tuple collections.abc enum msgspec pydantic pydantic_settings
-    raft.objects.base raft.objects.durable types.SimpleNamespace typing"""
+    builtins.str builtins.tuple collections.abc enum msgspec pydantic.main pydantic.root_model
+    pydantic_settings raft.objects.base raft.objects.durable types.SimpleNamespace typing"""
 )
 """The base classes whose objects can change only through their attributes."""
 _CONSTANT_MODULES: Final = _words(
     """calendar dateutil.relativedelta http.HTTPStatus ipaddress loguru msgspec.UnsetType
-    pydantic.networks pydantic.type_adapter pydantic.types pydantic_core string struct structlog
+    pydantic.networks pydantic.types pydantic_core string struct structlog
     twisted.logger typing uuid"""
 )
-_SCALARS: Final = frozenset({NoneType, bool, int, float, str, bytes, object})
+_SCALARS: Final = frozenset({NoneType, bool, int, float, str, bytes, object, PurePosixPath})
 _CONSTANTS: Final = (
-    *(Number, str, range, slice, date, time, timedelta, tzinfo, PurePath),
-    *(Logger, LoggerAdapter, itemgetter, GenericAlias, UnionType),
+    *(Number, str, range, slice, date, time, timedelta, tzinfo),
+    *(Logger, LoggerAdapter, itemgetter, UnionType),
     type(NotImplemented),
 )
 DESCRIPTORS: Final = (
@@ -78,13 +79,17 @@ _ITERATING_FUNCTIONS: Final = _words(
     issuperset iter join list map max min product reversed set sorted sum translate tuple union
     update writerow zip"""
 )
-INSPECTING_FUNCTIONS: Final = _words("bool dumps isinstance issubclass len repr str type")
+INSPECTING_FUNCTIONS: Final = _words("bool deepcopy dumps isinstance issubclass len repr str type")
 """These pass on nothing of an argument."""
+REFLECTING_ATTRIBUTES: Final = _words(
+    """__base__ __bases__ __closure__ __defaults__ __func__ __globals__ __kwdefaults__ __mro__
+    __self__ __subclasses__ __wrapped__ f_globals f_locals mro"""
+)
 
 _SCALAR_TYPES: Final = _words(
     "Decimal Fraction UUID ZoneInfo bool bytes date datetime float int str time timedelta tzinfo"
 )
-_IMMUTABLE_TYPES: Final = _SCALAR_TYPES | _words("Optional Pattern frozenset tuple")
+_IMMUTABLE_GENERICS: Final = _words("Optional frozenset tuple")
 _SCALAR_RESULTS: Final = _SCALAR_TYPES | _words(
     """abs casefold ceil day decode encode endswith exp floor format get isoformat join len log
     lower max min month normalize pow quantize range replace round sqrt startswith strftime strip
@@ -121,7 +126,7 @@ def is_constant(value: Any) -> bool:
     kind = type(value)
     if kind in _SCALARS or issubclass(kind, _CONSTANTS):
         return True
-    return _is_listed(kind.__module__, kind.__name__, _CONSTANT_MODULES)
+    return _is_listed(kind.__module__, kind.__name__, _CONSTANT_MODULES) and not get_origin(value)
 
 
 def without_scalars(values: Iterable[Any]) -> list[Any]:
@@ -155,15 +160,20 @@ def may_backtrack(pattern: object) -> bool:
     return not isinstance(pattern, str | bytes) or bool(_REPEATED_GROUP.search(repr(pattern)))
 
 
-def maps_scalars(source: Source) -> bool:
-    """Return whether a function takes and returns only values that cannot change."""
+def has_scalar_hints(source: Source) -> bool:
+    """Return whether a function is annotated to take and return only immutable values."""
     for each in source.definitions:
         hints = [it.annotation for it in ast.walk(each.args) if isinstance(it, ast.arg)]
         if all(map(_is_immutable, (*hints, getattr(each, "returns", None)))):
             return True
+    return False
+
+
+def builds_scalars(source: Source) -> bool:
+    """Return whether a function's body makes no object that could change."""
     known = _SCALAR_RESULTS | {source.function.__name__}
     return not any(
-        isinstance(node, _MUTABLE_DISPLAYS)
+        isinstance(node, (*_MUTABLE_DISPLAYS, ast.FunctionDef, ast.Yield, ast.YieldFrom))
         or (isinstance(node, ast.GeneratorExp) and not isinstance(parent, ast.Call))
         or (isinstance(node, ast.Attribute) and node.attr not in known)
         or (isinstance(node, ast.Call) and last_name(node.func) not in known)
@@ -175,8 +185,10 @@ def _is_immutable(hint: ast.AST | None) -> bool:
     match hint:
         case ast.Constant(value):
             return value in (None, ...)
-        case ast.BinOp(first, _, second) | ast.Subscript(first, second):
+        case ast.BinOp(first, _, second):
             return _is_immutable(first) and _is_immutable(second)
+        case ast.Subscript(generic, items):
+            return last_name(generic) in _IMMUTABLE_GENERICS and _is_immutable(items)
         case ast.Tuple(parts):
             return all(map(_is_immutable, parts))
-    return hint is not None and last_name(hint) in _IMMUTABLE_TYPES
+    return hint is not None and last_name(hint) in _SCALAR_TYPES

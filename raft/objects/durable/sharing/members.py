@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import ast
+import dataclasses
 import inspect
+import os
 from collections.abc import Iterator
 from contextlib import suppress
 from enum import Enum
 from types import MemberDescriptorType
-from typing import Any, Final
+from typing import Any, Final, get_args
 
+from raft.objects.durable.sharing import libraries
 from raft.objects.table import MISSING
 
 CONSTRUCTORS: Final = frozenset(
@@ -87,9 +91,57 @@ def special_methods(kind: type) -> Iterator[tuple[str, Any]]:
 
 def field_options(kind: type) -> Iterator[Any]:
     """Yield the defaults, factories, converters and validators of a record's fields."""
-    for table in ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields__"):
-        fields = vars(kind).get(table, ())
-        for field in fields.values() if isinstance(fields, dict) else fields:
-            for name in ("default", "default_factory", "converter", "validator"):
-                option = getattr(field, name, None)
-                yield getattr(option, "factory", option)
+    yield from vars(kind).get("_field_defaults", {}).values()
+    declared = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
+    for field in *declared, *vars(kind).get("__attrs_attrs__", ()):
+        for name in ("default", "default_factory", "converter", "validator"):
+            option = getattr(field, name, None)
+            option = getattr(option, "factory", option)
+            if type(option).__module__.partition(".")[0] not in ("attr", "dataclasses"):
+                yield option
+    # pydantic copies its defaults.
+    for field in vars(kind).get("__pydantic_fields__", {}).values():
+        yield field.default_factory
+        yield from (getattr(each, "func", None) for each in field.metadata)
+
+
+def nested_models(kind: type) -> list[type]:
+    """Return the classes of which a model of pydantic makes objects for its fields."""
+    hints = [each.annotation for each in vars(kind).get("__pydantic_fields__", {}).values()]
+    for each in hints:
+        hints += get_args(each)
+    return [each for each in hints if inspect.isclass(each)]
+
+
+def only_result(function: Any) -> list[Any]:
+    """Return the result of a cached function without parameters, if it is in the cache."""
+    is_cached = not function.__wrapped__.__code__.co_argcount and function.cache_info().currsize
+    return [function()] if is_cached else []
+
+
+def is_collection(value: object) -> bool:
+    """Return whether an object is a collection whose behaviour is known."""
+    is_tuple = isinstance(value, tuple) and not isinstance(value, Enum)
+    return is_tuple or type(value) in (frozenset, *libraries.MUTABLE_COLLECTIONS)
+
+
+def items_of(collection: Any) -> list[Any]:
+    """Return the items of a collection, or its keys and values."""
+    if collection is os.environ:
+        return []
+    return [*collection, *(collection.values() if type(collection) in libraries.MAPPINGS else ())]
+
+
+def items_at(collection: Any, key: ast.AST) -> list[Any]:
+    """Return the items that a look-up of `key` may give."""
+    if type(collection) is dict and isinstance(key, ast.Constant):
+        return [collection.get(key.value)]
+    return items_of(collection)
+
+
+def is_generated(function: Any) -> bool:
+    """Return whether a function is a special method that a decorator such as `dataclass` wrote."""
+    code = getattr(function, "__code__", None)
+    is_special = code is not None and code.co_filename[:1] == "<" and code.co_name[:2] == "__"
+    # attrs fills cached properties in this one.
+    return is_special and function.__name__ != "__getattr__"

@@ -12,21 +12,35 @@ from __future__ import annotations
 
 import ast
 import inspect
-import os
 import re
 import sys
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from enum import Enum
 from functools import cache, cached_property, partial
 from importlib.util import resolve_name
+from itertools import filterfalse
 from operator import attrgetter, is_
 from types import FunctionType, MethodType, ModuleType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, get_args, get_origin
 
 from raft.isolation.calls import is_application
 from raft.objects.durable.shared_fields import Forwarding
 from raft.objects.durable.sharing import libraries, members
+from raft.objects.durable.sharing.members import (
+    is_collection,
+    is_generated,
+    items_at,
+    items_of,
+    only_result,
+)
+from raft.objects.durable.sharing.sites import (
+    ANY_NAME,
+    Site,
+    first_argument,
+    is_called,
+    name_argument,
+)
 from raft.objects.durable.sharing.source import Source, last_name
 from raft.objects.durable.tables import ServedTable, binding_of
 from raft.objects.methods import Method
@@ -35,10 +49,14 @@ from raft.objects.table import MISSING, Table
 MOST_STEPS: Final = 50_000
 
 _CACHED_FUNCTION: Final = type(cache(int))
-_ANY_NAME: Final = "*"
 _DYNAMIC_READS: Final = ("getattr", "attrgetter", "methodcaller", "__getattribute__")
 _DYNAMIC_WRITES: Final = ("setattr", "delattr", "__setattr__", "__delattr__", "vars", "__dict__")
+_PASSING: Final = (ast.Call, ast.keyword, ast.Assign, ast.AnnAssign, ast.Return)
 _TESTS: Final = (ast.Compare, ast.If, ast.While, ast.UnaryOp, ast.FormattedValue, ast.Expr)
+
+
+Place = tuple[int, str]
+"""The id of an object or of a module's variables, and a name. It is empty for a collection."""
 
 
 class Scope(NamedTuple):
@@ -49,30 +67,29 @@ class Scope(NamedTuple):
     fields: Mapping[str, Sequence[type]]
 
 
-class _Site(NamedTuple):
-    """An expression in a function."""
-
-    source: Source
-    node: Any
-
-    @property
-    def parent(self) -> _Site:
-        return _Site(self.source, self.source.parents[self.node])
-
-
 class _Shared(Exception):
     """Ends a search. Its text, if any, replaces the usual one."""
 
 
 class Sharing:
-    """The result of the search for one query; see `raft.isolation.placement.Sharing`."""
+    """The result of the search for one query; see `raft.isolation.placement.Sharing`.
 
-    def __init__(self, scope: Scope, function: object, argument_classes: Iterable[type]) -> None:
+    Attributes:
+        read: the name of each variable that the searched code reads.
+        written: the owner of each variable that it visibly changes.
+    """
+
+    def __init__(self) -> None:
+        self.obstacle = ""
+        self.read: dict[Place, str] = {}
+        self.written: dict[Place, object] = {}
         self._seen: list[tuple[str, Callable[[], Sequence[Any]], Sequence[Any]]] = []
-        self.obstacle = _Search(scope, self).run(function, argument_classes)
 
-    def look(self, name: str, read: Callable[[], Sequence[Any]]) -> Sequence[Any]:
+    def look(
+        self, name: str, read: Callable[[], Sequence[Any]], owner: object = None, key: str = ""
+    ) -> Sequence[Any]:
         """Return the objects that `read` returns, and note that the result depends on them."""
+        self.read[_place(owner, key)] = name
         self._seen.append((name, read, found := read()))
         return found
 
@@ -82,6 +99,26 @@ class Sharing:
             if len(after := read()) != len(before) or not all(map(is_, before, after)):
                 return name
         return ""
+
+
+def search(
+    scope: Scope, query: object, classes: Iterable[type], written: Container[Place]
+) -> Sharing:
+    """Examine a query with arguments of these `classes`, beside methods that change `written`."""
+    found = Sharing()
+    found.obstacle = next(_Search(scope, found).obstacles([query], classes), "")
+    # A method may set a variable and restore it, which no later comparison would show.
+    for (owner, key), name in found.read.items():
+        if not found.obstacle and ((owner, key) in written or (owner, ANY_NAME) in written):
+            found.obstacle = f"reads {name}, which another method changes"
+    return found
+
+
+def written_by(scope: Scope, methods: Iterable[object]) -> Container[Place]:
+    """Return the variables that some methods visibly change."""
+    for _ in _Search(scope, found := Sharing()).obstacles(methods):
+        pass
+    return found.written
 
 
 class _Search:
@@ -99,28 +136,46 @@ class _Search:
         self._escaped: list[tuple[str, Any]] = []
         self._instantiated: list[type] = []
         self._classes: dict[type, None] = {}
-        self._reads: dict[str, list[_Site | None]] = {}
-        self._type_sites: list[_Site] = []
+        self._reads: dict[str, list[Site | None]] = {}
+        self._type_sites: list[Site] = []
         self._assumed: dict[str, str] = {}
         """The methods that were taken for a library's, each with a variable that it gets."""
+        self._arguments: list[tuple[str, Any, Site]] = []
+        self._callees: dict[ast.Call, list[FunctionType]] = {}
+        self._untyped_cache = ""
+        """A cached function whose parameters have no annotations."""
+        self._passes_state = False
+        """Whether a table, or an object that may have one, could be given to it."""
         self._assigns = False
         self._assigns_dynamically = False
 
-    def run(self, function: object, classes: Iterable[type]) -> str:
-        """Return why a function must not run beside other calls, or ""."""
-        try:
-            self._member(function, MISSING if self._cached else self._scope.instance, None)
-            self._plan_all(self._instantiate, classes)
+    def obstacles(self, functions: Iterable[object], classes: Iterable[type] = ()) -> Iterator[str]:
+        """Yield the reasons why some methods must not run beside other calls."""
+        for each in functions:
+            owner = MISSING if self._cached else self._scope.instance
+            self._steps.append(("self", partial(self._member, each, owner)))
+        self._plan_all(self._instantiate, classes)
+        while self._steps:
             while self._steps:
                 self._name, step = self._steps.popleft()
-                step()
-                if not self._steps:
-                    self._match_names()
+                yield from self._take(step)
+            yield from self._take(self._match_names)
+
+    def _take(self, step: Callable[[], None]) -> Iterator[str]:
+        try:
+            step()
         except _Shared as found:
-            return str(found) or f"might change {self._name}"
+            yield str(found) or f"might change {self._name}"
         except Exception:
-            return f"uses {self._name}, which txraft cannot examine"
-        return ""
+            yield f"uses {self._name}, which txraft cannot examine"
+
+    def _write(self, owner: object, key: str = "") -> None:
+        """Refuse a visible change of a variable, an attribute or a collection."""
+        self._result.written[_place(owner, key)] = owner
+        raise _Shared
+
+    def _refuse(self, _: object, text: str) -> None:
+        raise _Shared(text)
 
     def _plan(self, step: Callable[..., None], value: Any, *rest: object, name: str = "") -> None:
         """Take a step later, unless it was planned before."""
@@ -162,39 +217,44 @@ class _Search:
         source = Source(function)
         self._sources[function] = source
         code = function.__code__
-        if not (source.definitions or _is_generated(function)):
+        if not (source.definitions or is_generated(function)):
             raise _Shared(f"calls {code.co_name}(), whose source file is missing or has changed")
         for name in source.uses:
-            (value,) = self._result.look(name, partial(_one, source.value_of, name))
+            read = partial(_one, source.value_of, name)
+            owner = None if name in code.co_varnames else function.__globals__
+            (value,) = self._result.look(name, read, owner, name)
             self._bind(value, source, name, name)
         for name, value in source.defaults().items():
             self._bind(value, source, name, f"the default of {name}")
         for node in source.parents:
-            self._note(_Site(source, node))
+            self._note(Site(source, node))
         return source
 
-    def _note(self, site: _Site) -> None:
+    def _note(self, site: Site) -> None:
         """Note what an expression does to objects that are unknown so far."""
         source, node = site
         code = source.function.__code__
         match node:
             case ast.Global(names):
-                raise _Shared(f"might change {names[0]}")
+                for name in names:
+                    self._plan(self._write, source.function.__globals__, name, name=name)
             case ast.Nonlocal(names) if outer := {*names} & {*code.co_freevars}:
-                raise _Shared(f"might change {min(outer)}")
+                self._plan(self._refuse, None, f"might change {min(outer)}")
             case ast.Import() | ast.ImportFrom():
-                self._import(source, node)
+                self._plan(self._import, source, node)
             case ast.Attribute(attr="__class__") | ast.Call(ast.Name("type")):
                 self._type_sites.append(site)
+            case ast.Attribute(attr=name) if name in libraries.REFLECTING_ATTRIBUTES:
+                self._plan(self._refuse, None, f"uses {name}, which txraft cannot examine")
             case ast.Attribute(owner, name, context):
                 self._reads.setdefault(source.mangled(name), []).append(site)
                 is_new = code.co_name in members.CONSTRUCTORS and last_name(owner) == "self"
                 self._assigns |= not (is_new or isinstance(context, ast.Load))
             case ast.MatchClass():
-                self._reads[_ANY_NAME] = [None]
+                self._reads[ANY_NAME] = [None]
         if last_name(node) in (*_DYNAMIC_READS, *_DYNAMIC_WRITES):
             self._assigns_dynamically |= last_name(node) in _DYNAMIC_WRITES
-            self._reads.setdefault(_name_argument(site), []).append(None)
+            self._reads.setdefault(name_argument(site), []).append(None)
 
     def _import(self, source: Source, node: ast.Import | ast.ImportFrom) -> None:
         for each in node.names:
@@ -208,14 +268,14 @@ class _Search:
             name = each.asname or each.name.partition(".")[0]
             for use in source.uses.get(name, ()):
                 if isinstance(node, ast.ImportFrom):
-                    self._plan(self._attribute, value, each.name, _Site(source, use), name=path)
+                    self._plan(self._attribute, value, each.name, Site(source, use), name=path)
                 else:
                     self._bind(value if each.asname else sys.modules[name], source, name, name)
 
     def _bind(self, value: Any, source: Source, variable: str, name: str = "") -> None:
         """Follow an object to each use of a variable."""
         for node in () if self._is_constant(value) else source.uses.get(variable, ()):
-            self._plan(self._follow, value, _Site(source, node), name=name)
+            self._plan(self._follow, value, Site(source, node), name=name)
 
     def _bind_self(self, owner: Any, function: FunctionType) -> None:
         source = self._read(function)
@@ -224,27 +284,34 @@ class _Search:
             return
         self._bind(owner, source, source.positional[0])
         for node in source.uses.get("super", ()):
-            self._plan(self._follow, owner, _Site(source, node).parent)
+            self._plan(self._follow, owner, Site(source, node).parent)
 
-    def _examine_cached(self, function: Any, site: _Site | None) -> None:
+    def _examine_cached(self, function: Any, site: Site | None) -> None:
         """Follow the results of a cached function, which all calls share."""
         inner = function.__wrapped__
-        if not self._is_own(inner):
+        if type(inner) is not FunctionType or not self._is_own(inner):
+            # A library may cache its own function, as `urlsplit` does.
+            if getattr(sys.modules[inner.__module__], inner.__name__, None) is not function:
+                raise _Shared
             self._plan(self._follow, inner, site)
-        elif libraries.maps_scalars(Source(inner)):
+        elif libraries.has_scalar_hints(source := Source(inner)) or libraries.builds_scalars(
+            source
+        ):
+            if not libraries.has_scalar_hints(source):
+                self._untyped_cache = inner.__name__
             if inner not in self._cached:
-                search = _Search(self._scope, self._result, (*self._cached, inner))
-                if obstacle := search.run(inner, ()):
+                nested = _Search(self._scope, self._result, (*self._cached, inner))
+                for obstacle in nested.obstacles([inner]):
                     raise _Shared(obstacle)
-        elif site and _is_called(site) and not (site.parent.node.args or site.parent.node.keywords):
-            if not (found := self._result.look(self._name, partial(_only_result, function))):
+        elif site and is_called(site) and not (site.parent.node.args or site.parent.node.keywords):
+            if not (found := self._result.look(self._name, partial(only_result, function))):
                 raise _Shared
             self._plan_all(self._follow, found, site.parent)
         else:
             raise _Shared
 
-    def _examine_library_function(self, function: Any, site: _Site | None) -> None:
-        owner = getattr(function, "__self__", None) or getattr(function, "__objclass__", None)
+    def _examine_library_function(self, function: Any, site: Site | None) -> None:
+        owner = getattr(function, "__self__", getattr(function, "__objclass__", None))
         if owner is not None and type(owner) is not ModuleType:
             self._plan(self._follow, owner, None)
             return
@@ -253,9 +320,12 @@ class _Search:
         if not libraries.is_stateless(module, function.__name__):
             raise _Shared(f"calls {module}.{function.__name__}, whose effects are unknown")
         if libraries.takes_pattern(function):
-            self._check_pattern(_first_argument(site))
+            self._check_pattern(first_argument(site))
         inner = getattr(function, "__wrapped__", None), *getattr(function, "registry", {}).values()
         self._plan_all(self._follow, inner, None)
+        if module == "contextlib":
+            cells = (each.cell_contents for each in function.__closure__ or ())
+            self._plan_all(self._follow, cells, None)
 
     def _check_pattern(self, pattern: object) -> None:
         if libraries.may_backtrack(pattern):
@@ -263,15 +333,17 @@ class _Search:
 
     # Objects.
 
-    def _follow(self, value: Any, site: _Site | None) -> None:
+    def _follow(self, value: Any, site: Site | None) -> None:
         """Follow an object that an expression may evaluate to. Without `site`, it escapes."""
         kind = type(value)
         if self._is_constant(value):
             return
         if kind is re.Pattern:
             self._check_pattern(value)
+        elif get_origin(value) is not None:
+            self._plan_all(self._follow, [get_origin(value), *get_args(value)], site)
         elif kind is attrgetter:
-            self._reads[_ANY_NAME] = [None]
+            self._reads[ANY_NAME] = [None]
         elif kind is _CACHED_FUNCTION:
             self._examine_cached(value, site)
         elif kind is MethodType:
@@ -282,7 +354,7 @@ class _Search:
             self._follow_django_setting(value, site)
         elif kind is ServedTable or (kind is Table and isinstance(value._storage, Forwarding)):
             served = value if kind is ServedTable else value._storage.served
-            self._use_field(binding_of(served)[1].name)  # type: ignore[index]
+            self._use_field(binding_of(served)[1].name, site)  # type: ignore[index]
         elif issubclass(kind, Method):
             self._member(value, MISSING, None)
         elif kind in libraries.FUNCTIONS and not self._is_own(value):
@@ -294,13 +366,14 @@ class _Search:
             else:
                 self._plan(self._use, value, site)
 
-    def _follow_django_setting(self, settings: Any, site: _Site | None) -> None:
+    def _follow_django_setting(self, settings: Any, site: Site | None) -> None:
         if site is None or not isinstance(getattr(site.parent.node, "ctx", None), ast.Load):
             raise _Shared
         read = partial(_one, getattr, settings, site.parent.node.attr)
         self._plan_all(self._follow, self._result.look(self._name, read), site.parent)
 
-    def _use_field(self, name: str) -> None:
+    def _use_field(self, name: str, site: Site | None) -> None:
+        self._passes_state |= site is None or isinstance(site.parent.node, _PASSING)
         if self._cached:
             raise _Shared(f"keeps a part of the state in {self._cached[-1].__name__}()")
         self._plan_all(self._instantiate, self._scope.fields[name])
@@ -311,7 +384,7 @@ class _Search:
         if kind is FunctionType:
             self._read(value)
         elif kind in libraries.MUTABLE_COLLECTIONS:
-            self._result.look(self._name, partial(_items, value))
+            self._result.look(self._name, partial(items_of, value), value)
         elif kind not in (ModuleType, frozenset):
             is_class = issubclass(kind, type)
             for each in self._class_of(value).__mro__:
@@ -328,7 +401,7 @@ class _Search:
 
     def _has_own_code(self, member: Any) -> bool:
         function = inspect.unwrap(getattr(member, "fget", member))
-        return self._is_own(function) and not _is_generated(function)
+        return self._is_own(function) and not is_generated(function)
 
     def _instantiate(self, kind: type) -> None:
         """Note that the query may have its own objects of a class."""
@@ -346,16 +419,18 @@ class _Search:
             for name, each in members.special_methods(base) if is_plain else vars(base).items():
                 if self._has_own_code(each):
                     self._member(classmethod(each.__func__) if name == "__new__" else each, kind)
-            self._plan_all(self._follow, filter(self._is_own, members.field_options(base)), None)
+            options = [*members.field_options(base), *members.nested_models(base)]
+            self._plan_all(self._instantiate, filter(inspect.isclass, options))
+            self._plan_all(self._follow, filterfalse(inspect.isclass, options), None)
 
     def _escape(self, value: Any) -> None:
         if type(value) in libraries.MUTABLE_COLLECTIONS:
             raise _Shared
-        if _is_collection(value):
+        if is_collection(value):
             self._plan_all(self._follow, value, None)
         if inspect.isclass(value):
             self._plan(self._instantiate, value)
-        if self._is_own(value) or not (inspect.isclass(value) or _is_collection(value)):
+        if self._is_own(value) or not (inspect.isclass(value) or is_collection(value)):
             self._escaped.append((self._name, value))
 
     def _match_names(self) -> None:
@@ -365,27 +440,41 @@ class _Search:
                 self._plan(self._follow, kind, site, name=kind.__name__)
         for function in self._sources:
             if function.__name__ in self._assumed:
-                raise _Shared(f"might change {self._assumed[function.__name__]}")
+                self._plan(self._refuse, None, f"might change {self._assumed[function.__name__]}")
+        for name, value, site in self._arguments:
+            for callee in self._callees.get(site.call, [None]):
+                self._plan(self._give, value, site, callee, name=name)
         for name, value in self._escaped:
-            if self._may_be_assigned(value):
-                raise _Shared(f"might change {name}")
+            self._check_escaped(name, value)
+        if self._untyped_cache and self._passes_state:
+            self._plan(self._refuse, None, f"might keep the state in {self._untyped_cache}()")
         for name, value in *self._escaped, *((it.__name__, it) for it in self._instantiated):
             for attribute in self._attribute_names(value):
                 sites = self._reads.get(attribute, [])
-                if _ANY_NAME in self._reads and not members.is_internal(attribute):
+                if ANY_NAME in self._reads and not members.is_internal(attribute):
                     sites = [None]
                 for each in sites:
                     self._plan(self._attribute, value, attribute, each, name=name)
 
-    def _may_be_assigned(self, value: Any) -> bool:
-        if isinstance(value, Enum | tuple) or (type(value) is FunctionType and not vars(value)):
-            return False
+    def _check_escaped(self, name: str, value: Any) -> None:
+        """Refuse an object that an assignment to an unknown object's attribute might change."""
+        if issubclass(self._class_of(value), Enum | tuple):
+            return
+        is_function = type(value) is FunctionType
+        self._passes_state |= not (is_function or inspect.isclass(value))
         is_frozen = value is self._scope.instance or members.is_frozen(value)
-        return self._assigns_dynamically or (self._assigns and not is_frozen)
+        is_assigned = self._assigns and not (is_frozen or (is_function and not vars(value)))
+        if is_assigned or self._assigns_dynamically:
+            self._plan(self._refuse, None, f"might change {name}")
 
     def _attribute_names(self, value: Any) -> list[str]:
         classes = filter(self._is_own, self._class_of(value).__mro__)
-        names = {*members.variables_of(value), *(name for it in classes for name in vars(it))}
+        private = getattr(value, "__pydantic_private__", None) if members.is_lazy(value) else ()
+        names = {
+            *members.variables_of(value),
+            *(private or ()),
+            *(name for it in classes for name in vars(it)),
+        }
         if value is self._scope.instance:
             names.update(self._scope.fields)
         elif isinstance(value, Enum):
@@ -394,79 +483,111 @@ class _Search:
 
     # Expressions.
 
-    def _use(self, value: Any, site: _Site) -> None:
+    def _use(self, value: Any, site: Site) -> None:
         """Follow an object from an expression to the enclosing one."""
         outer = site.parent
-        is_collection = _is_collection(value)
+        has_items = is_collection(value)
         match outer.node:
             case ast.Attribute(_, name, context):
                 # The served object refuses an assignment itself.
                 if not (isinstance(context, ast.Load) or value is self._scope.instance):
-                    raise _Shared(f"might change {self._name}.{name}")
+                    self._name += f".{name}"
+                    self._write(value, site.source.mangled(name))
                 self._attribute(value, site.source.mangled(name), outer)
-            case ast.Call() if _is_called(site):
-                self._copy(value, is_called=True)
+            case ast.Call() if is_called(site):
+                self._call(value, outer.node)
             case ast.Call() | ast.keyword(str()):
                 self._pass(value, site)
             case ast.BoolOp() | ast.IfExp():
                 self._plan(self._follow, value, outer)
             case ast.Assign([target]) | ast.AnnAssign(target) | ast.NamedExpr(target):
-                self._assign(value, _Site(site.source, target))
+                self._assign(value, Site(site.source, target))
                 if isinstance(outer.node, ast.NamedExpr):
                     self._plan(self._follow, value, outer)
-            case ast.For(target) | ast.comprehension(target) if is_collection:
-                self._plan_all(self._assign, value, _Site(site.source, target))
-            case ast.Subscript(own, part, ast.Load()) if is_collection and own is site.node:
-                found = [value] if isinstance(part, ast.Slice) else _items_at(value, part)
+            case ast.For(target) | ast.comprehension(target) if has_items:
+                self._plan_all(self._assign, value, Site(site.source, target))
+            case ast.Subscript(own, part, ast.Load()) if has_items and own is site.node:
+                found = [value] if isinstance(part, ast.Slice) else items_at(value, part)
                 self._plan_all(self._follow, found, outer)
+            case ast.Subscript(own, _, ast.Store() | ast.Del()) if own is site.node:
+                self._write(value)
             case ast.Starred() | ast.BinOp() | ast.keyword():
                 self._copy(value)
             case ast.Dict(keys, values) if (None, site.node) in zip(keys, values, strict=True):
                 self._copy(value)
-            case other if inspect.isclass(value) and not isinstance(other, ast.Return):
+            case ast.ExceptHandler() | ast.MatchClass() | ast.Raise():
                 self._copy(value)
             case other if not isinstance(other, _TESTS):
                 self._plan(self._escape, value)
 
-    def _copy(self, value: Any, is_called: bool = False) -> None:
-        """Follow what a copy of a collection has, or what a class makes."""
-        if _is_collection(value):
-            self._plan_all(self._follow, _items(value), None)
+    def _call(self, value: Any, call: ast.Call) -> None:
+        if type(value) is FunctionType:
+            self._callees.setdefault(call, []).append(value)
         elif inspect.isclass(value):
             self._plan(self._instantiate, value)
-        elif not is_called:
+
+    def _copy(self, value: Any) -> None:
+        """Follow what a copy of a collection has, or what a class makes."""
+        if is_collection(value):
+            self._plan_all(self._follow, items_of(value), None)
+        elif inspect.isclass(value):
+            self._plan(self._instantiate, value)
+        else:
             self._plan(self._escape, value)
 
-    def _assign(self, value: Any, target: _Site) -> None:
+    def _assign(self, value: Any, target: Site) -> None:
         match target.node:
             case ast.Name(name) if not isinstance(target.parent.parent.node, ast.ClassDef):
                 self._bind(value, target.source, name)
             case ast.Tuple(parts) if type(value) is tuple and len(value) == len(parts):
                 for each, part in zip(value, parts, strict=True):
-                    self._plan_all(self._assign, [each], _Site(target.source, part))
+                    self._plan_all(self._assign, [each], Site(target.source, part))
             case _:
                 self._plan(self._follow, value, None)
 
-    def _pass(self, value: Any, site: _Site) -> None:
+    def _pass(self, value: Any, site: Site) -> None:
         """Follow an argument into a function."""
-        keyword = getattr(site.parent.node, "arg", None)
-        call = (site.parent.parent if keyword else site.parent).node
+        call = site.call
         name = last_name(call.func)
-        function = site.source.value_of(name) if isinstance(call.func, ast.Name) else None
-        if type(function) is FunctionType and self._is_own(function):
-            source = self._read(function)
-            by_position = dict(zip(call.args, source.positional, strict=False))
-            parameter = keyword or by_position.get(site.node, "")
-            if parameter in source.positional and ast.Starred not in map(type, call.args):
-                self._bind(value, source, parameter)
-                return
-        elif self._is_library_call(call, site.source):
-            if name in libraries.INSPECTING_FUNCTIONS:
-                return
-            if libraries.only_iterates(call, site.node):
-                self._copy(value)
-                return
-        self._plan(self._escape, value)
+        if name in ("setattr", "delattr") and call.args[0] is site.node:
+            self._write(value, ANY_NAME)
+        if self._is_own_call(call, site.source):
+            self._arguments.append((self._name, value, site))
+        elif not self._is_library_call(call, site.source):
+            self._plan(self._escape, value)
+        elif libraries.only_iterates(call, site.node):
+            self._copy(value)
+        elif name in libraries.INSPECTING_FUNCTIONS:
+            self._plan(self._inspect, value)
+        else:
+            self._plan(self._escape, value)
+
+    def _inspect(self, value: Any) -> None:
+        """Note all that a function such as `deepcopy` reads, and of which it may make copies."""
+        if type(value) in (tuple, frozenset, *libraries.MUTABLE_COLLECTIONS):
+            self._plan(self._examine, value)
+            self._plan_all(self._inspect, items_of(value))
+        elif value is not self._scope.instance and not inspect.isclass(value):
+            self._plan(self._follow, value, None)
+
+    def _is_own_call(self, call: ast.Call, source: Source) -> bool:
+        """Return whether a call can only be one of the application's own functions."""
+        match call.func:
+            case ast.Name(name):
+                return type(function := source.value_of(name)) is FunctionType and self._is_own(
+                    function
+                )
+            case ast.Attribute(ast.Name(name)):
+                is_module = type(module := source.value_of(name)) is ModuleType
+                return self._is_own_module(module.__name__) if is_module else name == "self"
+        return False
+
+    def _give(self, value: Any, site: Site, callee: FunctionType | None) -> None:
+        """Follow an argument to its parameter."""
+        if callee is not None and (parameter := site.parameter_in(source := self._read(callee))):
+            self._bind(value, source, parameter)
+        else:
+            self._plan(self._escape, value)
 
     def _is_library_call(self, call: ast.Call, source: Source) -> bool:
         """Return whether the called function cannot be the application's, as far as is known."""
@@ -476,11 +597,11 @@ class _Search:
         self._assumed[last_name(call.func)] = self._name
         return True
 
-    def _attribute(self, value: Any, name: str, site: _Site | None) -> None:
+    def _attribute(self, value: Any, name: str, site: Site | None) -> None:
         """Follow an attribute of an object to the expression that reads it."""
         if value is self._scope.instance and name in self._scope.fields:
-            self._use_field(name)
-        elif _is_collection(value) and not hasattr(value, "_fields"):
+            self._use_field(name, site)
+        elif is_collection(value) and not hasattr(value, "_fields"):
             self._call_method(value, name, site)
         elif inspect.isclass(value) and not self._is_own(value):
             return
@@ -488,7 +609,13 @@ class _Search:
             owner = self._name
             kind = self._class_of(value)
             read = partial(members.look_up, value, kind, name)
-            stored, *defined = self._result.look(f"{owner}.{name}", read)
+            stored, *defined = self._result.look(f"{owner}.{name}", read, value, name)
+            if (
+                stored is not MISSING
+                and site
+                and isinstance(getattr(site.node, "ctx", 0), ast.Store)
+            ):
+                self._plan(self._write, value, name, name=f"{owner}.{name}")
             self._plan(self._follow, stored, site, name=f"{owner}.{name}")
             if inspect.isclass(value) and self._is_own(type(value)):
                 defined += members.look_up(value, type(value), name)[1:]
@@ -498,20 +625,20 @@ class _Search:
                 if stored is MISSING or isinstance(each, property):
                     self._member(each, value, site, f"{owner}.{name}")
 
-    def _call_method(self, collection: Any, name: str, site: _Site | None) -> None:
+    def _call_method(self, collection: Any, name: str, site: Site | None) -> None:
         if name not in libraries.READING_METHODS:
-            raise _Shared
-        if site is None or not _is_called(site):
+            self._write(collection)
+        if site is None or not is_called(site):
             self._copy(collection)
         elif name == "get":
             key = site.parent.node.args[0]
-            self._plan_all(self._follow, _items_at(collection, key), site.parent)
+            self._plan_all(self._follow, items_at(collection, key), site.parent)
         elif name in ("items", "keys", "values"):
             self._plan(self._follow, tuple(getattr(collection, name)()), site.parent)
         else:
             self._copy(collection)
 
-    def _member(self, member: Any, owner: Any, site: _Site | None = None, name: str = "") -> None:
+    def _member(self, member: Any, owner: Any, site: Site | None = None, name: str = "") -> None:
         """Follow a member of a class that is read through `owner`.
 
         The query's own objects are represented by their class.
@@ -538,7 +665,7 @@ class _Search:
         else:
             self._call_with(member, MISSING if is_own_object else owner, site, name)
 
-    def _call_with(self, member: Any, owner: Any, site: _Site | None, name: str) -> None:
+    def _call_with(self, member: Any, owner: Any, site: Site | None, name: str) -> None:
         """Follow a member, and the object that it gets if it is a method or a descriptor."""
         is_own_function = type(member) is FunctionType and self._is_own(member)
         if site is not None or not is_own_function:
@@ -549,60 +676,9 @@ class _Search:
             self._plan(self._follow, owner, None)
 
 
+def _place(owner: object, key: str) -> Place:
+    return id(vars(owner) if type(owner) is ModuleType else owner), key
+
+
 def _one(read: Callable[..., Any], *arguments: object) -> list[Any]:
     return [read(*arguments)]
-
-
-def _only_result(function: Any) -> list[Any]:
-    """Return the result of a cached function without parameters, if it is in the cache."""
-    is_cached = not function.__wrapped__.__code__.co_argcount and function.cache_info().currsize
-    return [function()] if is_cached else []
-
-
-def _is_collection(value: object) -> bool:
-    is_tuple = isinstance(value, tuple) and not isinstance(value, Enum)
-    return is_tuple or type(value) in (frozenset, *libraries.MUTABLE_COLLECTIONS)
-
-
-def _items(collection: Any) -> list[Any]:
-    if collection is os.environ:
-        return []
-    return [*collection, *(collection.values() if type(collection) in libraries.MAPPINGS else ())]
-
-
-def _items_at(collection: Any, key: ast.AST) -> list[Any]:
-    if type(collection) is dict and isinstance(key, ast.Constant):
-        return [collection.get(key.value)]
-    return _items(collection)
-
-
-def _is_generated(function: Any) -> bool:
-    """Return whether a function is a special method that a decorator such as `dataclass` wrote."""
-    code = getattr(function, "__code__", None)
-    is_special = code is not None and code.co_filename[:1] == "<" and code.co_name[:2] == "__"
-    # attrs fills cached properties in this one.
-    return is_special and function.__name__ != "__getattr__"
-
-
-def _is_called(site: _Site) -> bool:
-    return isinstance(call := site.parent.node, ast.Call) and call.func is site.node
-
-
-def _first_argument(site: _Site | None) -> object:
-    """Return the first argument of a called function if it is a constant or a global variable."""
-    if site is not None and _is_called(site):
-        match site.parent.node.args:
-            case [ast.Constant(value), *_]:
-                return value
-            case [ast.Name(name), *_]:
-                return site.source.value_of(name)
-    return None
-
-
-def _name_argument(site: _Site) -> str:
-    """Return the attribute that a function such as `getattr` is called for, or `_ANY_NAME`."""
-    arguments = site.parent.node.args if _is_called(site) else []
-    match arguments[1:2] if last_name(site.node) == "getattr" else arguments:
-        case [ast.Constant(str(name))] if name.isidentifier():
-            return name
-    return _ANY_NAME
