@@ -21,7 +21,7 @@ TYPES: Final = "types"
 _pack: Final = msgspec.msgpack.Encoder().encode
 _SHORT_MAP: Final = 0x80
 _MAP_16: Final = 0xDE
-_LENGTH_BYTES: Final = {b"\xc4": 1, b"\xc5": 2, b"\xc6": 4}
+_LENGTH_BYTES: Final = {0xC4: 1, 0xC5: 2, 0xC6: 4}
 """The size of the length, for each first byte of a binary value."""
 
 
@@ -63,7 +63,7 @@ def with_terms(words: Any, payload: bytes) -> Any:
         return words
     key = _pack(next(iter(arguments)))
     at += len(key) + (3 if payload[at] == _MAP_16 else 1)
-    if (size := _LENGTH_BYTES.get(bytes(payload[at : at + 1]))) is None:
+    if at >= len(payload) or (size := _LENGTH_BYTES.get(payload[at])) is None:
         return words
     start = at + 1 + size
     end = start + int.from_bytes(payload[at + 1 : start])

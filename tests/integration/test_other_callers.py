@@ -146,14 +146,16 @@ async def test_a_mixed_cluster_and_back(
         return status and any("lack User.zone" in each["effect"] for each in status["problems"])
 
     assert [await mails_for(each) for each in callers] == [False, False, False]
-    write_app(tmp_path / "nodes", "zone: str = 'UTC'")
+    # txraft 0.3 refuses a deleted field, so it stays there. Its default is true.
+    deletes = commit == COMMIT_0_4
+    write_app(tmp_path / "nodes", "zone: str = 'UTC'" + ("" if deletes else "; mails: bool = True"))
     await deploy(twistd(), twistd(), former)
-    await client.write(["save", {"key": 1, "user": {"visits": 0, "zone": "Asia/Tokyo"}}])
-    assert [await mails_for(each) for each in callers] == [True, False, False]
+    await client.write(["save", {"key": 1, "user": {"visits": 0, "mails": False, "zone": "CET"}}])
+    assert [await mails_for(each) for each in callers] == [deletes, False, False]
     await cluster.until(is_reported, 30, "a follower does not show the older callers")
     await client.take_snapshot(first.id)
     await client.transfer_leadership(third.id)
-    assert [await mails_for(each) for each in ("released", "new")] == [True, True]
+    assert [await mails_for(each) for each in ("released", "new")] == [deletes, deletes]
     write_app(tmp_path / "nodes", "mails: bool = True")
     await deploy(former, former, former)
     assert [await mails_for(each) for each in callers] == [False, False, False]

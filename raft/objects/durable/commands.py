@@ -194,8 +194,13 @@ class Commands:
         """See `CommandRunner`."""
         self._conditions, self._operations = None, []
         try:
-            if type(words) is list and len(words) == 2 and type(words[1]) is dict:
-                return self._command(words[0], words[1])
+            if type(words) is list and len(words) > 1 and type(words[1]) is dict:
+                if len(words) == 2:
+                    return self._command(words[0], words[1])
+                if len(words) == 3 and type(terms := words[2]) is dict:
+                    if terms.get("if") != [] or terms.get("then") != []:
+                        self._take_conditions(terms)
+                    return self._command(words[0], words[1], terms)
             return self._run_other(words)
         except CallAborted:
             raise
@@ -222,15 +227,18 @@ class Commands:
                 return NOTHING, [] if runs.ends_batch else runs.fail(name, error)[1], b""
         return encoded_error(self.error_for(error)), [], b""
 
+    def _take_conditions(self, terms: dict[str, Any]) -> None:
+        match terms:
+            case {"if": list(conditions), "then": list(operations)}:
+                self._coordination.check(conditions)
+                self._conditions, self._operations = conditions, list(operations)
+            case _:
+                raise CommandError("bad-command", NO_CALL)
+
     def _run_other(self, words: Any) -> Ran:
         match words:
             case [name]:
                 return self._command(name, {})
-            case [name, dict(given), {"if": list(conditions), "then": list(operations)} as terms]:
-                if conditions or operations:
-                    self._coordination.check(conditions)
-                    self._conditions, self._operations = conditions, list(operations)
-                return self._command(name, given, terms)
             case [verb, str(name)] if verb == TIMER:
                 is_ready = self._coordination.is_ready and not self._coordination.is_held
                 return self.timer_runs.fire(name) if is_ready else (NOTHING, [], b"")
@@ -340,7 +348,7 @@ class Commands:
             return found
         if TYPES in terms and terms[TYPES] != found.description:
             return self.callers.method_for(found, terms[TYPES])
-        return found.marked if "marks" in terms else found
+        return found.marked if found.has_models and "marks" in terms else found
 
     def run_own(
         self, function: Callable[..., object], *arguments: object, call: Call | None = None

@@ -74,7 +74,7 @@ def describe(roots: Mapping[str, Node], version: int) -> bytes:
 
     def position(record: Record) -> int:
         # A generic class has other types within it in each place.
-        key = record.cls, frozenset(pack(each.head()) for each in nodes_in(record))
+        key = record.cls, frozenset(repr(each.head()) for each in nodes_in(record))
         if key not in positions:
             positions[key] = len(waiting)
             waiting.append(record)
@@ -149,6 +149,6 @@ def _outermost(node: Node) -> list[Record]:
 
 def _checksum(shape: Shape) -> int:
     items = [*map(_checksum, shape.items)]
-    values = sorted(map(pack, shape.values))
+    values = sorted(map(repr, shape.values))
     content = pack([shape.kind, sorted(items) if shape.kind == "union" else items, values])
     return crc32(content) & 0xFFFF
