@@ -3,16 +3,18 @@
 This module enforces these rules:
 
 A15  A call that has twice failed to return on a node is paused there. After three differing calls
-    of a method in close succession, so are all that have the argument values common to those. A
-    caller that waits twice as long as they have run is not refused. An orderly stop or changed
-    code ends all pauses.
+    of a method in close succession, so are all that have the argument values common to those; after
+    six if such calls also succeed. A caller that waits twice as long as they have run is not
+    refused. An orderly stop or changed code ends all pauses.
 """
 
 from __future__ import annotations
 
 import inspect
 import math
+import sys
 import time
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -23,7 +25,7 @@ import msgspec
 from twisted.logger import Logger
 
 from raft.errors import CommandError
-from raft.isolation.calls import TOO_LONG, Call
+from raft.isolation.calls import TOO_LONG, Call, is_application
 from raft.isolation.crashes import CrashFiles, frames_in
 
 _log = Logger()
@@ -34,27 +36,40 @@ REMEMBERED_SECONDS: Final = 600.0
 SUCCESSION_SECONDS: Final = 60.0
 """Failures of differing calls count together if the method was served for less between them."""
 DIFFERING_CALLS: Final = 3
+COSTLY_SHARE: Final = 1 / 3
+CRASH_SECONDS: Final = 20.0
+"""A crash counts like a call that has blocked the node for this long."""
 MOST_FAILURES: Final = 32
 MOST_FIELDS: Final = 32
 _ALL_ARGUMENTS: Final = ""
 
 Arguments = dict[str, int]
 """A checksum of all arguments, of each, and of each field in them. It is empty if it is unknown."""
+Returned = deque[tuple[float, Arguments]]
+"""The last calls of a method that have returned, and when."""
 
 
 class Failure(msgspec.Struct, eq=False):
     """The calls of a method with certain arguments, of which some have not returned.
 
     Attributes:
-        seconds: how long the last one has run; infinite for a crash.
-        until: when that was, or else the end of their pause.
+        seconds: how long the last one has run or could have waited; infinite for a crash.
+        until: when it ended, or else the end of their pause.
+        began: from when it has kept other calls waiting.
         pause_count: how often they were paused.
+        is_broad: whether `arguments` are those that differing calls had in common.
     """
 
     arguments: Arguments
     seconds: float
     until: float
+    began: float
     pause_count: int = 0
+    is_broad: bool = False
+
+    def covers(self, arguments: Arguments) -> bool:
+        """Return whether a call with these arguments is one of them."""
+        return self.arguments.items() <= arguments.items()
 
     @property
     def calls(self) -> str:
@@ -77,6 +92,7 @@ class _Saved(msgspec.Struct):
     release: int
     failures: dict[str, list[Failure]]
     running: tuple[str, Arguments] | None
+    returned: dict[str, tuple[float, Arguments]] = {}
 
 
 class Pauses:
@@ -90,22 +106,23 @@ class Pauses:
         self, files: CrashFiles | None = None, clock: Callable[[], float] = time.monotonic
     ) -> None:
         self.failures: dict[str, list[Failure]] = {}
+        self._returned: dict[str, Returned] = defaultdict(lambda: deque(maxlen=MOST_FAILURES))
         self._files = files
         self._clock = clock
         self._methods: dict[tuple[str, str], str] = {}
         self._release = 0
         self._has_crashed = False
 
-    def learn_methods(self, functions: Mapping[str, Any]) -> None:
-        """Take the function of each command and query."""
-        paths = set()
+    def learn_methods(self, module: str, functions: Mapping[str, Any]) -> None:
+        """Take the module of the application's class, and the function of each of its methods."""
         for name, each in functions.items():
             if code := getattr(inspect.unwrap(each), "__code__", None):
-                paths.add(path := Path(code.co_filename))
-                self._methods[path.name, code.co_name] = name
-        for path in sorted(paths):
-            with suppress(OSError):
-                self._release = crc32(path.read_bytes(), self._release)
+                self._methods[Path(code.co_filename).name, code.co_name] = name
+        for name, each in sorted(sys.modules.copy().items()):
+            file = vars(each).get("__file__") if type(each) is type(sys) else None
+            if file and is_application(name, file, module):
+                with suppress(OSError):
+                    self._release = crc32(Path(file).read_bytes(), self._release)
 
     def start(self) -> None:
         """Count the call in which the last process has ended, if any."""
@@ -122,9 +139,11 @@ class Pauses:
             _log.error(text, where=f"during {name}()" if name else "in a crash", stack=stack)
         if saved.release == self._release:
             self.failures = saved.failures
+            for method, call in saved.returned.items():
+                self._returned[method].append(call)
             self._has_crashed = bool(name or saved.failures)
             if name:
-                self._count(name, arguments, math.inf)
+                self._count(name, arguments, math.inf, CRASH_SECONDS)
             self._save()
 
     def stop(self) -> None:
@@ -144,7 +163,7 @@ class Pauses:
         """Raise `CommandError` if a call is paused [RULES A15]."""
         now = self._clock()
         for each in self._remembered(call.name):
-            is_paused = now < each.until and each.arguments.items() <= _checksums(given).items()
+            is_paused = now < each.until and each.covers(_checksums(given))
             if is_paused and call.deadline - now < 2 * each.seconds:
                 raise CommandError(TOO_LONG, f"{self._text(call.name, each)}; it has not run")
 
@@ -158,13 +177,15 @@ class Pauses:
             yield
         finally:
             if not call.line and (failures := self.failures.get(call.name)):
+                self._returned[call.name].append((self._clock(), arguments))
                 failures[:] = [each for each in failures if each.arguments != arguments]
             self._save()
 
     def interrupted(self, call: Call, given: object) -> None:
         """Count a call that was interrupted after it had blocked the reactor."""
         if self._files is not None and call.seconds:
-            self._count(call.name, _checksums(given), call.seconds)
+            seconds = call.seconds + max(0, call.deadline - self._clock())
+            self._count(call.name, _checksums(given), seconds, call.seconds)
             self._save()
 
     def current(self) -> list[PausedCalls]:
@@ -189,31 +210,28 @@ class Pauses:
             self.failures[name] = found
         return found
 
-    def _count(self, name: str, arguments: Arguments, seconds: float) -> None:
+    def _count(self, name: str, arguments: Arguments, seconds: float, cost_seconds: float) -> None:
         """Add a failure, and pause as few calls as explains it and the earlier ones [RULES A15]."""
-        failure = Failure(arguments, seconds, self._clock())
+        now = self._clock()
+        failure = Failure(arguments, seconds, now, now - cost_seconds)
         earlier = self._remembered(name)
-        same = [each for each in earlier if each.arguments == arguments]
         # The arguments of a first crash are unknown.
-        follows_crash = any(not (each.arguments or each.pause_count) for each in earlier)
-        self.failures[name] = [*(each for each in earlier if each not in same), failure]
-        succession = [] if same else _succession(failure, earlier)
-        count = max((it.pause_count for it in succession if _is_broad(it)), default=0)
-        if count or len(succession) >= DIFFERING_CALLS:
-            known = [each.arguments for each in succession if each.arguments or each.pause_count]
-            common = {
-                at: value
-                for at, value in arguments.items()
-                if all(each.get(at) == value for each in known[:DIFFERING_CALLS])
-            }
-            self.failures[name].append(broad := Failure(common, seconds, failure.until))
-            self._pause(name, broad, count)
-        elif same or follows_crash:
-            self._pause(name, failure, same[-1].pause_count if same else 0)
+        same = [it for it in earlier if it.arguments in (arguments, {}) and not it.is_broad]
+        failures = [*(each for each in earlier if each not in same), failure]
+        self.failures[name] = failures
+        broad = [each for each in earlier if each.is_broad and each.covers(arguments)]
+        if same:
+            self._pause(name, failure, same[-1].pause_count)
+        elif broad and failure.began - broad[-1].until <= SUCCESSION_SECONDS:
+            broad[-1].seconds = seconds
+            self._pause(name, broad[-1], broad[-1].pause_count)
+        elif (common := _common_values(_succession(failures), self._returned[name])) is not None:
+            failures.append(Failure(common, seconds, now, now, is_broad=True))
+            self._pause(name, failures[-1], 0)
 
     def _pause(self, name: str, failure: Failure, earlier_count: int) -> None:
         failure.pause_count = earlier_count + 1
-        failure.until += PAUSE_SECONDS[: failure.pause_count][-1]
+        failure.until = self._clock() + PAUSE_SECONDS[: failure.pause_count][-1]
         _log.warn("{text}. A deploy or a restart ends that", text=self._text(name, failure))
 
     def _text(self, name: str, failure: Failure) -> str:
@@ -223,26 +241,36 @@ class Pauses:
 
     def _save(self, running: tuple[str, Arguments] | None = None) -> None:
         if self._files is not None and self._has_crashed:
-            self._files.save(msgspec.msgpack.encode(_Saved(self._release, self.failures, running)))
+            returned = {name: calls[-1] for name, calls in self._returned.items() if calls}
+            saved = _Saved(self._release, self.failures, running, returned)
+            self._files.save(msgspec.msgpack.encode(saved))
 
 
-def _is_broad(failure: Failure) -> bool:
-    return _ALL_ARGUMENTS not in failure.arguments
-
-
-def _succession(last: Failure, earlier: list[Failure]) -> list[Failure]:
-    """Return `last` and the failures that have closely preceded it, the latest first."""
-    found = [last]
-    for each in reversed(earlier):
-        # A pause of the same arguments has dealt with these, unless it rests on an unknown crash.
-        if each.pause_count and not _is_broad(each) and each.seconds < math.inf:
-            continue
-        later = found[-1]
-        began = later.until - (later.seconds if later.seconds < math.inf else 0)
-        if not later.pause_count and began - each.until > SUCCESSION_SECONDS:
-            break
-        found.append(each)
+def _succession(failures: list[Failure]) -> list[Failure]:
+    """Return the last failures in close succession that no pause explains, the latest first."""
+    broad = [each for each in failures if each.is_broad]
+    found = failures[-1:]
+    for each in reversed(failures[:-1]):
+        is_explained = any(it.covers(each.arguments) and it.until > each.until for it in broad)
+        if not (each.pause_count or is_explained):
+            if found[-1].began - each.until > SUCCESSION_SECONDS:
+                break
+            found.append(each)
     return found
+
+
+def _common_values(succession: list[Failure], returned: Returned) -> Arguments | None:
+    """Return the values whose calls are to be paused, or None if there is too little cause."""
+    if len(last := succession[:DIFFERING_CALLS]) < DIFFERING_CALLS:
+        return None
+    common = dict(set.intersection(*(set(each.arguments.items()) for each in last)))
+    if not any(at >= last[-1].until and common.items() <= it.items() for at, it in returned):
+        return common
+    # The pause would refuse good calls too, so it must spare the others more than a few waits.
+    last = succession[: 2 * DIFFERING_CALLS]
+    lost_seconds = sum(each.until - each.began for each in last)
+    is_costly = lost_seconds >= COSTLY_SHARE * (last[0].until - last[-1].began)
+    return common if is_costly and len(last) == 2 * DIFFERING_CALLS else None
 
 
 def _checksums(given: object) -> Arguments:

@@ -26,6 +26,7 @@ UNKNOWN_DEADLINE: Final = -math.inf
 QUICK_SECONDS: Final = 0.01
 SLOW_SECONDS: Final = 0.1
 LOGGED_SECONDS: Final = 1.0
+KEPT_SECONDS: Final = 600.0
 REMEMBERED_REQUESTS: Final = 32
 
 
@@ -49,6 +50,7 @@ class Placement:
     Attributes:
         thread: the keyword of `@query`. It becomes false once a thread has proved wrong.
         search: examines the query's code, and the present values of the variables that it uses.
+        obstacle: why the query stays in the reactor's thread, unless that was asked for.
         advice: why the query has kept other calls waiting, and when it last did.
     """
 
@@ -58,36 +60,45 @@ class Placement:
     clock: Callable[[], float]
     sharing: Sharing | None = None
     advice: tuple[str, float] = ("", -math.inf)
-    _obstacle: str = ""
+    obstacle: str = ""
     _long: dict[int, None] = Factory(dict)
     """The hashes of the arguments with which it has lately been long."""
     _quick_runs_needed: int = 0
     """How many quick runs in a thread it needs before it may use the reactor again."""
+    _call_count: int = 0
+    _outdated: Sharing | None = None
+    """The search whose variables have changed during the last run in a thread, if they have."""
+    _kept_until: float = 0.0
     _logged_seconds: float = LOGGED_SECONDS
 
     def needs_thread(self, call: Call, arguments: object) -> bool:
         """Return whether a query should not even begin in the reactor, or else prepare it."""
-        if self.thread is None:
+        if self.thread is None and not (self._kept_until and self.clock() < self._kept_until):
             is_long = self._quick_runs_needed or (self._long and _key(arguments) in self._long)
-            if is_long or self.sharing is None:
-                self._search_if_needed()
-            if not self._obstacle:
+            # The first call may import a module, or fill the cache of a program's settings.
+            if is_long or self._call_count < 2 or self._kept_until:
+                self._call_count += 1
+                self._kept_until = 0.0
+                self.examine()
+            if not self.obstacle:
                 call.pace = self._end_if_long
                 return bool(is_long)
         # A query whose deadline is unknown is queued, and comes back with it.
         return self.thread or call.deadline == UNKNOWN_DEADLINE
 
-    def _search_if_needed(self) -> None:
-        if self.thread is None and (self.sharing is None or self.sharing.changed_variable()):
-            self.sharing = self.search()
-            self._obstacle = self.sharing.obstacle
+    def examine(self) -> None:
+        """Bring `obstacle` up to date."""
+        if self.thread is None and not self._kept_until:
+            if self.sharing is None or self.sharing.changed_variable():
+                self.sharing = self.search()
+            self.obstacle = self.sharing.obstacle
 
     def _end_if_long(self, call: Call) -> None:
         if call.paced_from is None:
             call.paced_from = self.clock()
         elif self.clock() - call.paced_from > QUICK_SECONDS and not call.reason:
-            self._search_if_needed()
-            if self._obstacle:
+            self.examine()
+            if self.obstacle or call.holds_gil:
                 call.pace = None
             else:
                 call.interrupt(MOVED)
@@ -100,9 +111,10 @@ class Placement:
 
     def blocked(self, call: Call, seconds: float) -> None:
         """Learn from a query that has kept the reactor for `seconds` [RULES A8]."""
-        self._search_if_needed()
-        if self._obstacle:
-            text = f"{self.name}() stays in the reactor's thread, because it {self._obstacle}"
+        self.examine()
+        holds_gil = call.holds_gil and self.thread is None
+        if obstacle := self.obstacle or ("computes while it holds the GIL" if holds_gil else ""):
+            text = f"{self.name}() stays in the reactor's thread, because it {obstacle}"
             if text != self.advice[0]:
                 _log.warn(
                     "The long query {text}. All other calls wait for it. If it is safe beside "
@@ -110,11 +122,12 @@ class Placement:
                     text=text,
                 )
             self.advice = text, self.clock()
-        elif not call.holds_gil:
+        else:
             self._quick_runs_needed = int(seconds / QUICK_SECONDS)
 
     def ran_in_thread(self, seconds: float, arguments: object) -> None:
         """Learn from a query that has ended in a thread, and log it if it has become slow."""
+        self._outdated = None
         if seconds > self._logged_seconds:
             self._logged_seconds = 2 * seconds
             _log.info("The query {name}() took {seconds:.1f} s", name=self.name, seconds=seconds)
@@ -123,10 +136,17 @@ class Placement:
         if seconds < SLOW_SECONDS:
             self._quick_runs_needed = max(0, self._quick_runs_needed - 1)
 
+    def variable_changed(self, sharing: Sharing, variable: str) -> None:
+        """Note a run in a thread that was in vain. After two, the query stays for a while."""
+        if self._outdated not in (None, sharing):
+            self._kept_until = self.clock() + KEPT_SECONDS
+            self.obstacle = f"reads {variable}, which other code keeps changing"
+        self._outdated = sharing
+
     def keep_in_reactor(self, obstacle: str) -> None:
         """Let the query use no thread again."""
         self.thread = False
-        self._obstacle = obstacle
+        self.obstacle = obstacle
 
 
 def _key(arguments: object) -> int:

@@ -101,6 +101,7 @@ class CallWatch:
     durations: Callable[[], tuple[float, float] | None]
     is_replaceable: Callable[[], bool]
     exit: Callable[[str], None] | None
+    leads: Callable[[], bool] = lambda: True
     _watched: _Watched | None = None
     _interrupted_at: dict[str, float] = Factory(dict)
     _thread: int = 0
@@ -187,12 +188,12 @@ class CallWatch:
         )
         if call.kind in ("query", "index"):
             is_over = not is_awaited and call.seconds >= short_seconds
-            if call.pace is not None:
-                # One that can begin again in another thread need not cost an election.
-                is_over |= is_stuck and not call.holds_gil
-            elif call.kind == "query":
-                # It may be filling a cache, which an interrupt would leave half full.
-                is_over &= _repeats_rows(watched, short_seconds, short_seconds) or is_stuck
+            if call.kind == "query":
+                if call.pace is None:
+                    # It may be filling a cache, which an interrupt would leave half full.
+                    is_over &= _repeats_rows(watched, short_seconds, short_seconds)
+                # It would cost an election, and its retry would block the next leader.
+                is_over |= is_stuck and (call.pace is not None or self.leads())
             return "in which the node could answer no other request" if is_over else ""
         if call.kind == "migration":
             is_over = not is_awaited and stuck_seconds >= limits.call_seconds
@@ -203,6 +204,8 @@ class CallWatch:
         is_looping = _repeats_rows(watched, limit_seconds, short_seconds * call.limit_factor)
         if is_awaited or not (is_stuck or is_looping):
             return ""
+        if call.kind == "timer":
+            return "because it reached no more rows that had existed before it"
         return "because nobody waited for it and it reached no new rows"
 
 

@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 from raft.errors import CommandError
 
 PAUSE_SECONDS: Final = 0.25
+LEAST_SECONDS: Final = 0.5
 LAST_SHARE: Final = 0.1
 """The last attempt has this share of the timeout, so that it ends with the refusal's cause."""
 
@@ -33,7 +34,7 @@ class MigrationRetry(NamedTuple):
             return None
         whole = self.timeout or _default_timeout(self.via)
         left = whole - (self.clock() - began) - PAUSE_SECONDS
-        return left if left >= max(LAST_SHARE * whole, PAUSE_SECONDS) else None
+        return left if left >= max(LAST_SHARE * whole, LEAST_SECONDS) else None
 
 
 def _default_timeout(via: Any) -> float:

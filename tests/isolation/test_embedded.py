@@ -249,12 +249,14 @@ async def test_only_a_query_that_shares_nothing_moves_by_itself(app, logged_text
 @pytest_twisted.ensureDeferred
 async def test_a_query_runs_again_if_other_code_changes_its_variable_meanwhile(app):
     await app.start()
-    total = app.node.read(["total", {"pause": 0.02}])
+    total = app.node.read(["total", {"pause": 0.015}])
     running = app.node.components.isolation.threads.running
-    await until(lambda: any(each.seconds > 0.1 for each in list(running)))
-    app.module.RATES["tea"] = 2
-    assert await total == 240
-    assert "reads RATES, which other code changes" in await app.problem("blocking-query")
+    for rate in (2, 3):
+        await until(lambda count=rate - 1: len(app.in_threads) == count)
+        await until(lambda: any(each.seconds > 0.1 for each in list(running)))
+        app.module.RATES["tea"] = rate
+    assert await total == 360
+    assert "reads RATES, which other code keeps changing" in await app.problem("blocking-query")
 
 
 @pytest_twisted.ensureDeferred

@@ -54,6 +54,24 @@ def test_one_customer_does_not_lock_out_the_others(node):
     assert [it.calls for it in node.pauses.current()] == ["calls with the same values in order"]
 
 
+def test_a_second_bad_customer_gets_a_pause_of_their_own(node):
+    for customer in (7, 8):
+        assert [node.runs(True, customer=customer, id=n) for n in range(4)] == [1, 1, 1, 0]
+    assert node.runs(customer=9, id=9)
+
+
+@pytest.mark.parametrize(("interval", "served"), [(5, 5), (40, 8)])
+def test_calls_that_also_succeed_are_paused_only_if_their_failures_cost_much(
+    node, interval, served
+):
+    good = []
+    for id in range(8):
+        node.runs(True, currency="EUR", id=id)
+        node.now += interval
+        good.append(node.runs(currency="EUR", id=100 + id))
+    assert good == [True] * served + [False] * (8 - served)
+
+
 def test_differing_calls_pause_the_method(node):
     assert all(node.runs(True, id=n) for n in range(3))
     assert not node.runs(id=9)

@@ -128,7 +128,8 @@ def tenant():
     yield
 import pathlib
 EXPORT, CURRENT, TABLE, LANGUAGE = pathlib.Path("out"), Settings(), {"a": 1}, "en"
-def options(): return OPTIONS
+def options(): return [OPTIONS][0]
+def plan_of(name, *, plans=None): return (plans or PLANS)[name]
 @cache
 def first_of(table): return table[1]
 @cache
@@ -199,6 +200,9 @@ def search(body, change=lambda module: None):
         "from collections import Counter as C; import json as j; return C(j.loads(name))",
         "with contextlib.suppress(KeyError): raise Missing(type(self).LIMITS['a'])",
         "return self.priced(RATES), copy.deepcopy(PLANS)[name].clear(), list[int]()",
+        "log.info('%s', COLUMNS); rows = [COLUMNS]; rows.append([]); return {'rows': rows}",
+        "return plan_of(name, plans=PLANS)['seats'], re.search(re.escape(name), 'text')",
+        "return [it['seats'] for _, (_, it) in enumerate(sorted(PLANS.items()))]",
         "return dict.fromkeys(COLUMNS, 0), ','.join(COLUMNS), sorted(name, key=str.lower)",
     ],
 )
@@ -270,6 +274,12 @@ def test_an_ordinary_report_may_move(body):
         ("return Numbered()", "Numbered"),
         ("as_tenant()", "as_tenant"),
         ("[Noisy][0].count = 1", "Noisy"),
+        ("plan_of(name).clear()", "PLANS"),
+        ("for it in map(plan_of, name): it.clear()", "PLANS"),
+        ("rows = [COLUMNS]; rows.pop().clear()", "COLUMNS"),
+        ("rows = [COLUMNS]; rows[0] += [1]", "COLUMNS"),
+        ("first, _ = CACHE, 1; first.clear()", "CACHE"),
+        ("def inner(): return CACHE\ninner().clear()", "CACHE"),
         ("return eval(name)", "eval"),
         ("return open(name)", "open"),
         ("return os.system(name)", "system"),

@@ -57,7 +57,7 @@ def cycle(seconds):
         ({}, {"kind": "query", "row_at": float}, None),
         ({}, {"kind": "query", "row_at": cycle}, 10),
         ({}, {"kind": "query"}, 10),
-        ({}, {"kind": "query", "waits": 30, "pace": id, "holds_gil": True}, 30),
+        ({}, {"kind": "query", "waits": 30}, 10),
         ({}, {"kind": "query", "waits": 30, "pace": id}, 10),
         ({"voters": 1}, {"kind": "query", "waits": 30, "pace": id}, 30),
         ({}, {"kind": "migration"}, 60),

@@ -58,6 +58,7 @@ class Isolation:
             self._durations,
             lambda: len(context.server.configuration.voters) > 2,
             self._exit if owns_process else None,
+            lambda: context.server.leader_id == context.id,
         )
         if context.calls.watchdog.has_thread:
             self._placements = machine.isolate(context.clock, self.threads, self.pauses)

@@ -213,7 +213,10 @@ class LongQueries:
             job.view.interrupt()
         elif isinstance(result, Timeout) and batch in self._waiting:
             most = self.context.settings.bounds.long_queries or 1
-            result = Timeout(False, f"other long queries were running; {most} may run at once")
+            text = f"other long queries were running; {most} may run at once"
+            if batch in self._methods and most > 1:
+                text += f", and {most - 1} of one method (limits.long_queries)"
+            result = Timeout(False, text)
         self._waiting.pop(batch, None)
         self._methods.pop(batch, None)
         self._admitted.pop(batch, None)

@@ -61,5 +61,5 @@ def _other_kind(part: bytes) -> Misfit:
     return Misfit(
         f"its bound is a {kind} {own} a time zone, and cannot be compared with a stored {kind} "
         f"{other} one",
-        "give both a zone, as datetime.now(UTC) does",
+        "give both a zone, as datetime.now(UTC) does. The rows without one come first in a scan",
     )

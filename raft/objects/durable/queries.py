@@ -9,6 +9,7 @@ from functools import partial
 from time import perf_counter
 from typing import Any, Final
 
+from twisted.logger import Logger
 from zope.interface import implementer
 
 from raft.errors import CommandError
@@ -22,6 +23,8 @@ from raft.objects.durable.served import Served
 from raft.objects.durable.sharing.queries import Searches
 from raft.objects.durable.store import Store
 from raft.objects.roles import by_request_name
+
+_log = Logger()
 
 PREPARE_SECONDS: Final = 0.001
 _CALLER_LEFT: Final = "because its caller had stopped waiting"
@@ -47,6 +50,12 @@ class Queries:
                 thread = False if threads is None else each.thread
                 search = partial(searches.of, each)
                 self._placements[each.name] = Placement(each.name, thread, search, clock)
+        # A deploy may replace the source files long before it restarts this node.
+        for placement in self._placements.values():
+            placement.examine()
+            if placement.obstacle:
+                text = "The query {name}() does not move to a thread at present: it {obstacle}"
+                _log.info(text, name=placement.name, obstacle=placement.obstacle)
         return list(self._placements.values())
 
     def is_prepared(self, name: str, may_work: bool) -> bool:
@@ -78,10 +87,11 @@ class Queries:
         except CallAborted as aborted:
             if call.reason != MOVED:
                 aborted.log()
-            if placement is None or call.pace is None or call.lacks_memory or call.holds_gil:
+            stays = call.pace is None or call.lacks_memory or call.holds_gil
+            if placement is None or (stays and call.reason != MOVED):
                 commands.pauses.interrupted(call, given)
                 counts.add_error(perf_counter() - began, aborted)
-                raise _error_of(aborted) from None
+                raise _error_of(aborted, placement.obstacle if placement else "") from None
             placement.moved(given)
             raise LongQuery from None
         except Exception as error:
@@ -172,7 +182,7 @@ class View:
     def _check_variables(self, name: str) -> None:
         """Raise `NeedsReactor` if a query may have seen two values of a variable [RULES A10]."""
         if (sharing := self._sharing[name]) and (variable := sharing.changed_variable()):
-            self._placements[name].keep_in_reactor(f"reads {variable}, which other code changes")
+            self._placements[name].variable_changed(sharing, variable)
             raise NeedsReactor from None
 
     def interrupt(self) -> None:
@@ -186,9 +196,13 @@ class View:
             self._spare.append(self._copy)
 
 
-def _error_of(aborted: CallAborted) -> Exception:
+def _error_of(aborted: CallAborted, obstacle: str = "") -> Exception:
     """Return what a query must raise, so that its caller gets `aborted.error`."""
-    return aborted.error if isinstance(aborted.error, CommandError) else MemoryError()
+    if not isinstance(error := aborted.error, CommandError):
+        return MemoryError()
+    advice = f". It {obstacle}, so only @query(thread=True) lets it run in a thread"
+    is_due_to_reactor = obstacle and not aborted.call.lacks_memory
+    return CommandError(error.reason, error.detail + advice) if is_due_to_reactor else error
 
 
 def _queries_with_indexes(served: Served) -> set[str]:

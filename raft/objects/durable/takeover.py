@@ -114,7 +114,8 @@ class Takeover:
     ) -> list[Placement]:
         """See `IOutcomeMachine`."""
         self.new.commands.pauses = pauses
-        pauses.learn_methods({it.name: it.function for it in self.new.served.operations})
+        functions = {each.name: each.function for each in self.new.served.operations}
+        pauses.learn_methods(self.new.commands.module, functions)
         return self.new.queries.isolate(clock, threads)
 
     @property

@@ -2,8 +2,8 @@
 
 This module enforces these rules:
 
-A10  A migration whose exception may be due to its thread runs once more in the reactor's. So does a
-    query that has read a variable which other code has changed meanwhile.
+A10  A migration whose exception may be due to its thread runs once more in the reactor's. A query
+    begins again if a variable that it reads has changed during its run in a thread.
 A12  A migration runs in a thread, on a copy of the applied state. It has no time limit while it
     touches rows. After `call_timeout` without one it is given up, unless an operator waits for it.
 """

@@ -12,7 +12,7 @@ import math
 from collections.abc import Callable, Iterable
 from enum import Enum, auto
 from itertools import takewhile
-from typing import Final
+from typing import Any, Final
 
 from attrs import Factory, define, frozen
 from twisted.internet.defer import Deferred, succeed
@@ -33,6 +33,7 @@ WAIT_SECONDS: Final = 10.0
 """Once in a term, the queue waits so long for a migration that its first command needs. This covers
 the restart of the last node, or a change of the leader. The command fails earlier if the timeout of
 any queued one is near. Pipelined commands wait longer if no others are behind them."""
+TIMER_MARGIN_SECONDS: Final = 0.001
 MOST_ATTEMPTS: Final = 2
 
 
@@ -79,6 +80,7 @@ class MigrationWait:
     _resume_at: float = math.inf
     _waiting_methods: set[str] = Factory(set)
     _pipelining: set[bytes] = Factory(set)
+    _timer: Any = None
     _backup: Deferred[None] | None = None
     _task: MigrationTask | None = None
     _basis: Link = NO_BASIS
@@ -128,7 +130,16 @@ class MigrationWait:
     def resume_for(self, request: Request) -> None:
         """Expect the request to switch no longer than this queued one can wait."""
         end = math.inf if self._may_wait_longer(request) else self._wait_end
-        self._resume_at = min(self._resume_at, request.urgent_at, end)
+        if (time := min(request.urgent_at, end)) < self._resume_at:
+            self._resume_at = time
+            self._cancel_timer()
+            # With a short timeout, the next heartbeat would come too late for the refusal.
+            seconds = max(0, time - self.context.clock()) + TIMER_MARGIN_SECONDS
+            self._timer = self.context.reactor.callLater(seconds, self.context.turns.review)
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
 
     def _may_wait_longer(self, request: Request) -> bool:
         """Return whether a request is pipelined, and has only commands that need the migration.
@@ -156,6 +167,7 @@ class MigrationWait:
         """Stop waiting, and cancel a migration that has begun."""
         if self._task is not None:
             self._task.cancel()
+        self._cancel_timer()
         self._task = self._backup = None
         self.state = State.IDLE
 

@@ -31,7 +31,7 @@ _STATELESS: Final = _words(
     contextlib copy csv dataclasses datetime dateutil decimal difflib enum fnmatch fractions
     functools graphlib gzip.compress gzip.decompress hashlib heapq hmac html io.BytesIO io.StringIO
     ipaddress itertools json logging math msgspec numbers operator orjson os.getenv
-    pathlib.PurePath pathlib.PurePosixPath
+    email.utils pathlib.PurePath pathlib.PurePosixPath
     posixpath pprint pydantic pydantic_core pydantic_settings pytz raft.errors raft.objects
     random.Random re reprlib statistics string struct textwrap time types typing typing_extensions
     io._BufferedIOBase io._IOBase io._TextIOBase unicodedata urllib.parse uuid xml.etree
@@ -79,7 +79,11 @@ _ITERATING_FUNCTIONS: Final = _words(
     issuperset iter join list map max min product reversed set sorted sum translate tuple union
     update writerow zip"""
 )
-INSPECTING_FUNCTIONS: Final = _words("bool deepcopy dumps isinstance issubclass len repr str type")
+COPYING_FUNCTIONS: Final = _words("enumerate list reversed sorted tuple")
+INSPECTING_FUNCTIONS: Final = _words(
+    """bool debug deepcopy dumps error format info isinstance issubclass len print repr str type
+    warning"""
+)
 """These pass on nothing of an argument."""
 REFLECTING_ATTRIBUTES: Final = _words(
     """__base__ __bases__ __closure__ __defaults__ __func__ __globals__ __kwdefaults__ __mro__

@@ -14,7 +14,7 @@ import ast
 import inspect
 import re
 import sys
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from enum import Enum
 from functools import cache, cached_property, partial
@@ -65,6 +65,12 @@ class Scope(NamedTuple):
     instance: object
     kind: type
     fields: Mapping[str, Sequence[type]]
+
+
+class _Built(tuple[Any, ...]):
+    """Stands for a collection that the query builds, with those items that come from outside."""
+
+    __slots__ = ()
 
 
 class _Shared(Exception):
@@ -142,6 +148,10 @@ class _Search:
         """The methods that were taken for a library's, each with a variable that it gets."""
         self._arguments: list[tuple[str, Any, Site]] = []
         self._callees: dict[ast.Call, list[FunctionType]] = {}
+        self._results: list[tuple[str, Any, FunctionType]] = []
+        self._calls: dict[object, list[Site | None]] = {}
+        """Where each function is called. None stands for calls that the source does not show."""
+        self._built_counts = Counter[Site]()
         self._untyped_cache = ""
         """A cached function whose parameters have no annotations."""
         self._passes_state = False
@@ -153,13 +163,20 @@ class _Search:
         """Yield the reasons why some methods must not run beside other calls."""
         for each in functions:
             owner = MISSING if self._cached else self._scope.instance
-            self._steps.append(("self", partial(self._member, each, owner)))
+            self._steps.append(("self", partial(self._begin, each, owner)))
         self._plan_all(self._instantiate, classes)
         while self._steps:
             while self._steps:
                 self._name, step = self._steps.popleft()
                 yield from self._take(step)
             yield from self._take(self._match_names)
+
+    def _begin(self, function: Any, owner: object) -> None:
+        if type(function) is FunctionType and self._is_own(function) and not self._cached:
+            # Its result is only encoded.
+            self._bind_self(owner, function)
+        else:
+            self._member(function, owner)
 
     def _take(self, step: Callable[[], None]) -> Iterator[str]:
         try:
@@ -171,8 +188,9 @@ class _Search:
 
     def _write(self, owner: object, key: str = "") -> None:
         """Refuse a visible change of a variable, an attribute or a collection."""
-        self._result.written[_place(owner, key)] = owner
-        raise _Shared
+        if type(owner) is not _Built:
+            self._result.written[_place(owner, key)] = owner
+            raise _Shared
 
     def _refuse(self, _: object, text: str) -> None:
         raise _Shared(text)
@@ -352,7 +370,7 @@ class _Search:
             self._plan_all(self._follow, (value.func, *value.args, *value.keywords.values()), None)
         elif (kind.__module__, kind.__name__) == ("django.conf", "LazySettings"):
             self._follow_django_setting(value, site)
-        elif kind is ServedTable or (kind is Table and isinstance(value._storage, Forwarding)):
+        elif kind is ServedTable or (kind is Table and self._is_served(value)):
             served = value if kind is ServedTable else value._storage.served
             self._use_field(binding_of(served)[1].name, site)  # type: ignore[index]
         elif issubclass(kind, Method):
@@ -372,6 +390,10 @@ class _Search:
         read = partial(_one, getattr, settings, site.parent.node.attr)
         self._plan_all(self._follow, self._result.look(self._name, read), site.parent)
 
+    def _is_served(self, table: Any) -> bool:
+        (storage,) = self._result.look(self._name, partial(_one, getattr, table, "_storage"))
+        return isinstance(storage, Forwarding)
+
     def _use_field(self, name: str, site: Site | None) -> None:
         self._passes_state |= site is None or isinstance(site.parent.node, _PASSING)
         if self._cached:
@@ -385,7 +407,7 @@ class _Search:
             self._read(value)
         elif kind in libraries.MUTABLE_COLLECTIONS:
             self._result.look(self._name, partial(items_of, value), value)
-        elif kind not in (ModuleType, frozenset):
+        elif kind not in (ModuleType, frozenset, _Built):
             is_class = issubclass(kind, type)
             for each in self._class_of(value).__mro__:
                 is_known = libraries.is_plain_base(each) or self._is_own(each)
@@ -424,6 +446,8 @@ class _Search:
             self._plan_all(self._follow, filterfalse(inspect.isclass, options), None)
 
     def _escape(self, value: Any) -> None:
+        if type(value) is FunctionType:
+            self._calls.setdefault(value, []).append(None)
         if type(value) in libraries.MUTABLE_COLLECTIONS:
             raise _Shared
         if is_collection(value):
@@ -444,6 +468,9 @@ class _Search:
         for name, value, site in self._arguments:
             for callee in self._callees.get(site.call, [None]):
                 self._plan(self._give, value, site, callee, name=name)
+        for name, value, function in self._results:
+            for call in self._calls.get(function, ()):
+                self._plan(self._follow, value, call, name=name)
         for name, value in self._escaped:
             self._check_escaped(name, value)
         if self._untyped_cache and self._passes_state:
@@ -495,7 +522,7 @@ class _Search:
                     self._write(value, site.source.mangled(name))
                 self._attribute(value, site.source.mangled(name), outer)
             case ast.Call() if is_called(site):
-                self._call(value, outer.node)
+                self._call(value, outer)
             case ast.Call() | ast.keyword(str()):
                 self._pass(value, site)
             case ast.BoolOp() | ast.IfExp():
@@ -511,20 +538,31 @@ class _Search:
                 self._plan_all(self._follow, found, outer)
             case ast.Subscript(own, _, ast.Store() | ast.Del()) if own is site.node:
                 self._write(value)
+                self._copy(value if isinstance(outer.parent.node, ast.AugAssign) else ())
             case ast.Starred() | ast.BinOp() | ast.keyword():
                 self._copy(value)
             case ast.Dict(keys, values) if (None, site.node) in zip(keys, values, strict=True):
                 self._copy(value)
+            case ast.List() | ast.Tuple() | ast.Dict() if has_items:
+                self._build([value], outer)
+            case ast.Return() if site.is_result:
+                self._results.append((self._name, value, site.source.function))
             case ast.ExceptHandler() | ast.MatchClass() | ast.Raise():
                 self._copy(value)
             case other if not isinstance(other, _TESTS):
                 self._plan(self._escape, value)
 
-    def _call(self, value: Any, call: ast.Call) -> None:
+    def _call(self, value: Any, call: Site) -> None:
         if type(value) is FunctionType:
-            self._callees.setdefault(call, []).append(value)
+            self._callees.setdefault(call.node, []).append(value)
+            self._calls.setdefault(value, []).append(call)
         elif inspect.isclass(value):
             self._plan(self._instantiate, value)
+
+    def _build(self, items: Iterable[Any], site: Site) -> None:
+        """Follow items into a new collection, or let them escape if a loop keeps building it."""
+        self._built_counts[site] += 1
+        self._plan(self._follow, _Built(items), site if self._built_counts[site] < 100 else None)
 
     def _copy(self, value: Any) -> None:
         """Follow what a copy of a collection has, or what a class makes."""
@@ -555,6 +593,8 @@ class _Search:
             self._arguments.append((self._name, value, site))
         elif not self._is_library_call(call, site.source):
             self._plan(self._escape, value)
+        elif name in libraries.COPYING_FUNCTIONS and is_collection(value) and not call.keywords:
+            self._build(enumerate(value) if name == "enumerate" else value, site.parent)
         elif libraries.only_iterates(call, site.node):
             self._copy(value)
         elif name in libraries.INSPECTING_FUNCTIONS:
@@ -564,7 +604,7 @@ class _Search:
 
     def _inspect(self, value: Any) -> None:
         """Note all that a function such as `deepcopy` reads, and of which it may make copies."""
-        if type(value) in (tuple, frozenset, *libraries.MUTABLE_COLLECTIONS):
+        if type(value) in (tuple, frozenset, _Built, *libraries.MUTABLE_COLLECTIONS):
             self._plan(self._examine, value)
             self._plan_all(self._inspect, items_of(value))
         elif value is not self._scope.instance and not inspect.isclass(value):
@@ -626,6 +666,9 @@ class _Search:
                     self._member(each, value, site, f"{owner}.{name}")
 
     def _call_method(self, collection: Any, name: str, site: Site | None) -> None:
+        if type(collection) is _Built:
+            self._copy(() if name in ("append", "extend", "insert") else collection)
+            return
         if name not in libraries.READING_METHODS:
             self._write(collection)
         if site is None or not is_called(site):
@@ -670,6 +713,8 @@ class _Search:
         is_own_function = type(member) is FunctionType and self._is_own(member)
         if site is not None or not is_own_function:
             self._plan(self._follow, member, site, name=name)
+        else:
+            self._calls.setdefault(member, []).append(None)
         if is_own_function:
             self._plan(self._bind_self, owner, member)
         elif hasattr(type(member), "__get__") and not libraries.is_of_txraft(member):

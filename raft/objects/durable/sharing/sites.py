@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import ast
+from inspect import CO_COROUTINE, CO_GENERATOR
 from typing import Any, Final, NamedTuple
 
-from raft.objects.durable.sharing.source import Source, last_name
+from raft.objects.durable.sharing.source import Definition, Source, last_name
 
 ANY_NAME: Final = "*"
 
@@ -35,7 +36,19 @@ class Site(NamedTuple):
             names = names[1:] if names[:1] in (("self",), ("cls",)) else ()
         by_position = dict(zip(call.args, names, strict=False))
         name = getattr(self.parent.node, "arg", None) or by_position.get(self.node, "")
-        return name if name in names and ast.Starred not in map(type, call.args) else ""
+        code = callee.function.__code__
+        is_declared = name in code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+        return name if is_declared and ast.Starred not in map(type, call.args) else ""
+
+    @property
+    def is_result(self) -> bool:
+        """Whether it is returned by the function itself, and not by one within that."""
+        outer = self.parent
+        is_returned = isinstance(outer.node, ast.Return)
+        while not isinstance(outer.node, Definition):
+            outer = outer.parent
+        is_plain = not self.source.function.__code__.co_flags & (CO_GENERATOR | CO_COROUTINE)
+        return is_returned and is_plain and outer.node in self.source.definitions
 
 
 def is_called(site: Site) -> bool:
@@ -49,6 +62,8 @@ def first_argument(site: Site | None) -> object:
         match site.parent.node.args:
             case [ast.Constant(value), *_]:
                 return value
+            case [ast.Call(ast.Attribute(ast.Name("re"), "escape")), *_]:
+                return ""
             case [ast.Name(name), *_]:
                 return site.source.value_of(name)
     return None

@@ -6,6 +6,7 @@ import ast
 import builtins
 import linecache
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import lru_cache
 from itertools import pairwise
 from types import CodeType, FunctionType
@@ -15,6 +16,8 @@ from raft.objects.table import MISSING
 
 Definition = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
 CACHED_FILES: Final = 64
+
+_first_texts: dict[str, str] = {}
 
 
 class Source:
@@ -86,13 +89,14 @@ def _evaluated_children(node: ast.AST) -> Iterator[ast.AST]:
 
 def _definitions_of(function: FunctionType) -> list[Definition]:
     code = function.__code__
-    text = "".join(linecache.getlines(code.co_filename, function.__globals__))
-    try:
-        definitions, codes = _parsed(text)
-    except (SyntaxError, ValueError):
-        return []
-    # A deploy may have replaced the file since it was imported.
-    return definitions.get((code.co_name, code.co_firstlineno), []) if code in codes else []
+    present = "".join(linecache.getlines(code.co_filename, function.__globals__))
+    for text in _first_texts.setdefault(code.co_filename, present), present:
+        with suppress(SyntaxError, ValueError):
+            definitions, codes = _parsed(text)
+            # A deploy may have replaced the file since it was imported.
+            if code in codes:
+                return definitions.get((code.co_name, code.co_firstlineno), [])
+    return []
 
 
 @lru_cache(CACHED_FILES)
