@@ -286,7 +286,11 @@ class Call(Generic[T]):
         """Return the result, or raise the error."""
         error, self._error = self._error, None
         if error is not None:
-            raise error
+            try:
+                raise error
+            finally:
+                # A cycle through this frame would keep the variables of all callers.
+                del error
         result: T = self._result
         return result
 

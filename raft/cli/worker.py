@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import faulthandler
 import importlib
 import io
 import logging
@@ -42,16 +43,23 @@ def worker(cluster: Cluster, as_json: bool, name: str) -> None:
     from twisted.internet.defer import CancelledError, Deferred
 
     del as_json
+    if not faulthandler.is_enabled():
+        faulthandler.enable(2)
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)
     found = _load(name)
-    _refuse_late_patch()
+    if threading.get_ident.__module__ != "_thread":
+        _refuse_late_patch()
+        _refuse_django_beside_asyncio(found)
     given = click.get_current_context().params["timeout_seconds"]
     seconds = given or max(cluster.timeout_seconds, CALL_SECONDS)
     _start_logging()
     reset_in_forks()
 
     async def work(reactor: Any) -> None:
+        from raft.worker.django_connections import manage_reactor_threads
+
+        manage_reactor_threads()
         client = cluster.client(reactor, sessions=True, timeout_seconds=seconds)
         service = found.service(client)
         service.startService()
@@ -109,17 +117,47 @@ def _refuse_late_patch() -> None:
     """Refuse threads that are greenlets beside a reactor whose waits would block them all."""
     from twisted.internet import reactor
 
-    has_greenlets = threading.get_ident.__module__ != "_thread"
-    if has_greenlets and type(reactor).__name__ in ("EPollReactor", "KQueueReactor"):
+    if type(reactor).__name__ in ("EPollReactor", "KQueueReactor"):
         raise click.ClickException(
             "gevent or eventlet has patched the threads, but not Twisted's reactor; patch all "
             "modules, in the first lines of the worker's module"
         )
 
 
+def _refuse_django_beside_asyncio(found: Worker) -> None:
+    """Refuse greenlets in which Django would see the asyncio loop, and so reject each query."""
+    from raft.worker.django_connections import uses_django
+
+    kinds = {kind.__name__ for each in found._queues.values() for kind in each.item_classes()}
+    is_mixed = kinds >= {"AsyncItem", "BlockingItem"}
+    if is_mixed and uses_django() and not os.environ.get("DJANGO_ALLOW_ASYNC_UNSAFE"):
+        raise click.ClickException(
+            "under gevent or eventlet, Django rejects the queries of blocking handlers while an "
+            "asyncio loop runs; move the handlers of AsyncItem to a worker without that patch"
+        )
+
+
+class _DefaultHandler(logging.StreamHandler):  # type: ignore[type-arg]
+    """Prints the records that no handler of the application prints."""
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        source: logging.Logger | None = logging.getLogger(record.name)
+        while source is not None:
+            for each in source.handlers:
+                prints = each is not self and getattr(each, "stream", 0) in (sys.stdout, sys.stderr)
+                if prints and record.levelno >= each.level and each.filter(record):
+                    return False
+            source = source.parent
+        return bool(super().filter(record))
+
+
 def _start_logging() -> None:
     """Log to standard error, unless the application has configured `logging` itself."""
     from twisted.logger import STDLibLogObserver, globalLogBeginner
 
-    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
+    logging.basicConfig(
+        level=logging.INFO,
+        format="%(asctime)s %(levelname)s %(message)s",
+        handlers=[_DefaultHandler()],
+    )
     globalLogBeginner.beginLoggingTo([STDLibLogObserver()], redirectStandardIO=False)

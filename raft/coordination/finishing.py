@@ -21,8 +21,12 @@ class Finishing:
         self._is_handled: Callable[[], bool] = bool
 
     def expect(self, command: str) -> None:
-        """Record that the application is about to call `command`."""
+        """Record that the application has called `command`."""
         self._command = command
+        self.forget_error()
+
+    def forget_error(self) -> None:
+        """Drop the last call's error, whose traceback keeps the caller's variables."""
         self._error = None
         self._is_handled = bool
 

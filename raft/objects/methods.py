@@ -47,6 +47,19 @@ class Remote:
         raise NotImplementedError
 
 
+class _FinishingCall(partial[Any]):
+    """Records each call at once, because a coroutine that is never awaited runs no code.
+
+    As a `partial`, it is a coroutine function for `inspect` if the proxy's method is one.
+    """
+
+    record: Callable[[], None]
+
+    def __call__(self, /, *args: Any, **named: Any) -> Any:
+        self.record()
+        return super().__call__(*args, **named)
+
+
 class ReturnsDeferreds(Remote):
     """A proxy whose methods return Deferreds."""
 
@@ -142,8 +155,9 @@ class Method(Generic[P, R]):
             return self
         if isinstance(instance, Remote):
             if instance._raft_finishing is not None and self.is_command:
-                # A coroutine that is never awaited runs no code that could record this.
-                instance._raft_finishing.expect(self.name)
+                call = _FinishingCall(instance._call, self._name_for(instance))
+                call.record = partial(instance._raft_finishing.expect, self.name)
+                return call
             return partial(instance._call, self._name_for(instance))
         return partial(self._call_here, instance)
 

@@ -369,7 +369,10 @@ class DeferredProxy(_Proxy, ReturnsDeferreds):
 
     def _finishing_ended(self, result: Any, sent: Deferred[Any]) -> Any:
         if isinstance(result, Failure):
-            self._end_finishing(result.value, lambda: sent.result is not result)
+            # That module imports OpenSSL, which most callers do not need.
+            from raft.runtime.twisted_internals import is_failure_caught
+
+            self._end_finishing(result.value, partial(is_failure_caught, sent, result))
         else:
             self._end_finishing()
         return result

@@ -123,3 +123,10 @@ def _call_logging_errors(logger: object, func: Callable[..., Any], *args: Any, *
         raise
     except BaseException:
         _log.failure("Unhandled error in {source!r}", source=logger)
+
+
+def is_failure_caught(deferred: Any, failure: Failure) -> bool:
+    """Return whether an errback or an `await` has received the failure of `deferred`."""
+    # Awaiting a Deferred that has already failed leaves its result, and clears only `failResult`.
+    unhandled = getattr(getattr(deferred, "_debugInfo", None), "failResult", failure)
+    return deferred.result is not failure or unhandled is None

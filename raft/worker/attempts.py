@@ -7,6 +7,7 @@ import inspect
 import logging
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from traceback import format_exception_only
 from typing import Final
 
@@ -20,6 +21,7 @@ from raft.coordination import Coordination, Item
 from raft.machines.coordination.checks import LONGEST_SECONDS
 from raft.machines.coordination.queues import ERROR_BYTES
 from raft.runtime.application_log import logger
+from raft.worker.database_errors import shows_broken_connection
 from raft.worker.handlers import Handler
 
 POLL_SECONDS: Final = 0.01
@@ -37,7 +39,9 @@ class Attempt:
 
     Attributes:
         report: gets the error, in the handler's thread and context.
-        error: why the attempt has failed, once it has.
+        error: why the attempt has failed, once it has. The exception itself would form a reference
+            cycle that keeps the handler's variables.
+        has_broken_connection: whether it has failed on an unusable database connection.
         has_succeeded: whether the job may be removed.
     """
 
@@ -45,7 +49,8 @@ class Attempt:
     item: Item
     client: Bound[RaftClient]
     report: Callable[[Item, BaseException], None]
-    error: BaseException | None = None
+    error: str | None = None
+    has_broken_connection: bool = False
     has_succeeded: bool = False
 
     def run_blocking(self) -> None:
@@ -99,7 +104,10 @@ class Attempt:
         self.has_succeeded = True
 
     def _fail(self, error: BaseException) -> None:
-        self.error = error
+        self.error = error_text(error)
+        # The attributes of an application's exception may raise anything.
+        with suppress(Exception):
+            self.has_broken_connection = shows_broken_connection(error)
         self.report(self.item, error)
 
 
@@ -108,11 +116,15 @@ def take(coordination: Coordination, queue: str) -> Deferred[Item]:
     return coordination.queue(queue, backoff=True).get(seconds=LONGEST_SECONDS)
 
 
-def settle(item: Item, error: BaseException | None) -> Deferred[bool]:
+def error_text(error: BaseException) -> str:
+    """Return what the cluster keeps of a job's error."""
+    text = "".join(format_exception_only(error)).strip()[:ERROR_BYTES]
+    return text.encode(errors="backslashreplace").decode()
+
+
+def settle(item: Item, error: str | None) -> Deferred[bool]:
     """Finish or retry a job, unless its handler has; fire with False if it was taken back."""
+    item._finishing.forget_error()
     if item.is_settled:
         return succeed(True)
-    if error is None:
-        return item.done()
-    text = "".join(format_exception_only(error)).strip()[:ERROR_BYTES]
-    return item._fail(text.encode(errors="backslashreplace").decode())
+    return item.done() if error is None else item._fail(error)

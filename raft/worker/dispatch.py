@@ -45,6 +45,10 @@ class Dispatcher:
             )
         self._routes |= {tag: _Route(handler, each) for tag, each in types.items()}
 
+    def item_classes(self) -> set[type]:
+        """Return the classes of items that the handlers take."""
+        return {route.handler.item_class for route in self._routes.values()}
+
     async def prepare(self, item: Item, coordination: Coordination) -> Handler:
         """Give a plain item its typed value, and return its handler.
 

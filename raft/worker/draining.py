@@ -14,8 +14,8 @@ from twisted.internet.defer import Deferred
 from raft.aio import AsyncItem
 from raft.bridge.recipes import RemoteCoordination
 from raft.coordination import Item
-from raft.worker.attempts import Attempt, settle, take
-from raft.worker.contexts import independent_copy
+from raft.worker.attempts import Attempt, error_text, settle, take
+from raft.worker.contexts import job_context
 from raft.worker.dispatch import Dispatcher
 
 if TYPE_CHECKING:
@@ -41,26 +41,28 @@ def drain(cluster: InProcessCluster, dispatchers: list[Dispatcher]) -> int:
 def _attempt(
     remote: RemoteCoordination, dispatcher: Dispatcher, item: Item, run_async: Callable[..., object]
 ) -> None:
-    context = independent_copy(copy_context())
+    context = job_context(copy_context())
     error = None
+    errors: list[BaseException] = []
 
     def in_reactor(work: Callable[[Any], Any]) -> Any:
         return remote.call(lambda inner: context.run(Deferred.fromCoroutine, work(inner))).wait()
 
     try:
         handler = in_reactor(lambda inner: dispatcher.prepare(item, inner))
-        attempt = Attempt(handler, item, remote.bound(remote.client.get()), lambda *_: None)
+        client = remote.bound(remote.client.get())
+        attempt = Attempt(handler, item, client, lambda _, raised: errors.append(raised))
         if handler.item_class is Item:
             in_reactor(lambda _: attempt.run_in_reactor())
         elif handler.item_class is AsyncItem:
             run_async(attempt.run_in_asyncio(), context)
         else:
             # In the test's own thread, the handler shares the test's database transaction.
-            context.run(attempt.run_blocking)
-        if attempt.error is not None:
-            raise attempt.error
+            job_context(context, has_own_thread=True).run(attempt.run_blocking)
+        if errors:
+            raise errors.pop()
     except BaseException as raised:
-        error = raised
+        error = error_text(raised)
         raise
     finally:
         remote.call(lambda _: settle(item, error)).wait()

@@ -1,13 +1,14 @@
 """The threads and the asyncio loop in which handlers run.
 
-A thread ends with a job that fails, because the cause may be thread-local, such as a broken
-connection. Other threads are reused, as starting one is a large part of the cost of a short job.
+A thread is replaced only if its job has failed on a broken database connection, which may be
+thread-local. Others are reused, because some pools never regain the connection of an ended thread.
 All threads are daemons, so that a hung job does not prevent the exit of the process.
 """
 
 from __future__ import annotations
 
 import asyncio
+import gc
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -24,7 +25,13 @@ from raft.bridge.thread import Call, ReactorThread
 from raft.client import RaftClient
 from raft.coordination import Item
 from raft.worker.attempts import Attempt
-from raft.worker.django_connections import ClosingThreadPool, await_and_close, run_and_close
+from raft.worker.contexts import job_context
+from raft.worker.django_connections import (
+    ClosingThreadPool,
+    QueryThreads,
+    close_connections,
+    run_as_request,
+)
 
 _numbers = count(1)
 
@@ -56,23 +63,32 @@ class _ServiceThread(ReactorThread):
 class _JobThread:
     """A thread that runs one function at a time. With gevent it is a greenlet."""
 
-    def __init__(self) -> None:
+    def __init__(self, replaced: _JobThread | None = None) -> None:
         self._work: Callable[[], None] | None = None
         # Unlike a `SimpleQueue`, a lock is patched whenever threads are.
         self._has_work = threading.Lock()
         self._has_work.acquire()
-        threading.Thread(
-            target=self._serve, name=f"raft worker {next(_numbers)}", daemon=True
-        ).start()
+        self._thread: threading.Thread = threading.Thread(
+            target=self._serve,
+            args=[replaced and replaced._thread],
+            name=f"raft worker {next(_numbers)}",
+            daemon=True,
+        )
+        self._thread.start()
 
     def submit(self, work: Callable[[], None] | None) -> None:
         """Let the idle thread run `work`, or end if that is None."""
         self._work = work
         self._has_work.release()
 
-    def _serve(self) -> None:
+    def _serve(self, replaced: threading.Thread | None) -> None:
+        if replaced is not None:
+            replaced.join()
+            # A session of SQLAlchemy is in a reference cycle, and keeps its pool's connections.
+            gc.collect()
         while self._has_work.acquire() and self._work is not None:
             self._work()
+        close_connections(only_expired=False)
 
 
 class Executor:
@@ -83,6 +99,7 @@ class Executor:
         self.client = Bound(self._reactor_thread, client)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._idle_threads: list[_JobThread] = []
+        self._query_threads = QueryThreads()
         self._is_closed = False
         self._tasks: set[object] = set()
 
@@ -95,12 +112,14 @@ class Executor:
             self._running_loop().call_soon_threadsafe(self._start, attempt, ended, context=context)
         else:
             thread = self._idle_threads.pop() if self._idle_threads else _JobThread()
+            context = job_context(context, has_own_thread=True)
             thread.submit(partial(context.run, self._in_thread, thread, attempt, ended))
         return ended
 
     def close(self) -> None:
         """Cancel the asyncio tasks, and let each thread end after its job."""
         self._is_closed = True
+        self._query_threads.close()
         while self._idle_threads:
             self._idle_threads.pop().submit(None)
         if self._loop is not None:
@@ -108,16 +127,26 @@ class Executor:
 
     def _in_thread(self, thread: _JobThread, attempt: Attempt, ended: Deferred[None]) -> None:
         def end() -> None:
-            if attempt.has_succeeded and not self._is_closed:
-                self._idle_threads.append(thread)
-            else:
+            if self._is_closed:
                 thread.submit(None)
+            elif attempt.has_broken_connection:
+                thread.submit(None)
+                # If no thread can be started, the next job reports that.
+                with suppress(RuntimeError):
+                    self._idle_threads.append(_JobThread(replaced=thread))
+            else:
+                self._idle_threads.append(thread)
             ended.callback(None)
 
         try:
-            run_and_close(attempt.run_blocking)
+            with self._query_threads.for_job():
+                run_as_request(attempt.run_blocking)
         finally:
             self._reactor_thread.submit(end)
+
+    async def _in_task(self, attempt: Attempt) -> None:
+        with self._query_threads.for_job():
+            await attempt.run_in_asyncio()
 
     def _running_loop(self) -> asyncio.AbstractEventLoop:
         if self._loop is None:
@@ -130,7 +159,7 @@ class Executor:
 
     def _start(self, attempt: Attempt, ended: Deferred[None]) -> None:
         # The loop has only a weak reference to a task.
-        self._tasks.add(task := asyncio.create_task(await_and_close(attempt.run_in_asyncio)))
+        self._tasks.add(task := asyncio.create_task(self._in_task(attempt)))
         task.add_done_callback(self._tasks.discard)
         task.add_done_callback(lambda _: self._reactor_thread.submit(partial(ended.callback, None)))
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import math
+import sys
+import traceback
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
@@ -11,12 +13,13 @@ from typing import Any, Final, NamedTuple
 from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, succeed
 
+from raft.aio import AsyncItem
 from raft.client import RaftClient
 from raft.coordination import Coordination, Item
 from raft.coordination.deferreds import Signal, unheard
 from raft.errors import RaftError
-from raft.worker.attempts import Attempt, log, settle
-from raft.worker.contexts import independent_copy
+from raft.worker.attempts import Attempt, error_text, log, settle
+from raft.worker.contexts import job_context
 from raft.worker.dispatch import Dispatcher
 from raft.worker.executor import Executor
 from raft.worker.slots import Slots
@@ -37,7 +40,7 @@ class WorkerService(Service):
     """See `Worker.service`. It can be started again after a stop."""
 
     def __init__(self, client: RaftClient, queues: list[Dispatcher], settings: Settings) -> None:
-        self._start = partial(_Run, client, queues, settings, independent_copy(copy_context()))
+        self._start = partial(_Run, client, queues, settings, job_context(copy_context()))
         self._stop_seconds = settings.stop_seconds
         self._run: _Run | None = None
 
@@ -105,27 +108,41 @@ class _Run:
             log().warning("The worker cannot take jobs, and keeps trying: %s", error)
 
     def _report(self, item: Item, error: BaseException) -> None:
-        if not self._has_given_up:
-            # A faulty log filter of the application must not end the slot.
+        if self._has_given_up:
+            return
+        try:
+            log().error("%s has failed", _named(item), exc_info=error)
+        except Exception as fault:
+            # A faulty log handler must neither end the slot nor hide the job's error.
             with suppress(Exception):
-                log().error("%s has failed", _named(item), exc_info=error)
+                trace = "".join(traceback.format_exception(error))
+                sys.stderr.write(f"{_named(item)} has failed; logging raised {fault!r}\n{trace}")
 
-    async def _attempt(self, dispatcher: Dispatcher, item: Item) -> BaseException | None:
+    def _report_from_asyncio(self, item: Item, error: BaseException) -> None:
+        try:
+            if not self._has_given_up:
+                log().error("%s has failed", _named(item), exc_info=error)
+        except Exception:
+            # A log handler that uses Django's database works only outside the loop.
+            self._reactor.callFromThread(copy_context().run, self._report, item, error)
+
+    async def _attempt(self, dispatcher: Dispatcher, item: Item) -> str | None:
         """Run a job, and return its error or None."""
         self._remind(item, 0)
-        context = independent_copy(self._context)
+        context = job_context(self._context)
         try:
             # The job's class may have validators, which are the application's code too.
             preparing = dispatcher.prepare(item, self._coordination)
             handler: Any = await context.run(Deferred.fromCoroutine, preparing)
-            attempt = Attempt(handler, item, self._executor.client, self._report)
+            report = self._report_from_asyncio if handler.item_class is AsyncItem else self._report
+            attempt = Attempt(handler, item, self._executor.client, report)
             await self._executor.run(attempt, context)
             if not attempt.has_succeeded and attempt.error is None:
                 raise CancelledError("the job's task was cancelled before its handler began")
             return attempt.error
         except Exception as error:
             context.copy().run(self._report, item, error)
-            return error
+            return error_text(error)
         finally:
             if (reminder := self._reminders.pop(item)).active():
                 reminder.cancel()

@@ -83,7 +83,8 @@ class Worker:
     def service(self, client: RaftClient) -> Service:
         """Return a Twisted service that runs the handlers. Close `client` after it has stopped.
 
-        Each job starts with its own copy of the context variables as they are at this call.
+        Each job starts with its own copy of the context variables as they are at this call. A job
+        in a thread gets only the values that are immutable or can be copied completely.
 
         Raises:
             BadConfiguration: there is no handler, or the client has no sessions.

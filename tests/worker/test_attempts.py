@@ -2,11 +2,15 @@
 
 import asyncio
 import decimal
+import gc
 import inspect
 import logging
 import threading
+import weakref
+from collections import deque
 from contextlib import suppress
 from contextvars import Context, ContextVar
+from dataclasses import dataclass
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -79,7 +83,6 @@ def test_a_failure_is_logged_once_in_the_context_of_its_job(raft_cluster, kind, 
     def note(record):
         if record.levelno == logging.ERROR:
             seen.append(ORDERS.get(None))
-            raise ValueError("a faulty filter")
 
     seen = []
     monkeypatch.setattr(logging.getLogger("raft.worker"), "filters", [note])
@@ -89,18 +92,94 @@ def test_a_failure_is_logged_once_in_the_context_of_its_job(raft_cluster, kind, 
 
 
 @pytest.mark.real_clock
-def test_a_thread_is_reused_until_a_job_fails_in_it(raft_cluster):
-    threads = []
+@pytest.mark.parametrize("kind", [BlockingItem, AsyncItem, Item])
+def test_a_failure_is_printed_if_logging_raises(raft_cluster, kind, monkeypatch, capsys):
+    faulty = [lambda record: record.levelno < logging.ERROR or record.missing]
+    monkeypatch.setattr(logging.getLogger("raft.worker"), "filters", faulty)
+    Blocking(raft_cluster).put("Charge", 2, attempts=1)
+    serve(raft_cluster, worker_of(handler_of(kind, lambda number: number / 0), concurrency=1))
+    assert capsys.readouterr().err.count("ZeroDivisionError") == 2
+
+
+@dataclass(frozen=True)
+class Tenant:
+    value: object
+
+
+class Session:
+    pass
+
+
+@pytest.mark.real_clock
+@pytest.mark.parametrize("run", [drain, serve])
+@pytest.mark.parametrize("kind", [BlockingItem, AsyncItem, Item])
+def test_threads_share_no_mutable_value_of_the_context(raft_cluster, run, kind):
+    (cycle := []).append(cycle)
+    unsafe = [
+        session := Session(),
+        {"db": session},
+        (session,),
+        deque([session]),
+        Tenant([]),
+        cycle,
+    ]
+    safe = [Tenant(("a", decimal.Decimal(1))), {"tags": (["a"],)}]
+    values = {ContextVar("value"): each for each in unsafe + safe}
+    context = Context()
+    for variable, value in values.items():
+        context.run(variable.set, value)
+    seen = []
+    handler = handler_of(kind, lambda _: seen.extend(each.get(None) for each in values))
+    Blocking(raft_cluster).put("Charge", attempts=1)
+    context.run(run, raft_cluster, worker_of(handler))
+    assert seen == ([None] * len(unsafe) if kind is BlockingItem else unsafe) + safe
+    assert seen[-1]["tags"][0] is not safe[-1]["tags"][0]
+
+
+@pytest.fixture
+def no_collection(monkeypatch):
+    # pytest keeps each record that it captures, with its traceback.
+    monkeypatch.setattr(logging.getLogger("raft.worker"), "filters", [lambda _: False])
+    gc.disable()
+    yield
+    gc.enable()
+
+
+@pytest.mark.real_clock
+def test_a_thread_is_replaced_only_for_a_broken_connection(raft_cluster, no_collection):
+    class InterfaceError(Exception):
+        pass
 
     def work(number):
         threads.append(threading.current_thread())
-        if number == 1:
-            raise OSError
+        if not hasattr(local, "session"):
+            sessions.add(session := Session())
+            local.session = session.cycle = session
+        sizes.append(len(sessions))
+        raise InterfaceError if number == 1 else OSError
 
+    threads, sizes, local, sessions = [], [], threading.local(), weakref.WeakSet()
     Blocking(raft_cluster).put("Charge", 4, attempts=1)
     serve(raft_cluster, worker_of(handler_of(BlockingItem, work), concurrency=1))
-    assert [threads.index(each) for each in threads] == [0, 0, 2, 2]
+    assert ([threads.index(each) for each in threads], sizes) == ([0, 0, 2, 2], [1] * 4)
     assert until(lambda: not any(each.is_alive() for each in threads), 30)
+
+
+@pytest.mark.real_clock
+@pytest.mark.parametrize("kind", [BlockingItem, AsyncItem, Item, "finishing"])
+def test_a_failed_job_frees_its_variables(raft_cluster, kind, no_collection):
+    def work(number):
+        sessions.add(_session := Session())
+        raise OSError
+
+    def finishing(job: BlockingItem[Charge], app: Blocking):
+        sessions.add(_session := Session())
+        app.using(finishing=job).decline()
+
+    sessions = weakref.WeakSet()
+    Blocking(raft_cluster).put("Charge", 3, attempts=1)
+    serve(raft_cluster, worker_of(finishing if kind == "finishing" else handler_of(kind, work)))
+    assert until(lambda: not sessions, 10)
 
 
 async def never_awaited(job: AsyncItem[Charge], app: Async):
@@ -139,6 +218,17 @@ def error_retried(job: BlockingItem[Charge], app: Blocking):
 
 def only_a_query(job: BlockingItem[Charge], app: Blocking):
     app.using(finishing=job).seen()
+
+
+def never_called(job: BlockingItem[Charge], app: Blocking):
+    assert callable(app.using(finishing=job).note)
+
+
+async def refusal_caught_late(job: Item[Charge], app: Twisted):
+    sent = app.using(finishing=job).decline()
+    await app.note("other")
+    with suppress(Declined):
+        await sent
 
 
 def refusal_caught(job: BlockingItem[Charge], app: Blocking):
@@ -185,6 +275,8 @@ async def refusal_of_deferred_unseen(job: Item[Charge], app: Twisted):
         (error_accepted, [], ""),
         (error_retried, ["done"], ""),
         (only_a_query, [], ""),
+        (never_called, [], ""),
+        (refusal_caught_late, ["other"], ""),
         (refusal_caught, [], ""),
         (refusal_of_task_caught, [], ""),
         (refusal_of_deferred_caught, [], ""),

@@ -75,6 +75,7 @@ def in_reactor(job: Item[str]):
 async def async_work(value):
     work(value)
 """
+ONE_SLOT = WORKER.replace("Worker(", "Worker(concurrency=1, ")
 QUEUES = ["asyncio", "reactor", "thread"]
 DICT_CONFIG = "import logging.config\nlogging.config.dictConfig({'version': 1})\n"
 
@@ -168,9 +169,11 @@ import django
 from django.conf import settings
 
 database = dict(ENGINE="django.db.backends.postgresql", NAME="postgres", USER="test", HOST=%r)
-settings.configure(DATABASES={"default": database | {"CONN_MAX_AGE": None}})
+settings.configure(DATABASES={"default": database | {"CONN_MAX_AGE": %r}})
 django.setup()
 from django.db import connection, models
+from django.db.backends.signals import connection_created
+from twisted.internet.threads import deferToThread
 
 class Row(models.Model):
     class Meta:
@@ -185,21 +188,64 @@ def work(value):
 async def async_work(value):
     await Row.objects.acreate()
     await asyncio.to_thread(work, value)
+
+@worker.handler("own loop")
+def in_own_loop(job: BlockingItem[str]):
+    asyncio.run(Row.objects.acreate())
+
+@worker.handler("deferred")
+def in_reactor_pool(job: Item[str]):
+    return deferToThread(work, job.value)
+
+connection_created.connect(lambda **_: print("connected"), weak=False)
 """
 
 
-def test_no_django_job_fails_after_a_restart_of_postgresql(postgres, program):
+@pytest.mark.parametrize("max_age", [0, 600])
+def test_no_django_job_fails_after_a_restart_of_postgresql(postgres, program, max_age):
     import psycopg
 
     home, restart = postgres
-    program.start(WORKER + DJANGO % home)
-    assert [program.run(it, *["before"] * 20) for it in ("thread", "asyncio")] == [0, 0]
+    queues = "thread", "asyncio", "own loop", "deferred"
+    program.start(ONE_SLOT + DJANGO % (home, max_age))
+    assert [program.run(it, *["before"] * 20) for it in queues] == [0] * 4
+    connects = program.output().count("connected")
+    assert connects < 20 if max_age else connects == 100
     restart()
-    assert [program.run(it, *["after"] * 20) for it in ("thread", "asyncio")] == [0, 0]
+    assert [program.run(it, *["after"] * 20) for it in queues] == [0] * 4
     with psycopg.connect(host=home, user="test", dbname="postgres", autocommit=True) as database:
-        assert database.execute("select count(*) from shop_row").fetchone() == (120,)
+        assert database.execute("select count(*) from shop_row").fetchone() == (200,)
         clients = "select count(*) from pg_stat_activity where backend_type = 'client backend'"
-        assert until(lambda: database.execute(clients).fetchone() == (1,), 30)
+        assert max_age or until(lambda: database.execute(clients).fetchone() == (1,), 30)
+
+
+SQLITE = """
+import logging
+from asgiref.sync import sync_to_async
+from django.conf import settings
+from django.db import connection
+
+settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}})
+
+class DatabaseLog(logging.Handler):
+    def emit(self, record):
+        connection.cursor()
+        print("stored", record.exc_info[0].__name__)
+
+logging.getLogger().addHandler(DatabaseLog(logging.ERROR))
+
+async def async_work(value):
+    await asyncio.wait_for(sync_to_async(time.sleep)(int(value)), 0.5 if int(value) else None)
+"""
+
+
+def test_a_django_job_that_times_out_is_logged_and_delays_no_job_or_stop(program):
+    pytest.importorskip("django")
+    program.start(ONE_SLOT + SQLITE)
+    assert program.run("asyncio", "600", "0") == 1
+    program.expect("stored TimeoutError")
+    program.worker.terminate()
+    assert program.worker.wait(60) == 0
 
 
 GEVENT = "from gevent import monkey\nmonkey.patch_all()\n"
@@ -220,6 +266,36 @@ def test_a_worker_refuses_a_reactor_that_gevent_has_not_patched(program):
     program.start_worker("from twisted.internet import reactor\n" + GEVENT + WORKER, "unix:unused")
     assert program.worker.wait(60) == 1
     program.expect("gevent or eventlet has patched the threads")
+
+
+def test_a_worker_refuses_both_kinds_of_handlers_with_gevent_and_django(program):
+    pytest.importorskip("gevent")
+    pytest.importorskip("django")
+    program.start_worker(GEVENT + WORKER + SQLITE, "unix:unused")
+    assert program.worker.wait(60) == 1
+    program.expect("move the handlers of AsyncItem")
+
+
+CRASH = """
+import ctypes, logging, resource
+
+resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+logging.getLogger("shop").addHandler(logging.StreamHandler())
+logging.getLogger("library").addHandler(logging.NullHandler())
+
+def work(value):
+    logging.getLogger("shop.mail").info("own handler")
+    logging.getLogger("library").info("default handler")
+    ctypes.string_at(0)
+"""
+
+
+def test_each_log_line_and_the_stack_of_a_crash_are_printed_once(program):
+    program.start(WORKER + CRASH)
+    program.add("thread", "crash")
+    assert program.worker.wait(60) < 0
+    texts = "own handler", "default handler", " in in_thread"
+    assert [program.output().count(each) for each in texts] == [1, 1, 1]
 
 
 HELPER = """
