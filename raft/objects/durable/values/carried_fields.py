@@ -13,14 +13,10 @@ LEAST_RECORDS: Final = 1000
 
 
 class Carried(NamedTuple):
-    """Plain values by their stored names, and those among them that are unset.
-
-    `absent` names the class's own fields that were not received, and so have their defaults.
-    """
+    """Plain values by their stored names, and those among them that are unset."""
 
     fields: dict[str, Any]
     unset: list[str]
-    absent: tuple[str, ...] = ()
 
 
 class CarriedFields:
