@@ -8,6 +8,8 @@ from typing import Any, Final, NamedTuple
 
 from raft.errors import CommandError
 
+IS_WAITING: Final = "what it waits for"
+"""How the refusal ends unless the migration has failed. Nodes of txraft 0.4.0 send it too."""
 PAUSE_SECONDS: Final = 0.25
 LEAST_SECONDS: Final = 0.5
 LAST_SHARE: Final = 0.1
@@ -30,7 +32,7 @@ class MigrationRetry(NamedTuple):
 
     def next_timeout(self, error: CommandError, began: float) -> float | None:
         """Return the timeout of another attempt after `PAUSE_SECONDS`, or None."""
-        if error.reason != "stored-types" or not error.detail.startswith("the migration of"):
+        if error.reason != "stored-types" or not error.detail.endswith(IS_WAITING):
             return None
         whole = self.timeout or _default_timeout(self.via)
         left = whole - (self.clock() - began) - PAUSE_SECONDS

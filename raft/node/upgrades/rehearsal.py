@@ -64,8 +64,7 @@ class Rehearsal:
             return is_first
         # The node is ready, so the deploy may go on before there is a result.
         has_begun = self._task is not None or bool(self.error)
-        is_alone = len(self.context.server.configuration.members) == 1
-        return (is_first or has_begun or is_alone) and not self.machine.migration_attempts()
+        return (is_first or has_begun) and not self.machine.migration_attempts()
 
     @property
     def seconds(self) -> float | None:

@@ -52,6 +52,7 @@ from raft.objects.durable.unit import Changed, Unit
 from raft.objects.durable.values import pack, unpack
 from raft.objects.durable.values.nodes import MACHINE_VERSION
 from raft.objects.methods import Refusal
+from raft.objects.migration_retry import IS_WAITING
 from raft.objects.roles import by_request_name
 from raft.objects.table import MISSING
 from raft.objects.timers import CANCEL, RESUME, TIMER
@@ -111,6 +112,7 @@ class Commands:
         self._quota = quota
         self._has_noted_release = False
         self.needs_migration = False
+        self.has_migration_failed: Callable[[], bool] = bool
         self.context: Context | None = None
         self.log_exception: Callable[[BaseException], None] = lambda _: None
         self.timers = DatedTimers(served.hidden)
@@ -474,7 +476,8 @@ class Commands:
             return None
         if self._due and error.reason == "stored-types":
             names = ", ".join(self.unusable_fields)
-            text = f"the migration of {names} has not run; `raft status` says what it waits for"
+            cause = "why it has failed" if self.has_migration_failed() else IS_WAITING
+            text = f"the migration of {names} has not run; `raft status` says {cause}"
             return CommandError(error.reason, text)
         return error
 

@@ -77,6 +77,7 @@ class Takeover:
         self.indexes = builder if builder.tables else None
         self.migration_row = ""
         self.format_switch_index, self.migration_error = 0, ""
+        self.new.commands.has_migration_failed = lambda: bool(self.migration_error)
         self.record_effects: Callable[[int, bytes, bool], None] = lambda *_: None
         self.record_exception: Callable[[int, BaseException], None] = lambda *_: None
         self._has_old_log = False

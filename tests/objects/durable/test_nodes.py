@@ -263,7 +263,7 @@ def test_a_failed_migration_logs_nothing_and_finalize_tries_it_again(cluster):
     with pytest.raises(Refused, match="ZeroDivisionError"):
         cluster.run(cluster.caller.finalize_upgrade())
     assert cluster.states() == before
-    with pytest.raises(CommandError, match="the migration of accounts, notes has not run"):
+    with pytest.raises(CommandError, match=r"the migration of accounts, notes .* has failed"):
         cluster.bank.pay("a", 2)
     cluster.write([DATA, "set", "accounts", "a", "2"])
     assert cluster.run(cluster.caller.finalize_upgrade())
