@@ -263,7 +263,13 @@ def _common_values(succession: list[Failure], returned: Returned) -> Arguments |
     """Return the values whose calls are to be paused, or None if there is too little cause."""
     if len(last := succession[:DIFFERING_CALLS]) < DIFFERING_CALLS:
         return None
-    common = dict(set.intersection(*(set(each.arguments.items()) for each in last)))
+    good = {pair for _, each in returned for pair in each.items()}
+    # Several customers may fail in turn. Two failures must do if the alternative is a wider pause.
+    least = DIFFERING_CALLS if len(succession) < 2 * DIFFERING_CALLS else 2
+    for pair in sorted(last[0].arguments.items() - good) if good else ():
+        if len(alike := [each for each in succession if pair in each.arguments.items()]) >= least:
+            return _values_in_all(alike)
+    common = _values_in_all(last)
     if not any(at >= last[-1].until and common.items() <= it.items() for at, it in returned):
         return common
     # The pause would refuse good calls too, so it must spare the others more than a few waits.
@@ -271,6 +277,10 @@ def _common_values(succession: list[Failure], returned: Returned) -> Arguments |
     lost_seconds = sum(each.until - each.began for each in last)
     is_costly = lost_seconds >= COSTLY_SHARE * (last[0].until - last[-1].began)
     return common if is_costly and len(last) == 2 * DIFFERING_CALLS else None
+
+
+def _values_in_all(failures: list[Failure]) -> Arguments:
+    return dict(set.intersection(*(set(each.arguments.items()) for each in failures)))
 
 
 def _checksums(given: object) -> Arguments:

@@ -72,6 +72,15 @@ def test_calls_that_also_succeed_are_paused_only_if_their_failures_cost_much(
     assert good == [True] * served + [False] * (8 - served)
 
 
+@pytest.mark.parametrize("count", [2, 3, 4])
+def test_customers_that_fail_in_turn_do_not_lock_out_the_others(node, count):
+    for id in range(100):
+        node.runs(True, customer=id % count, currency="EUR", id=id)
+        node.now += 2
+        assert node.runs(customer=9, currency="EUR", id=-1 - id)
+    assert node.pauses.current()
+
+
 def test_differing_calls_pause_the_method(node):
     assert all(node.runs(True, id=n) for n in range(3))
     assert not node.runs(id=9)

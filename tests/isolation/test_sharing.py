@@ -96,7 +96,9 @@ class Derived(Helper):
     def memo(self): super().memo()
 
 @cache
-def fee(cents): return round(cents * RATES["a"] / 100)
+def doubled(key): return COLUMNS + COLUMNS
+@cache
+def fee(cents: int) -> int: return round(cents * RATES["a"] / 100)
 @lru_cache(8)
 def slug(name: str) -> str: return "-".join(name.split())
 @cache
@@ -127,6 +129,7 @@ def tenant():
     SPACE.tenant = 1
     yield
 import pathlib
+HEAP = []
 EXPORT, CURRENT, TABLE, LANGUAGE = pathlib.Path("out"), Settings(), {"a": 1}, "en"
 def options(): return [OPTIONS][0]
 def plan_of(name, *, plans=None): return (plans or PLANS)[name]
@@ -157,6 +160,7 @@ class App(Durable):
     @query
     def what_if(self) -> None:
         global LANGUAGE
+        heapq.heappush(HEAP, 1)
         LANGUAGE = CURRENT.rate = TABLE["a"] = 2
     @cached_property
     def everything(self): return list(self.orders)
@@ -280,6 +284,8 @@ def test_an_ordinary_report_may_move(body):
         ("rows = [COLUMNS]; rows[0] += [1]", "COLUMNS"),
         ("first, _ = CACHE, 1; first.clear()", "CACHE"),
         ("def inner(): return CACHE\ninner().clear()", "CACHE"),
+        ("doubled(1).append(1)", "doubled"),
+        ("return len(HEAP)", "another method"),
         ("return eval(name)", "eval"),
         ("return open(name)", "open"),
         ("return os.system(name)", "system"),

@@ -94,12 +94,6 @@ _SCALAR_TYPES: Final = _words(
     "Decimal Fraction UUID ZoneInfo bool bytes date datetime float int str time timedelta tzinfo"
 )
 _IMMUTABLE_GENERICS: Final = _words("Optional frozenset tuple")
-_SCALAR_RESULTS: Final = _SCALAR_TYPES | _words(
-    """abs casefold ceil day decode encode endswith exp floor format get isoformat join len log
-    lower max min month normalize pow quantize range replace round sqrt startswith strftime strip
-    sum title upper weekday year"""
-)
-_MUTABLE_DISPLAYS: Final = (ast.List, ast.Dict, ast.Set, ast.ListComp, ast.DictComp, ast.SetComp)
 _REPEATED_GROUP: Final = re.compile(r"\)(?:[*+]|\{\d*,\}|\{[\d,]*\d\d)")
 
 
@@ -171,18 +165,6 @@ def has_scalar_hints(source: Source) -> bool:
         if all(map(_is_immutable, (*hints, getattr(each, "returns", None)))):
             return True
     return False
-
-
-def builds_scalars(source: Source) -> bool:
-    """Return whether a function's body makes no object that could change."""
-    known = _SCALAR_RESULTS | {source.function.__name__}
-    return not any(
-        isinstance(node, (*_MUTABLE_DISPLAYS, ast.FunctionDef, ast.Yield, ast.YieldFrom))
-        or (isinstance(node, ast.GeneratorExp) and not isinstance(parent, ast.Call))
-        or (isinstance(node, ast.Attribute) and node.attr not in known)
-        or (isinstance(node, ast.Call) and last_name(node.func) not in known)
-        for node, parent in source.parents.items()
-    )
 
 
 def _is_immutable(hint: ast.AST | None) -> bool:

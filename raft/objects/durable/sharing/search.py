@@ -51,7 +51,6 @@ MOST_STEPS: Final = 50_000
 _CACHED_FUNCTION: Final = type(cache(int))
 _DYNAMIC_READS: Final = ("getattr", "attrgetter", "methodcaller", "__getattribute__")
 _DYNAMIC_WRITES: Final = ("setattr", "delattr", "__setattr__", "__delattr__", "vars", "__dict__")
-_PASSING: Final = (ast.Call, ast.keyword, ast.Assign, ast.AnnAssign, ast.Return)
 _TESTS: Final = (ast.Compare, ast.If, ast.While, ast.UnaryOp, ast.FormattedValue, ast.Expr)
 
 
@@ -82,7 +81,7 @@ class Sharing:
 
     Attributes:
         read: the name of each variable that the searched code reads.
-        written: the owner of each variable that it visibly changes.
+        written: the owner of each variable that it might change.
     """
 
     def __init__(self) -> None:
@@ -116,12 +115,12 @@ def search(
     # A method may set a variable and restore it, which no later comparison would show.
     for (owner, key), name in found.read.items():
         if not found.obstacle and ((owner, key) in written or (owner, ANY_NAME) in written):
-            found.obstacle = f"reads {name}, which another method changes"
+            found.obstacle = f"reads {name}, which another method might change"
     return found
 
 
 def written_by(scope: Scope, methods: Iterable[object]) -> Container[Place]:
-    """Return the variables that some methods visibly change."""
+    """Return the variables that some methods might change."""
     for _ in _Search(scope, found := Sharing()).obstacles(methods):
         pass
     return found.written
@@ -152,10 +151,6 @@ class _Search:
         self._calls: dict[object, list[Site | None]] = {}
         """Where each function is called. None stands for calls that the source does not show."""
         self._built_counts = Counter[Site]()
-        self._untyped_cache = ""
-        """A cached function whose parameters have no annotations."""
-        self._passes_state = False
-        """Whether a table, or an object that may have one, could be given to it."""
         self._assigns = False
         self._assigns_dynamically = False
 
@@ -187,7 +182,7 @@ class _Search:
             yield f"uses {self._name}, which txraft cannot examine"
 
     def _write(self, owner: object, key: str = "") -> None:
-        """Refuse a visible change of a variable, an attribute or a collection."""
+        """Refuse a possible change of a variable, an attribute or a collection."""
         if type(owner) is not _Built:
             self._result.written[_place(owner, key)] = owner
             raise _Shared
@@ -312,11 +307,7 @@ class _Search:
             if getattr(sys.modules[inner.__module__], inner.__name__, None) is not function:
                 raise _Shared
             self._plan(self._follow, inner, site)
-        elif libraries.has_scalar_hints(source := Source(inner)) or libraries.builds_scalars(
-            source
-        ):
-            if not libraries.has_scalar_hints(source):
-                self._untyped_cache = inner.__name__
+        elif libraries.has_scalar_hints(Source(inner)):
             if inner not in self._cached:
                 nested = _Search(self._scope, self._result, (*self._cached, inner))
                 for obstacle in nested.obstacles([inner]):
@@ -372,7 +363,7 @@ class _Search:
             self._follow_django_setting(value, site)
         elif kind is ServedTable or (kind is Table and self._is_served(value)):
             served = value if kind is ServedTable else value._storage.served
-            self._use_field(binding_of(served)[1].name, site)  # type: ignore[index]
+            self._use_field(binding_of(served)[1].name)  # type: ignore[index]
         elif issubclass(kind, Method):
             self._member(value, MISSING, None)
         elif kind in libraries.FUNCTIONS and not self._is_own(value):
@@ -394,8 +385,7 @@ class _Search:
         (storage,) = self._result.look(self._name, partial(_one, getattr, table, "_storage"))
         return isinstance(storage, Forwarding)
 
-    def _use_field(self, name: str, site: Site | None) -> None:
-        self._passes_state |= site is None or isinstance(site.parent.node, _PASSING)
+    def _use_field(self, name: str) -> None:
         if self._cached:
             raise _Shared(f"keeps a part of the state in {self._cached[-1].__name__}()")
         self._plan_all(self._instantiate, self._scope.fields[name])
@@ -449,7 +439,7 @@ class _Search:
         if type(value) is FunctionType:
             self._calls.setdefault(value, []).append(None)
         if type(value) in libraries.MUTABLE_COLLECTIONS:
-            raise _Shared
+            self._write(value)
         if is_collection(value):
             self._plan_all(self._follow, value, None)
         if inspect.isclass(value):
@@ -473,8 +463,6 @@ class _Search:
                 self._plan(self._follow, value, call, name=name)
         for name, value in self._escaped:
             self._check_escaped(name, value)
-        if self._untyped_cache and self._passes_state:
-            self._plan(self._refuse, None, f"might keep the state in {self._untyped_cache}()")
         for name, value in *self._escaped, *((it.__name__, it) for it in self._instantiated):
             for attribute in self._attribute_names(value):
                 sites = self._reads.get(attribute, [])
@@ -488,7 +476,6 @@ class _Search:
         if issubclass(self._class_of(value), Enum | tuple):
             return
         is_function = type(value) is FunctionType
-        self._passes_state |= not (is_function or inspect.isclass(value))
         is_frozen = value is self._scope.instance or members.is_frozen(value)
         is_assigned = self._assigns and not (is_frozen or (is_function and not vars(value)))
         if is_assigned or self._assigns_dynamically:
@@ -640,7 +627,7 @@ class _Search:
     def _attribute(self, value: Any, name: str, site: Site | None) -> None:
         """Follow an attribute of an object to the expression that reads it."""
         if value is self._scope.instance and name in self._scope.fields:
-            self._use_field(name, site)
+            self._use_field(name)
         elif is_collection(value) and not hasattr(value, "_fields"):
             self._call_method(value, name, site)
         elif inspect.isclass(value) and not self._is_own(value):
