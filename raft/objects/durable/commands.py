@@ -476,8 +476,8 @@ class Commands:
             return None
         if self._due and error.reason == "stored-types":
             names = ", ".join(self.unusable_fields)
-            cause = "why it has failed" if self.has_migration_failed() else IS_WAITING
-            text = f"the migration of {names} has not run; `raft status` says {cause}"
+            ending = "why it has failed" if self.has_migration_failed() else IS_WAITING
+            text = f"the migration of {names} has not run; `raft status` says {ending}"
             return CommandError(error.reason, text)
         return error
 
