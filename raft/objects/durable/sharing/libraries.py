@@ -35,7 +35,7 @@ _STATELESS: Final = _words(
     posixpath pprint pydantic pydantic_core pydantic_settings pytz raft.errors raft.objects
     random.Random re reprlib statistics string struct textwrap time types typing typing_extensions
     io._BufferedIOBase io._IOBase io._TextIOBase unicodedata urllib.parse uuid xml.etree
-    zlib zoneinfo"""
+    thread.get_ident threading.current_thread threading.main_thread zlib zoneinfo"""
 )
 """The modules and names that change nothing but their arguments, apart from `_STATEFUL`."""
 _STATEFUL: Final = _words(
