@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
+import msgspec
 from zope.interface import Attribute, Interface
 
 from raft.errors import BadConfiguration, CommandError
@@ -166,6 +167,15 @@ DATA: Final = "$data"
 """The first word of the commands of `raft data`."""
 CORRECTION: Final = "$data-change"
 """The name of those among them that change rows."""
+
+
+class OtherCallers(msgspec.Struct, frozen=True):
+    """How the types of a node's recent callers differ from its own, and what they have called."""
+
+    methods: list[str] = []
+    lacked_fields: list[str] = []
+    extra_fields: list[str] = []
+    other_types: list[str] = []
 
 
 class CommandRunner(Protocol):
@@ -387,6 +397,9 @@ class IOutcomeMachine(ITimerMachine):
 
     def status() -> dict[str, Any]:
         """Return the status keys of the methods, tables, schedules and passes."""
+
+    def other_callers() -> OtherCallers | None:
+        """Return how the recent callers of this node differ from its code, if any do."""
 
     def holds_timers() -> bool:
         """Return whether timers and jobs are held."""

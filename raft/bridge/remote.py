@@ -17,6 +17,7 @@ from raft.client.results import ClientCodec
 from raft.codec import PLAIN, Codec
 from raft.errors import BadConfiguration
 from raft.numbering import SavedSession
+from raft.replica.call_types import has_description
 from raft.security.credentials import Credentials
 
 T = TypeVar("T")
@@ -209,4 +210,6 @@ class RemoteClient(PerProcess[RaftClient]):
 
         The background thread can then encode the result without running application code.
         """
-        return value if self._is_plain else PLAIN.decode_trusted(self.codec.encode(value))
+        if self._is_plain or has_description(value):
+            return value
+        return PLAIN.decode_trusted(self.codec.encode(value))

@@ -245,17 +245,18 @@ class _Proxy(Remote):
     def _send(self, operation: PlannedMethod, call: PlannedCall) -> Any:
         if self._may_be_taking_over and _runs_former_engine(self._via):
             cast("Call", call).suit_former_engine()
-        asked = {"marks": True} if type(call) is Call and call.asking else {}
-        if not operation.is_command:
-            return self._read([*call.request, asked] if asked else call.request, *self._options)
-        if not (self._is_conditional or asked):
-            return self._write(call.request, *self._options)
+        conditions = (
+            self._raft_conditions() if self._is_conditional and operation.is_command else None
+        )
+        if type(call) is Call and call.asking:
+            words = call.described(call.asking, conditions)
+        else:
+            words = call.request if conditions is None else [*call.request, conditions]
+        return (self._write if operation.is_command else self._read)(words, *self._options)
+
+    def _raft_conditions(self) -> dict[str, Any]:
         proofs = [each.proof for each in (self._using_hold, self._using_item) if each is not None]
-        terms = {
-            "if": proofs,
-            "then": [] if self._using_item is None else [self._using_item.finish],
-        }
-        return self._write([*call.request, terms | asked], *self._options)
+        return {"if": proofs, "then": [] if self._using_item is None else [self._using_item.finish]}
 
     def _decode_result(self, result: object, operation: PlannedMethod) -> Any:
         if self._using_item is not None and operation.is_command:

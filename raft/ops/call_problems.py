@@ -47,3 +47,20 @@ def call_problems(member: Facts) -> Iterator[Problem]:
             ("If it is safe beside other calls, mark it with @query(thread=True).", ""),
             ("Otherwise mark it with @query(thread=False), which ends this warning.", ""),
         )
+    if callers := member.get("other_callers"):
+        yield _other_callers(id, callers)
+
+
+def _other_callers(id: str, callers: Facts) -> Problem:
+    texts = {
+        "lacked_fields": "They lack {}.",
+        "extra_fields": "They have {}, which this node lacks.",
+        "other_types": "They have another type for {}.",
+        "methods": "In the last minute they have called {}.",
+    }
+    return problem(
+        "other-callers",
+        id,
+        " ".join(text.format(", ".join(callers[at])) for at, text in texts.items() if callers[at]),
+        ("Finish the deploy before you store a new kind of value, or begin a migration.", ""),
+    )

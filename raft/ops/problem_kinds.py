@@ -59,6 +59,7 @@ KINDS: Final = {
     "authority": ("warning", "{id} and other nodes do not trust the same CA"),
     "expires": ("warning", "The certificate of {id} expires soon"),
     "reload": ("warning", "{id} cannot load its new certificates"),
+    "other-callers": ("warning", "Callers of another release are using {id}"),
     "no-spare": ("warning", "The cluster tolerates no node failure"),
 }
 """The level and the title of each kind of problem, the worst first."""

@@ -81,6 +81,8 @@ KEYS: Final[Mapping[str, str]] = {
     "`rehearsal_seconds` (of one that has succeeded, until the switch, or null), "
     "`blocking_queries` (why long ones have lately stayed in the reactor's thread), "
     "`paused_calls` (each with `method`, `calls` and the `seconds` that are left), "
+    "`other_callers` (if proxies with other types have called it in the last minute: up to 20 each "
+    "of their `methods`, `lacked_fields`, `extra_fields` and `other_types`), "
     "`index_fault` (why the look-ups of an index fail, or empty) and "
     "`unindexed_rows` (while calls would wait for its indexes, or else 0).",
     "indexes": "The indexes of a `Durable` class, each with `name`, `table`, `entries`, "

@@ -66,6 +66,17 @@ PROBLEMS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "low-memory": ({}, {"low_memory": True}),
     "slow-disk": ({}, {"slow": "slow-disk", "sync_seconds": 0.4}),
     "paused-calls": ({}, {"paused_calls": [{"method": "pay", "calls": "all calls", "seconds": 9}]}),
+    "other-callers": (
+        {},
+        {
+            "other_callers": {
+                "methods": ["save"],
+                "lacked_fields": ["Order.note"],
+                "extra_fields": [],
+                "other_types": [],
+            }
+        },
+    ),
     "blocking-query": ({}, {"blocking_queries": ["report() stays in the reactor's thread"]}),
     "slow-call": (
         {},

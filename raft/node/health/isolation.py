@@ -42,6 +42,7 @@ class Isolation:
             gauge = evolve(gauge, restrict=DATA_LIMIT.restrict)
         has_threads = context.calls.watchdog.has_thread and settings.bounds.long_queries
         self._context = context
+        self.other_callers = machine.other_callers
         self.limits = Limits.of(
             settings.options.busy_timeout_seconds, settings.call_timeout_seconds
         )

@@ -19,6 +19,7 @@ from attrs import Factory, define
 from raft.codec import UNREADABLE
 from raft.core.outputs import Role
 from raft.core.roles import Leader
+from raft.internal_interfaces import OtherCallers
 from raft.isolation.pauses import PausedCalls
 from raft.node.context import NodeContext
 from raft.node.health.clocks import ClockReport, Clocks
@@ -75,6 +76,7 @@ class Condition(msgspec.Struct, frozen=True):
     rehearsal_seconds: float | None = None
     blocking_queries: list[str] = []
     paused_calls: list[PausedCalls] = []
+    other_callers: OtherCallers | None = None
 
 
 class RowsReport(msgspec.Struct, frozen=True):

@@ -274,6 +274,7 @@ class SelfCheck:
         found: dict[str, Any] = {
             "long_calls": isolation.long_calls(),
             "blocking_queries": isolation.blocking_queries()[:MOST_LISTED_CALLS],
+            "other_callers": isolation.other_callers(),
             "paused_calls": isolation.pauses.current()[-MOST_LISTED_CALLS:],
         }
         if self._indexing is not None and not self._indexing.builder.is_warm:

@@ -30,6 +30,8 @@ from raft.isolation.placement import UNKNOWN_DEADLINE
 from raft.objects.coordination import VERBS, checked_name, checked_seconds, is_for_coordination
 from raft.objects.durable import hold
 from raft.objects.durable.added_rows import AddedRows
+from raft.objects.durable.callers.other_call import Incomplete, OtherCalls
+from raft.objects.durable.callers.registry import Registry
 from raft.objects.durable.data import Data, change_in
 from raft.objects.durable.dated_timers import REACH, DatedTimers
 from raft.objects.durable.due_migrations import Holding, held_fields, unfilled_tables
@@ -56,6 +58,7 @@ from raft.objects.migration_retry import IS_WAITING
 from raft.objects.roles import by_request_name
 from raft.objects.table import MISSING
 from raft.objects.timers import CANCEL, RESUME, TIMER
+from raft.replica.call_types import TYPES
 from raft.replica.error_facts import class_name, encoded_error
 from raft.replica.outcomes import NOTHING, Result
 
@@ -126,6 +129,8 @@ class Commands:
         self.timer_runs = TimerRuns(self)
         self._indexes = served.indexes if served.indexes.definitions else None
         self.clock: Callable[[], float] = float
+        self.callers = Registry(lambda: self.clock())
+        self._other_calls = OtherCalls(served)
         self.outside, self.data = OutsideContext(), Data(served)
         self.served, self._unit, self._coordination = served, served.unit, coordination
         self._calls = by_request_name(served.operations)
@@ -191,8 +196,13 @@ class Commands:
         """See `CommandRunner`."""
         self._conditions, self._operations = None, []
         try:
-            if type(words) is list and len(words) == 2 and type(words[1]) is dict:
-                return self._command(words[0], words[1])
+            if type(words) is list and len(words) > 1 and type(words[1]) is dict:
+                if len(words) == 2:
+                    return self._command(words[0], words[1])
+                if len(words) == 3 and type(terms := words[2]) is dict:
+                    if terms.get("if") != [] or terms.get("then") != []:
+                        self._take_conditions(terms)
+                    return self._command(words[0], words[1], terms)
             return self._run_other(words)
         except CallAborted:
             raise
@@ -219,15 +229,18 @@ class Commands:
                 return NOTHING, [] if runs.ends_batch else runs.fail(name, error)[1], b""
         return encoded_error(self.error_for(error)), [], b""
 
+    def _take_conditions(self, terms: dict[str, Any]) -> None:
+        match terms:
+            case {"if": list(conditions), "then": list(operations)}:
+                self._coordination.check(conditions)
+                self._conditions, self._operations = conditions, list(operations)
+            case _:
+                raise CommandError("bad-command", NO_CALL)
+
     def _run_other(self, words: Any) -> Ran:
         match words:
             case [name]:
                 return self._command(name, {})
-            case [name, dict(given), {"if": list(conditions), "then": list(operations)} as terms]:
-                if conditions or operations:
-                    self._coordination.check(conditions)
-                    self._conditions, self._operations = conditions, list(operations)
-                return self._command(name, given, has_marks="marks" in terms)
             case [verb, str(name)] if verb == TIMER:
                 is_ready = self._coordination.is_ready and not self._coordination.is_held
                 return self.timer_runs.fire(name) if is_ready else (NOTHING, [], b"")
@@ -256,14 +269,20 @@ class Commands:
         """Run a query, and return its plain result."""
         try:
             if not self._held:
-                return self.served.answer(call, query, given)
+                return self._answer(call, query, given)
             unfit = [each for each in self._held if each.problem]
             with Holding(unfit + unfilled_tables(self._held, self._unit.store)):
-                return self.served.answer(call, query, given)
+                return self._answer(call, query, given)
         except Exception as error:
             if (found := self.typed_error(error)) is None:
                 raise
             raise found from None
+
+    def _answer(self, call: Call, query: Operation, given: object) -> Any:
+        if query.difference is None:
+            return self.served.answer(call, query.answer, given)
+        other = self._other_calls.new(query, query.difference, self.active.version)
+        return other.answer(call, given)
 
     def for_copy(self, store: Store, unit: Unit | None = None) -> Commands:
         """Return a runner of the same object on `store`, for a long query or a migration."""
@@ -271,6 +290,7 @@ class Commands:
         other = Commands(served, self._coordination, self._quota, self.active)
         other.outside, other.counts = self.outside, self.counts
         other.log_exception = self.log_exception
+        other.callers = self.callers
         served.binding.machine = other
         return other
 
@@ -320,13 +340,17 @@ class Commands:
 
     # Units of work.
 
-    def operation(self, name: Any, is_command: bool, has_marks: bool = False) -> Operation:
+    def operation(self, name: Any, is_command: bool, terms: Any = None) -> Operation:
         """Return the command or query that a request names, or raise `CommandError`."""
         found = self._calls.get(name) if type(name) is str else None
         if found is None or found.is_command != is_command:
             what = "command" if is_command else "query"
             raise CommandError(f"unknown-{what}", f"this release has no {what} {str(name)[:100]}")
-        return found.marked if has_marks else found
+        if terms is None:
+            return found
+        if TYPES in terms and terms[TYPES] != found.description:
+            return self.callers.method_for(found, terms[TYPES])
+        return found.marked if found.has_models and "marks" in terms else found
 
     def run_own(
         self, function: Callable[..., object], *arguments: object, call: Call | None = None
@@ -343,16 +367,16 @@ class Commands:
         """See `Runner`. The command may change its arguments in place, so it gets copies."""
         return method.invoke(self.served.instance, unpack(pack(given)), self.served.timer_input)
 
-    def _command(self, name: object, given: object, has_marks: bool = False) -> Ran:
-        method = self.operation(name, True, has_marks)
+    def _command(self, name: object, given: object, terms: Any = None) -> Ran:
+        method = self.operation(name, True, terms)
         call = Call(method.name, "command", self.module, self.deadline)
         counts, began = self.counts[method.name], perf_counter()
         try:
-            if method.name not in self.pauses.failures:
-                ran = self._atomically(self._run_method, (method, given, ""), call)
-            else:
+            if method.name in self.pauses.failures:
                 with self.pauses.guard(call, given):
-                    ran = self._atomically(self._run_method, (method, given, ""), call)
+                    ran = self._run_call(method, given, call)
+            else:
+                ran = self._run_call(method, given, call)
         except BaseException as error:
             counts.add_error(perf_counter() - began, error)
             raise
@@ -362,6 +386,17 @@ class Commands:
         else:
             counts.add(seconds)
         return ran
+
+    def _run_call(self, method: Operation, given: object, call: Call) -> Ran:
+        if method.difference is None:
+            return self._atomically(self._run_method, (method, given, ""), call)
+        other = self._other_calls.new(method, method.difference, self.active.version)
+        count = len(self._operations)
+        while True:
+            try:
+                return self._atomically(other.run_command, given, call)
+            except Incomplete:
+                del self._operations[count:]
 
     def _atomically(self, work: Callable[[T], Done], argument: T, call: Call | None = None) -> Ran:
         """Call `work` in a unit of work. Only as a `call` can it be interrupted."""

@@ -79,8 +79,9 @@ def _names_used(served: Served, functions: Iterable[Any], fields: set[str]) -> s
         if code is None or not code.co_argcount or "__class__" in code.co_freevars:
             return {_ANY}
         names = {*_attributes(code, code.co_varnames[0]), *_names_in_decorators(member)}
-        while new := names - found - _USE_NO_FIELD:
+        while new := names - found:
             found |= new
+            new -= _USE_NO_FIELD
             members += [inspect.getattr_static(served.kind, each, None) for each in new - fields]
             helpers = map(served.local.attributes.get, new)
             names = {it for each in helpers for it in _names_in_helper(each, served.instance)}

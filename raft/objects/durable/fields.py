@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any, Final
 
 from twisted.logger import Logger
@@ -148,6 +149,16 @@ class Field:
     def _decode_first(self, content: bytes) -> Any:
         self._decode_fast = decoder_for(self.node)
         return self._decode_fast(content)
+
+    @contextmanager
+    def decoding_with(self, decode: Callable[[bytes], Any]) -> Iterator[None]:
+        """Let another function decode the rows within the block."""
+        before = self._decode_fast
+        self._decode_fast = decode
+        try:
+            yield
+        finally:
+            self._decode_fast = before
 
     def decode(self, content: bytes) -> Any:
         """Return a new object for a stored row, or raise `CommandError`."""

@@ -347,16 +347,17 @@ class DurableMachine:
 
     def query(self, words: Any, may_move: bool = False) -> Value:
         """Answer a query of the class, about its changes or timers, or of coordination."""
-        is_call = type(words) is list and len(words) == 2 and type(words[1]) is dict
+        is_call = type(words) is list and len(words) > 1 and type(words[1]) is dict
         if is_call and words[0] != "limits":
-            return self.queries.answer(words[0], words[1], may_move)
+            if len(words) == 2:
+                return self.queries.answer(words[0], words[1], may_move)
+            if len(words) == 3 and type(terms := words[2]) is dict and terms.get("marks") is True:
+                return self.queries.answer(words[0], words[1], may_move, terms)
         if self.commands.is_for_all(words):
             return self.coordination.query(words)
         match words:
             case [name]:
                 return self.queries.answer(name, {}, may_move)
-            case [name, dict(given), {"marks": True}]:
-                return self.queries.answer(name, given, may_move, has_marks=True)
             case [verb, str(queue), int(item)] if verb == JOB:
                 return [*self.commands.job_classes.facts(queue, item, self.coordination)]
             case [changes.QUERY, int(revision), int(history)]:

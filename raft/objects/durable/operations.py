@@ -18,6 +18,7 @@ from attrs import define
 from raft.errors import BadCommand, CommandError
 from raft.internal_interfaces import NO_CALL
 from raft.objects.base import BAD_ARGUMENT, renamed_in_bases
+from raft.objects.durable.callers.description import RESULT, Difference, describe
 from raft.objects.durable.fields import bad_value
 from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.unit import Changed
@@ -32,16 +33,18 @@ from raft.objects.durable.values.nodes import (
     TIMER_INPUT,
     UNMARKED,
     Dumping,
+    FieldKeeper,
     Loading,
     Node,
     pack,
 )
 from raft.objects.methods import Method
+from raft.replica.call_types import TYPES, with_description
 
 _FORMER_REFUSAL: Final = "does not fit the schema"
 """What `Replicated` and `Coordinated` say of an argument with `DEFAULTS`."""
 UNMARKED_SECONDS: Final = 1.0
-"""How long a proxy does not ask for marks after a node of txraft 0.3.0 has refused that."""
+"""How long a proxy sends no terms after txraft 0.3.0 or a former base class has refused them."""
 _BY_NAME: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 _LAZY_TESTS: Final = (
     inspect.iscoroutinefunction,
@@ -57,12 +60,21 @@ class Call:
     request: list[Any]
     _may_repeat: bool
     asking: Operation | None = None
-    """Its method, if it asks for a result with marks."""
+    """Its method, if it sends that method's `terms`."""
+
+    def described(self, method: Operation, conditions: dict[str, Any] | None) -> list[Any]:
+        """Return the request with the types of `method`, and with a command's "if" and "then"."""
+        name, arguments = self.request
+        if conditions is not None:
+            return [name, arguments, method.terms | conditions]
+        if self._may_repeat or method.has_models:
+            return [name, arguments, method.terms]
+        return [name, with_description(arguments, method.description) if arguments else arguments]
 
     def try_another_form(self, error: CommandError) -> bool:
         """See `PlannedCall`. Until the switch to `Durable`, the former engine gets the calls."""
         if self.asking is not None and self._may_repeat and error.detail == NO_CALL:
-            # txraft 0.3.0 takes no terms with a query.
+            # txraft 0.3.0 takes no terms with a query, and `Replicated` takes none at all.
             self.asking.asks_from = time.monotonic() + UNMARKED_SECONDS
             self.asking = None
             return True
@@ -94,7 +106,9 @@ class Operation:
         hints: the annotation of each argument. `*args` is a list, and `**kwargs` a dict.
         arguments: their converters.
         gives_marks: whether its results have their marks.
-        asks_from: the time from which a proxy asks for those again, after a refusal.
+        asks_from: the time from which a proxy sends `terms` again, after a refusal.
+        roots: the converters of the arguments and of the result.
+        difference: in a copy for a caller whose records have other fields, how they differ.
     """
 
     def __init__(
@@ -119,6 +133,9 @@ class Operation:
         self.result = _node("its result", self.result_type, kind._renamed)
         self.has_models = bool(models_in(self.result))
         self.gives_marks = False
+        self.roots = {**self.arguments, RESULT: self.result}
+        self.difference: Difference | None = None
+        self._version: int = kind._version
         self.asks_from = -math.inf
         variadic = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
         fixed = [each for each in parameters if each.kind not in variadic]
@@ -133,11 +150,24 @@ class Operation:
         other.gives_marks = True
         return other
 
+    @cached_property
+    def description(self) -> bytes:
+        """Its types as a proxy sends them, or nothing if it has no record or enum."""
+        return describe(self.roots, self._version)
+
     # What a proxy does.
+
+    @cached_property
+    def terms(self) -> dict[str, Any]:
+        """The third element of a call. txraft 0.4.0 needs the other keys, and ignores `TYPES`."""
+        if not self.is_command:
+            return {"marks": True, TYPES: self.description}
+        marks = {"marks": True} if self.has_models else {}
+        return {"if": [], "then": [], TYPES: self.description, **marks}
 
     def call(self, args: tuple[object, ...], named: Mapping[str, object], may_repeat: bool) -> Call:
         """See `PlannedMethod`."""
-        asking = self if self.has_models and time.monotonic() >= self.asks_from else None
+        asking = self if self.description and time.monotonic() >= self.asks_from else None
         request = [self.stored_name, self.plain(args, named)]
         return Call(request, may_repeat or not self.is_command, asking)
 
@@ -214,7 +244,7 @@ class Operation:
     def encoded_result(self, result: Any, changed: list[Changed]) -> bytes:
         """Return the bytes of a command's result. One that is a changed row shares that row's."""
         if self.has_models and not self.gives_marks:
-            return pack(self._plain_result(result))
+            return pack(self.plain_result(result))
         if not (is_plain := type(result) is self.result.exact):
             for field, _, value, content in changed:
                 if value is result and content and field.types[-1] == self.result_type:
@@ -226,10 +256,13 @@ class Operation:
 
     def answer(self, instance: Any, given: Any, how: Loading) -> Any:
         """Run a query, and return the plain form of its result, which must come back equal too."""
-        return self._plain_result(self.invoke(instance, given, how))
+        return self.plain_result(self.invoke(instance, given, how))
 
-    def _plain_result(self, result: object) -> Any:
+    def plain_result(self, result: object, keeper: FieldKeeper | None = None) -> Any:
+        """Return the plain form of a result, whose records `keeper` completes."""
         how = Dumping()
+        if keeper is not None:
+            how.unknown = keeper
         if self.has_models:
             how.has_marks = self.gives_marks
         try:

@@ -67,10 +67,10 @@ class Queries:
             builder.step(lambda: self._commands.clock() > end)
         return False
 
-    def answer(self, name: object, given: object, may_move: bool, has_marks: bool = False) -> Value:
+    def answer(self, name: object, given: object, may_move: bool, terms: Any = None) -> Value:
         """Answer from the live state. If it `may_move`, a long query raises `LongQuery`."""
         commands = self._commands
-        query = commands.operation(name, False, has_marks)
+        query = commands.operation(name, False, terms)
         call = Call(query.name, "query", commands.module, commands.deadline)
         placement = self._placements.get(query.name)
         if may_move and placement is not None and placement.needs_thread(call, given):
@@ -143,7 +143,7 @@ class View:
     def query(self, query: Any, timeout_seconds: float) -> Value:
         """See `IReadView`. It raises `NeedsReactor` if the query must run again there."""
         copy = self._copy
-        operation = copy.operation(query[0], False, has_marks=len(query) > 2)
+        operation = copy.operation(query[0], False, *query[2:])
         given = query[1] if query[1:] else {}
         call = Call(operation.name, "query", copy.module, time.monotonic() + timeout_seconds)
         if timeout_seconds <= 0 or not self._is_reusable:

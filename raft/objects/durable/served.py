@@ -19,7 +19,6 @@ from raft.objects.durable.indexes.index import declared_by, refuse_unbound
 from raft.objects.durable.indexes.purity import warn_if_impure
 from raft.objects.durable.indexes.tracking import Indexes
 from raft.objects.durable.local_state import LocalState, no_field
-from raft.objects.durable.operations import Operation
 from raft.objects.durable.plan import plan_of
 from raft.objects.durable.renamed_entries import warn_of_ineffective_entries
 from raft.objects.durable.schedules import schedules_of
@@ -243,12 +242,12 @@ class Served:
         """Return why some of `timers` would fail with this code."""
         return pending_timers.problems(timers, self._commands, self.kind._retired, self.timer_input)
 
-    def answer(self, call: Call, query: Operation, given: Any) -> Any:
-        """Run a query with plain arguments, and return its plain result."""
+    def answer(self, call: Call, work: Callable[[Any, Any, Loading], Any], given: Any) -> Any:
+        """Run a query through a function like `Operation.answer`, and return its plain result."""
         unit = self.unit
         unit.copies = {}
         try:
-            return unit.run(call, query.answer, self.instance, given, self.call_input)
+            return unit.run(call, work, self.instance, given, self.call_input)
         finally:
             unit.copies = None
             unit.cached.clear()

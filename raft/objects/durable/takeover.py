@@ -73,6 +73,7 @@ class Takeover:
         self.running_call = self.new.running_call
         self.read_view = self.new.read_view
         self.quota = self.new.quota
+        self.other_callers = self.commands.callers.active
         builder = self.new.served.indexes.builder
         self.indexes = builder if builder.tables else None
         self.migration_row = ""

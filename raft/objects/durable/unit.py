@@ -126,6 +126,10 @@ class Unit(CallSite):
         if self.guard is not None:
             self.guard.begin()
 
+    def keep_fields_with(self, keeper: UnknownFields) -> None:
+        """Let `keeper` complete the records of the command that has just begun."""
+        self._unknown = keeper
+
     # Reading.
 
     def read(self, field: Field, key: bytes, content: bytes) -> Any:
@@ -325,11 +329,11 @@ class Unit(CallSite):
 
     def _content(self, field: Field, row: Row, how: Dumping) -> bytes:
         old = None
-        if field.lacks_fields:
+        if field.lacks_fields or (self._unknown is not None and self._unknown.needs_old_rows):
             how.unknown = self._unknown = self._unknown or UnknownFields()
-            self._unknown.place = field.place
             if not row.is_new and row.stored is not MISSING:
                 old = row.plain or unpack(row.stored)
+            self._unknown.begin_row(field, row.stored, old)
         elif self._unknown is not None:
             # A record that was moved here has left its unknown fields on purpose.
             how.unknown = self._unknown

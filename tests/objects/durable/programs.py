@@ -46,6 +46,10 @@ class Model(pydantic.BaseModel, defer_build=True, arbitrary_types_allowed=True):
         # Validation would convert values between the members of a union.
         self.__setstate__(self.model_construct(**values).__getstate__())
 """
+IMPORT = """
+from tests.objects.durable.releases import module_of
+exec("from " + module_of({!r}).__name__ + " import *")
+"""
 CONTAINERS = {
     "list": ("list[{}]", "[{}]"),
     "tuple": ("tuple[{}, ...]", "tuple([{}])"),
@@ -214,11 +218,13 @@ class Program:
     renamed_classes: dict[str, str] = field(default_factory=dict)
     retired: list[str] = field(default_factory=list)
     migrations: list[str] = field(default_factory=list)
+    imports_classes: bool = False
+    has_mixins: bool = False
 
     def all(self, kind):
         return [it for each in self.fields for it in each.place.walk() if isinstance(it, kind)]
 
-    def source(self):
+    def source(self, methods=""):
         renamed = dict(self.renamed_classes)
         for owner in self, *self.all(Record):
             prefix = "" if owner is self else f"{owner.name}."
@@ -236,7 +242,17 @@ class Program:
         keywords = f"version={len(self.migrations) + 1}, renamed={renamed}, retired={self.retired}"
         classes = "".join(each.source() for each in reversed(self.all(Enum | Record)))
         body = "".join(f"    {each}\n" for each in lines)
-        return f"{HEAD}{classes}class App(Durable, {keywords}):\n{body}"
+        head = HEAD + classes
+        if self.imports_classes:
+            head = IMPORT.format(head + "class App(Durable):")
+        if not self.has_mixins:
+            return f"{head}class App(Durable, {keywords}):\n{body}{methods}"
+        count = len(self.fields)
+        fields, rest = (
+            "".join(f"    {it}\n" for it in at) for at in (lines[:count], lines[count:])
+        )
+        mixins = f"class Data(Durable):\n{fields}class Calls(Durable):\n    pass\n{methods}\n"
+        return f"{head}{mixins}class App(Calls, Data, {keywords}):\n{rest}"
 
 
 class Team:
@@ -320,6 +336,12 @@ class Team:
 
     def restyle(self, program):
         self.rng.choice(program.all(Record)).style = self.rng.choice(list(STYLES))
+
+    def move_to_module(self, program):
+        program.imports_classes = not program.imports_classes
+
+    def move_to_mixins(self, program):
+        program.has_mixins = not program.has_mixins
 
     def add_member(self, program):
         self.rng.choice(program.all(Enum)).members.append(self.number())

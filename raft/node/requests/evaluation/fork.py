@@ -17,6 +17,7 @@ from raft.node.requests.answers import NO_FACTS, Outcome
 from raft.node.requests.evaluation.notices import Notices
 from raft.node.requests.evaluation.requests import MOST_CONFLICTS, Proposal, Request, Span
 from raft.replica import Replica, chain
+from raft.replica.call_types import with_terms
 from raft.replica.machine import LeaderContext
 
 ENTRY_BYTES: Final = 1 << 20
@@ -47,7 +48,8 @@ def words_of(replica: Replica, payload: bytes, has_session: bool) -> Any:
     """Return the command in a payload, or None if it cannot be decoded."""
     command, codec = payload[SESSION_HEADER_BYTES:] if has_session else payload, replica.codec
     try:
-        return (codec.decode_trusted if len(command) <= WIDE_BYTES else codec.decode_long)(command)
+        decode = codec.decode_trusted if len(command) <= WIDE_BYTES else codec.decode_long
+        return with_terms(decode(command), command)
     except (*DECODE_ERRORS, RecursionError):
         return None
 

@@ -13,10 +13,14 @@ LEAST_RECORDS: Final = 1000
 
 
 class Carried(NamedTuple):
-    """Plain values by their stored names, and those among them that are unset."""
+    """Plain values by their stored names, and those among them that are unset.
+
+    `absent` names the class's own fields that were not received, and so have their defaults.
+    """
 
     fields: dict[str, Any]
     unset: list[str]
+    absent: tuple[str, ...] = ()
 
 
 class CarriedFields:

@@ -19,6 +19,8 @@ EXTRAS: Final = "$x"
 CONVERTED: Final = "$converted"
 CARRIED: Final = "$carried"
 DEFAULTS: Final = "$defaults"
+ABSENT: Final = "$absent:"
+"""With a name in `DEFAULTS`: that field has its default only because the caller got no value."""
 
 MARKS: Final = frozenset({UNSET_FIELDS, ENUM_VALUES, EXTRAS, CONVERTED, CARRIED})
 RESERVED_KEYS: Final = MARKS | {TAG, DEFAULTS}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from functools import lru_cache
 from typing import Any, Final, Protocol
 
@@ -59,6 +59,8 @@ class Loading:
         carries: whether records remember their unknown fields, to send them back as arguments.
         has_inline_extras: whether the unknown keys of a model are its extra fields.
         deleted: the fields, as "Class.field", that an older caller may still give.
+        received: is called for each record of an input, with the converter, the record, the map
+            that was sent, and that map with the stored names.
     """
 
     __slots__ = (
@@ -72,6 +74,7 @@ class Loading:
         "is_lenient",
         "job_names",
         "keeps_given",
+        "received",
         "refuses_ambiguity",
         "retired",
         "unknown",
@@ -89,6 +92,7 @@ class Loading:
         self.has_inline_extras = is_json
         self.is_lenient = False
         self.deleted: Collection[str] = ()
+        self.received: Callable[[Any, object, object, dict[str, Any]], None] | None = None
 
     def decode_json(self, text: str | bytes) -> Any:
         """Return the plain value of JSON, or raise `msgspec.DecodeError`."""

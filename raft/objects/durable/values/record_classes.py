@@ -37,6 +37,7 @@ class Attribute:
         is_required: whether a caller must give it.
         encoded_name: the name that a Struct gives it in its own encoding.
         aliases: further names under which a caller may give it.
+        is_parameter: whether the constructor takes it.
     """
 
     default: Callable[[], Any] | None = None
@@ -44,6 +45,7 @@ class Attribute:
     is_required: bool = True
     encoded_name: str = ""
     aliases: tuple[str, ...] = ()
+    is_parameter: bool = True
 
     @classmethod
     def constant(cls, value: object) -> Attribute:
@@ -161,6 +163,7 @@ def _of_class(cls: Any) -> RecordClass:
         factory = each.default.factory if is_made else getattr(each, "default_factory", None)
         found[each.name] = attribute = _attribute(each.default, factory)
         attribute.is_required &= each.init
+        attribute.is_parameter = each.init
         if each.init:
             parameters[each.name] = each.alias if is_attrs else (*attribute.aliases, each.name)[0]
     hash_code = getattr(cls.__hash__, "__code__", None)

@@ -109,6 +109,15 @@ class Record(Node):
         """Return whether JSON may give one of the declared fields under `name`."""
         return name in self._stored_names or name in self._other_names
 
+    def stored_name_of(self, name: str) -> str:
+        """Return the stored name for any name under which a caller may give a field."""
+        return self._other_names.get(name, name)
+
+    def constant_defaults(self) -> dict[str, bytes]:
+        """Return the encoded default of each field by its stored name, or nothing if it varies."""
+        found = self.described.attributes
+        return {it.stored_name: _constant_default(found[it.name], it.node) for it in self.slots}
+
     # To plain values.
 
     def dump(self, value: Any, how: Dumping, old: Any) -> Any:
@@ -181,7 +190,10 @@ class Record(Node):
             names = [each for each in carried.fields if each not in self._stored_names]
             plain |= {each: marks.with_ignorable_marks(carried.fields[each]) for each in names}
             marks.put_names(plain, CARRIED, names)
-            listed += [*names, CARRIED]
+            listed += [
+                marks.ABSENT + it for it in carried.absent if it in listed or it not in plain
+            ]
+            listed += [*names, CARRIED] if names else []
         if how.is_converted and not self._is_dict:
             plain[CONVERTED] = marks.mask_of(1)
         if listed:
@@ -226,12 +238,14 @@ class Record(Node):
             raise error.within(f".{name}") from None
         if how.is_input:
             made = self._constructed(values, plain, how)
+            if how.received is not None:
+                how.received(self, made, stored, plain)
             if CARRIED in plain and how.retired is not None:
                 # A command has given this timer a record with the fields of a newer release.
                 self._carry_unknown(made, plain)
             return made
         made = self._rebuilt(values, plain, how)
-        if count and how.carries:
+        if how.carries and (count or len(plain) < len(self.slots)):
             self._carry_unknown(made, plain)
         if self.foreign and how.unknown is not None:
             how.unknown.note(self, made, stored)
@@ -272,9 +286,12 @@ class Record(Node):
         fields = {at: plain[at] for at in names}
         if EXTRAS in plain and not self.allows_extras:
             fields[EXTRAS] = plain[EXTRAS]
-        if fields:
+        absent = []
+        if not plain.keys() >= self._stored_names:
+            absent = [at for _, at, _, optional in self.slots if not (optional or at in plain)]
+        if fields or absent:
             unset = [at for at in marks.names_in(plain, UNSET_FIELDS) if at in fields]
-            self._carry(made, Carried(fields, unset))
+            self._carry(made, Carried(fields, unset, tuple(absent)))
 
     def carry_newer(self, record: object, plain: dict[str, Any]) -> None:
         """Let a record that a command has read from `plain` carry the fields of newer releases."""

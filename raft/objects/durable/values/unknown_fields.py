@@ -63,6 +63,9 @@ class UnknownFields:
         place: the name of the field whose row is being encoded.
     """
 
+    needs_old_rows = False
+    """Whether `begin_row` is also wanted for the fields whose classes lack nothing."""
+
     def __init__(self) -> None:
         self.origins: dict[int, Origin] = {}
         self.recent: list[Origin] = []
@@ -118,6 +121,10 @@ class UnknownFields:
     def begin_encoding(self) -> None:
         """Forget the findings of earlier encodings."""
         self._stored, self._new = set(), []
+
+    def begin_row(self, field: Any, content: object, old: Any) -> None:
+        """Begin to encode a row that had the bytes `content`, and that replaces the plain `old`."""
+        self.place = field.place
 
     def complete(self, node: Record, record: Any, plain: dict[str, Any], old: Any) -> None:
         """Add unknown fields to the `plain` form of `record`, which replaces the map `old`."""

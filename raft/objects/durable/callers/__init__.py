@@ -1,0 +1,12 @@
+"""Calls from proxies whose record classes differ from this node's, as during a deploy.
+
+A proxy describes its records in each call, as a SQL statement names its columns. If that equals the
+node's own description, nothing else in this package runs.
+
+    description      what a proxy sends, and how a node compares it
+    registry         the differing callers that a node has seen, for its status
+    other_call       one call of such a caller
+    tracing          the records that this call has received, read and stored
+    lacked_fields    the rule for fields that only the node has
+    deleted_fields   the rule for fields that only the caller has
+"""

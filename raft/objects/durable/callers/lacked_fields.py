@@ -1,0 +1,268 @@
+"""A field that the caller lacks keeps the value of the record that its argument replaces.
+
+Only a run of the command shows which record that is. If a value differs, the run is undone, and the
+command runs again with that value in its argument. So it sees the value, and can still change it.
+
+A command may also copy an argument. If another record then falls back to the default, a *probe*
+finds the cause: the command runs with the former value in the arguments. If the record takes it,
+it is a copy. Otherwise the command resets the field on purpose.
+
+The call is refused if a value would be lost, and it is not certain which argument should have it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from raft.errors import CommandError
+from raft.objects.durable.callers.description import Gap, path_of
+from raft.objects.durable.callers.tracing import (
+    Address,
+    Argument,
+    Stored,
+    comparable,
+    content_in,
+    dumping_with,
+    value_in,
+)
+from raft.objects.durable.shapes import Misfit
+from raft.objects.durable.values import marks
+from raft.objects.durable.values.nodes import READING, Dumping, Loading, pack, unpack
+from raft.objects.durable.values.records import Record
+from raft.objects.durable.values.unknown_fields import UnknownFields
+
+
+class Claim(NamedTuple):
+    """The former value of a field that has an argument's default after the run."""
+
+    content: bytes
+    is_lost: bool
+    is_certain: bool
+
+
+class Probe(NamedTuple):
+    """A run in which the field `name` of these arguments has the value `content`."""
+
+    name: str
+    content: bytes
+    arguments: list[Argument]
+    claims: dict[Address, Claim]
+
+
+class LackedFields:
+    """Finds the values for the arguments of one call, over all its runs."""
+
+    def __init__(self, gaps: Mapping[Record, Gap], how: Loading) -> None:
+        self._names = {node.cls: gap.only_node for node, gap in gaps.items() if gap.only_node}
+        self._how = how
+        self._values: defaultdict[int, dict[str, bytes]] = defaultdict(dict)
+        self._defaults: dict[int, dict[str, bytes]] = {}
+        self._probed: set[tuple[type, str]] = set()
+        self._probe: Probe | None = None
+
+    def fill(self, maps: list[dict[str, Any]]) -> None:
+        """Begin a run: add the values that were found to the maps of the arguments."""
+        self._defaults = {}
+        for number, values in self._values.items():
+            plain = maps[number]
+            carried = [*marks.names_in(plain, marks.CARRIED), *values]
+            plain |= _with(plain, values)
+            marks.put_names(plain, marks.CARRIED, carried)
+
+    def received(self, argument: Argument) -> None:
+        """Note the defaults of an argument, before the command can change it."""
+        if names := [each for each in argument.gap.only_node if each not in argument.plain]:
+            found = {each: _value_of(argument.node, argument.record, each) for each in names}
+            self._defaults[id(argument.record)] = found
+
+    def revise(self, arguments: Mapping[int, Argument], stored: list[Stored]) -> bool:
+        """Return whether the command must run again; raise `CommandError` to refuse it."""
+        if self._probe is not None and self._end_probe(self._probe, stored):
+            return True
+        if not self._defaults:
+            return False
+        stored = [each for each in stored if each.node.cls in self._names]
+        former = _Predecessors(stored, arguments, self._names)
+        replacing = defaultdict(list)
+        for each in stored:
+            if each.address in former.maps:
+                replacing[id(each.record)].append((each.node, former.maps[each.address]))
+        open_fields = defaultdict(list)
+        must_repeat = False
+        for key, defaults in self._defaults.items():
+            argument = arguments[key]
+            for name in defaults:
+                contents = [_kept(node, old, name) for node, old in replacing[key]]
+                if len({*map(comparable, contents)}) != 1:
+                    open_fields[argument.node.cls, name].append(argument)
+                elif self._takes(argument, name, contents[0]):
+                    self._values[argument.number][name] = contents[0]
+                    must_repeat = True
+        return must_repeat or any(
+            self._begin_probe(name, candidates, former)
+            for (cls, name), candidates in open_fields.items()
+            if (cls, name) not in self._probed
+        )
+
+    def _takes(self, argument: Argument, name: str, content: bytes) -> bool:
+        """Return whether a value changes an argument. It does not if the class derives it."""
+        default = self._defaults[id(argument.record)][name]
+        if not content or comparable(content) == default:
+            return False
+        with suppress(Misfit):
+            made = argument.node.load(_with(argument.plain, {name: content}), self._how)
+            return _value_of(argument.node, made, name) != default
+        return True
+
+    def _begin_probe(self, name: str, candidates: list[Argument], former: _Predecessors) -> bool:
+        defaults = {self._defaults[id(each.record)][name] for each in candidates}
+        cls = candidates[0].node.cls
+        claims = dict(former.claims(cls, name, defaults))
+        content = next((it.content for it in claims.values() if it.is_lost and it.content), b"")
+        if not (taking := [each for each in candidates if self._takes(each, name, content)]):
+            return False
+        self._probed.add((cls, name))
+        self._probe = Probe(name, content, taking, claims)
+        for each in taking:
+            self._values[each.number][name] = content
+        return True
+
+    def _end_probe(self, probe: Probe, stored: list[Stored]) -> bool:
+        """Keep, correct or remove the value of a probe; return whether the arguments changed."""
+        self._probe = None
+        name, content, arguments, claims = probe
+        copies = [
+            claims[each.address]
+            for each in stored
+            if each.address in claims
+            and value_in(each.node, each.plain, name) == comparable(content)
+        ]
+        if not any(each.is_lost for each in copies):
+            for argument in arguments:
+                del self._values[argument.number][name]
+            return True
+        wanted = {comparable(each.content) for each in copies}
+        if len(arguments) > 1 or len(wanted) > 1 or not all(each.is_certain for each in copies):
+            raise CommandError(
+                "newer-field",
+                f"this call would reset {path_of(arguments[0].node, name)}, which the caller "
+                "lacks; deploy the caller, or let it change in place the record that it has loaded",
+            )
+        self._values[arguments[0].number][name] = copies[0].content
+        return copies[0].content != content
+
+
+class _Predecessors:
+    """Finds the map that each stored record replaces, in `maps`.
+
+    An item of a list has no key. It replaces the former item that looks the same to the caller.
+    """
+
+    def __init__(
+        self, stored: list[Stored], arguments: Mapping[int, Argument], names: dict[type, list[str]]
+    ) -> None:
+        self.maps = {each.address: each.old for each in stored if each.old is not None}
+        self._stored = stored
+        self._as_caller = dumping_with(_Hiding(names))
+        self._unmatched: list[tuple[list[Stored], list[Stored]]] = []
+        lists = defaultdict(list)
+        for each in stored:
+            if each.old is None:
+                lists[each.row, each.node].append(each)
+        for (row, node), items in lists.items():
+            if former := [it for it in row.records if it.node is node and it.old is None]:
+                # The items that have stayed come first, since an added one may look like them.
+                for is_given, how in (False, Dumping()), (False, None), (True, None):
+                    group = [it for it in items if (id(it.record) in arguments) is is_given]
+                    former = self._match(group, former, how or self._as_caller)
+                self._unmatched.append(
+                    ([it for it in items if it.address not in self.maps], former)
+                )
+
+    def _match(self, items: list[Stored], former: list[Stored], how: Dumping) -> list[Stored]:
+        """Pair the items that have one plain form, in order; return the rest of `former`."""
+        groups: defaultdict[bytes, tuple[list[Stored], list[Stored]]]
+        groups = defaultdict(lambda: ([], []))
+        if not (items := [each for each in items if each.address not in self.maps]):
+            return former
+        for side, records in enumerate((items, former)):
+            for each in records:
+                groups[comparable(pack(each.node.dump(each.record, how, None)))][side].append(each)
+        rest = []
+        for new, old in groups.values():
+            if len(new) < len(old) and len({comparable(pack(it.plain)) for it in old}) > 1:
+                # It is unknown which of them was removed.
+                rest += old
+            else:
+                self.maps |= {it.address: at.plain for it, at in zip(new, old, strict=False)}
+                rest += old[len(new) :]
+        return rest
+
+    def claims(self, cls: type, name: str, defaults: set[bytes]) -> Iterator[tuple[Address, Claim]]:
+        """Yield a claim for each record with one of `defaults` that may replace another one."""
+
+        def value(record: Stored) -> bytes:
+            return value_in(record.node, record.plain, name)
+
+        for each in self._stored:
+            if each.node.cls is cls and each.address in self.maps and value(each) in defaults:
+                content = _kept(each.node, self.maps[each.address], name) or value(each)
+                yield each.address, Claim(content, comparable(content) != value(each), True)
+        for items, former in self._unmatched:
+            gone = Counter(map(value, former)) - Counter(map(value, items))
+            lost = next((each for each in gone if each and each not in defaults), b"")
+            # An item is an added one if the item that had its position is still there.
+            positions = {id(each.displaced) for each in former}
+            for each in items if lost else ():
+                if (
+                    each.node.cls is cls
+                    and value(each) in defaults
+                    and id(each.displaced) in positions
+                ):
+                    yield each.address, Claim(lost, True, False)
+
+
+class _Hiding(UnknownFields):
+    """Leaves out the fields that the caller lacks."""
+
+    def __init__(self, names: dict[type, list[str]]) -> None:
+        super().__init__()
+        self._names = names
+
+    def complete(self, node: Record, record: Any, plain: dict[str, Any], old: Any) -> None:
+        for name in self._names.get(node.cls, ()):
+            plain.pop(name, None)
+
+
+def _kept(node: Record, old: dict[str, Any], name: str) -> bytes:
+    """Return the content of a field in `old`, or nothing if the constructor has computed it."""
+    content = content_in(node, old, name)
+    attributes = node.described.attributes
+    if all(attributes[each.name].is_parameter for each in node.slots if each.stored_name == name):
+        return content
+    # The constructor may refuse a stored record.
+    with suppress(Exception):
+        record = node.load(old, READING)
+        values = {at: getattr(record, at) for at, each in attributes.items() if each.is_parameter}
+        if _value_of(node, node.described.construct(values), name) == comparable(content):
+            return b""
+    return content if name in old else b""
+
+
+def _with(plain: dict[str, Any], values: Mapping[str, bytes]) -> dict[str, Any]:
+    """Return a copy of an argument's map, with further fields."""
+    found: dict[str, Any] = plain | {at: unpack(each) for at, each in values.items()}
+    marks.move_masks(plain, found, {})
+    return found
+
+
+def _value_of(node: Record, record: Any, stored_name: str) -> bytes:
+    """Return the `comparable` value of a field, or nothing if it has none that can be stored."""
+    slot = next(each for each in node.slots if each.stored_name == stored_name)
+    with suppress(Misfit, AttributeError, KeyError, TypeError):
+        found = record[slot.name] if type(record) is dict else getattr(record, slot.name)
+        return comparable(pack(slot.node.dump(found, Dumping(), None)))
+    return b""

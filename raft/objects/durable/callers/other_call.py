@@ -1,0 +1,184 @@
+"""One command or query of a caller whose records have other fields than this release's."""
+
+from __future__ import annotations
+
+import copy
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import ExitStack
+from functools import lru_cache, partial
+from typing import Any
+
+from raft.errors import CommandError
+from raft.isolation.calls import Call
+from raft.objects.durable.callers.deleted_fields import (
+    Accesses,
+    Answer,
+    DeletedFields,
+    Source,
+    accesses_of,
+)
+from raft.objects.durable.callers.description import Difference
+from raft.objects.durable.callers.lacked_fields import LackedFields
+from raft.objects.durable.callers.registry import MOST_VARIANTS
+from raft.objects.durable.callers.tracing import Argument, FormerRow, Stored, Tracer, maps_in
+from raft.objects.durable.fields import Field
+from raft.objects.durable.operations import Operation
+from raft.objects.durable.served import Served
+from raft.objects.durable.store import TYPES
+from raft.objects.durable.unit import KEPT_ROWS, Changed
+from raft.objects.durable.values.nodes import pack, unpack
+from raft.objects.durable.values.records import Record, name_of
+from raft.objects.table import MISSING
+from raft.replica.outcomes import NOTHING, Result
+
+
+class Incomplete(Exception):
+    """More is known of the arguments, so the command must be undone, and run again."""
+
+
+class OtherCalls:
+    """Makes such calls for one served object."""
+
+    def __init__(self, served: Served) -> None:
+        self._served = served
+        self._accesses = lru_cache(MOST_VARIANTS)(self._find_accesses)
+
+    def new(self, method: Operation, difference: Difference, version: int) -> OtherCall:
+        """Return a call on data of that `version`."""
+        recorded = self._served.unit.store[TYPES].get(b"")
+        accesses = self._accesses(difference, version, recorded) if difference.extra else {}
+        return OtherCall(self._served, method, difference, accesses)
+
+    def _find_accesses(self, difference: Difference, version: int, _recorded: object) -> Accesses:
+        # The converters follow the recorded types, so these are part of the cache's key.
+        return accesses_of(self._served, difference, version)
+
+
+class OtherCall:
+    """What lasts through all runs of the call."""
+
+    def __init__(
+        self, served: Served, method: Operation, difference: Difference, accesses: Accesses
+    ) -> None:
+        self._served = served
+        self._method = method
+        self._gaps = difference.gaps
+        self._accesses = accesses
+        self._input = copy.copy(served.call_input)
+        names = (f"{name_of(cls)}.{name}" for cls, name in accesses)
+        self._input.deleted = {*served.call_input.deleted, *names}
+        self._lacked = LackedFields(self._gaps, self._input)
+        self._deleted = DeletedFields(accesses)
+
+    def run_command(self, given: object) -> tuple[Result, list[Changed]]:
+        """Run the command once, within a unit of work. This may raise `Incomplete`."""
+        unit = self._served.unit
+        unit.keep_fields_with(run := _Run(self._deleted))
+        result = self._invoke(run, given)
+        unit.call.has_returned = True
+        changed = unit.changes()
+        arguments = run.arguments.values()
+        unstored = (each for each in arguments if each.number not in run.targets)
+        if self._lacked.revise(run.arguments, run.stored):
+            raise Incomplete
+        if self._deleted.find_copies(unstored, run.new):
+            raise Incomplete
+        self._deleted.check(arguments, run.targets, self._former_records)
+        content = pack(self._plain_result(run, result))
+        return NOTHING if result is None else ("", content), changed
+
+    def answer(self, call: Call, given: object) -> Any:
+        """Run the query, and return its plain result."""
+        run = _Run(self._deleted)
+
+        def work(*_: object) -> Any:
+            result = self._invoke(run, given)
+            self._deleted.check(run.arguments.values(), None, run.read_records().values)
+            return self._plain_result(run, result)
+
+        with ExitStack() as stack:
+            for field in self._served.fields if self._accesses else ():
+                if field.lacks_fields:
+                    stack.enter_context(field.decoding_with(partial(run.decode, field)))
+            return self._served.answer(call, work, given)
+
+    def _invoke(self, run: _Run, given: object) -> object:
+        # The command may change its arguments in place.
+        given = unpack(pack(given))
+        maps = list(maps_in(given))
+        numbers = {id(each): number for number, each in enumerate(maps)}
+        self._lacked.fill(maps)
+
+        def received(node: Record, record: object, sent: object, plain: dict[str, Any]) -> None:
+            if node in self._gaps and id(sent) in numbers:
+                argument = Argument(numbers[id(sent)], node, self._gaps[node], record, plain)
+                run.arguments[id(record)] = run.numbered[argument.number] = argument
+                self._lacked.received(argument)
+
+        how = copy.copy(self._input)
+        how.received = received
+        return self._method.invoke(self._served.instance, given, how)
+
+    def _former_records(self) -> Iterator[Source]:
+        for (field, _), row in (self._served.unit.rows or {}).items():
+            if field.lacks_fields and row.stored is not MISSING:
+                for each in FormerRow(field, row.stored, unpack(row.stored)).records:
+                    yield each.node, each.plain
+
+    def _plain_result(self, run: _Run, result: object) -> Any:
+        sources = {at: (each.node, each.plain) for at, each in run.arguments.items()}
+        sources |= run.read_records()
+        sources |= {id(it.record): (it.node, it.plain) for it in run.stored if it.node.foreign}
+        answer = Answer(self._gaps, self._accesses, sources)
+        plain = self._method.plain_result(result, answer)
+        if answer.refusal:
+            raise CommandError(
+                "bad-value", f"the result of {self._method.name}(): {answer.refusal}"
+            )
+        return plain
+
+
+class _Run(Tracer):
+    """The records of one run.
+
+    Attributes:
+        arguments: those in the arguments by their `id`, and `numbered` by their numbers.
+        targets: the stored forms of each of them, by its number.
+        new: the stored records that the command has made itself.
+    """
+
+    def __init__(self, deleted: DeletedFields) -> None:
+        super().__init__()
+        self._deleted = deleted
+        self._most_origins = KEPT_ROWS
+        self.arguments: dict[int, Argument] = {}
+        self.numbered: dict[int, Argument] = {}
+        self.targets: defaultdict[int, list[Stored]] = defaultdict(list)
+        self.new: list[Stored] = []
+
+    def add(self, stored: Stored) -> None:
+        super().add(stored)
+        original = self.numbered.get(self._deleted.copies.get(stored.address, -1))
+        if (argument := self.arguments.get(id(stored.record), original)) is not None:
+            self._deleted.write(argument, stored)
+            self.targets[argument.number].append(stored)
+        elif stored.node.foreign and id(stored.record) not in self.origins:
+            self.new.append(stored)
+
+    def source_of(self, record: object) -> dict[str, Any] | None:
+        argument = self.arguments.get(id(record))
+        return (
+            argument.plain if argument and argument.gap.only_caller else super().source_of(record)
+        )
+
+    def read_records(self) -> dict[int, Source]:
+        """Return the maps from which records were read, by the `id` of each record."""
+        return {at: (each.node, each.plain) for at, each in self.origins.items()}
+
+    def decode(self, field: Field, content: bytes) -> Any:
+        """Return a row for a query, which may scan more rows than fit into memory."""
+        if len(self.origins) >= self._most_origins:
+            self.forget_unused(())
+            self._most_origins = max(KEPT_ROWS, 2 * len(self.origins))
+        return self.read(field, unpack(content))

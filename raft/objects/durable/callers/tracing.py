@@ -1,0 +1,154 @@
+"""The records that one run of a call has received as arguments, and has left in rows."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from functools import cached_property
+from typing import Any, NamedTuple
+
+from raft.errors import CommandError
+from raft.objects.durable.callers.description import Gap
+from raft.objects.durable.fields import Field
+from raft.objects.durable.values.marks import without_marks
+from raft.objects.durable.values.nodes import Dumping, Loading, Node, pack, unpack
+from raft.objects.durable.values.records import Record
+from raft.objects.durable.values.unknown_fields import UnknownFields
+
+Address = tuple[Record, object, int]
+"""Identifies a stored record in all runs: its converter, its former row, and a serial number."""
+
+
+class Argument(NamedTuple):
+    """A record in the arguments. In all runs, `number` is its position among their maps."""
+
+    number: int
+    node: Record
+    gap: Gap
+    record: Any
+    plain: dict[str, Any]
+
+
+class Stored(NamedTuple):
+    """A record in an encoded row.
+
+    Attributes:
+        old: the map that it replaces under the same key, field or dict key, or None.
+        displaced: the former item at its position in a list, or None.
+    """
+
+    address: Address
+    node: Record
+    record: Any
+    plain: dict[str, Any]
+    old: dict[str, Any] | None
+    row: FormerRow
+    displaced: object
+
+
+class FormerRow:
+    """A row as it was before the command. `plain` is None for a new one."""
+
+    def __init__(self, field: Field, content: object, plain: Any) -> None:
+        self.field = field
+        self.content = content
+        self.plain = plain
+
+    @cached_property
+    def records(self) -> list[Stored]:
+        """Its records. Those that have no `old` are within a list or set."""
+        if self.plain is None:
+            return []
+        tracer = Tracer()
+        try:
+            value = tracer.read(self.field, self.plain)
+        except CommandError:
+            # A command may replace a row that only a newer release can read.
+            return []
+        tracer.begin_encoding()
+        tracer.begin_row(self.field, self.content, self.plain)
+        self.field.node.dump(value, dumping_with(tracer), self.plain)
+        return tracer.stored
+
+
+class Tracer(UnknownFields):
+    """Lists the records of the rows that a command encodes at its end, in `stored`."""
+
+    needs_old_rows = True
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.stored: list[Stored] = []
+        self._counts: Counter[object] = Counter()
+        self._is_encoding = False
+        self._former_item: object = None
+        self._row: FormerRow
+
+    def read(self, field: Field, plain: Any) -> Any:
+        """Return the object of a row, and note the origins of its records."""
+        how = Loading()
+        how.unknown = self
+        return field.load(plain, how)
+
+    def begin_encoding(self) -> None:
+        """See `UnknownFields`."""
+        super().begin_encoding()
+        self._is_encoding = True
+
+    def begin_row(self, field: Field, content: object, old: Any) -> None:
+        """See `UnknownFields`."""
+        super().begin_row(field, content, old)
+        self._row = FormerRow(field, content, old)
+
+    def item(self, node: Node, value: object, how: Dumping, displaced: object) -> Any:
+        """See `FieldKeeper`."""
+        before = self._former_item
+        self._former_item = displaced
+        try:
+            return super().item(node, value, how, displaced)
+        finally:
+            self._former_item = before
+
+    def complete(self, node: Record, record: Any, plain: dict[str, Any], old: Any) -> None:
+        """See `FieldKeeper`."""
+        super().complete(node, record, plain, old)
+        if self._is_encoding:
+            place = node, self._row.content
+            self._counts[place] += 1
+            address = *place, self._counts[place]
+            self.add(Stored(address, node, record, plain, old, self._row, self._former_item))
+
+    def add(self, stored: Stored) -> None:
+        """Take a record whose plain form can still be changed."""
+        self.stored.append(stored)
+
+
+def dumping_with(keeper: UnknownFields) -> Dumping:
+    """Return options with which `keeper` completes each record."""
+    how = Dumping()
+    how.unknown = keeper
+    return how
+
+
+def content_in(node: Record, plain: dict[str, Any], name: str) -> bytes:
+    """Return the encoded value of a field in a stored map, or nothing if it has none."""
+    return pack(plain[name]) if name in plain else node.first_defaults.get(name, b"")
+
+
+def comparable(content: bytes) -> bytes:
+    """Return an encoded value without its marks."""
+    return pack(without_marks(unpack(content))[0]) if b"$" in content else content
+
+
+def value_in(node: Record, plain: dict[str, Any], name: str) -> bytes:
+    """Return the `comparable` value of a field in a stored map."""
+    return comparable(content_in(node, plain, name))
+
+
+def maps_in(plain: Any) -> Iterator[dict[str, Any]]:
+    """Yield all maps in a decoded value."""
+    if type(plain) is dict:
+        yield plain
+    for each in plain.values() if type(plain) is dict else plain:
+        if type(each) in (dict, list):
+            yield from maps_in(each)

@@ -1,0 +1,72 @@
+"""The description of a caller's types, in a command that cannot have terms.
+
+A proxy normally sends it as the term "types", in the third element of a call. `Replicated` refuses
+a third element and any unknown argument. A proxy that pipelines its commands cannot know whether
+the cluster has switched to `Durable`, and cannot repeat a refused command without reordering it.
+
+Such a proxy gives its first argument twice: first with the description, and then with its value.
+The decoder of every release keeps the last value of a key, so only `with_terms` sees the other one.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from functools import cache
+from typing import Any, Final
+
+import msgspec
+
+TYPES: Final = "types"
+
+_pack: Final = msgspec.msgpack.Encoder().encode
+_SHORT_MAP: Final = 0x80
+_MAP_16: Final = 0xDE
+_LENGTH_BYTES: Final = {0xC4: 1, 0xC5: 2, 0xC6: 4}
+"""The size of the length, for each first byte of a binary value."""
+
+
+class _SecondKey(Enum):
+    """Its members are encoded as their values, but are other keys in a dict."""
+
+    __hash__ = object.__hash__
+
+
+def with_description(arguments: dict[str, Any], description: bytes) -> dict[Any, Any]:
+    """Return arguments, of which there must be some, that are encoded with the description."""
+    return {_second_key(next(iter(arguments))): description, **arguments}
+
+
+@cache
+def _second_key(name: str) -> object:
+    class Key(_SecondKey):
+        NAME = name
+
+    return Key.NAME
+
+
+def has_description(command: object) -> bool:
+    """Return whether a command has such arguments. Decoding it would drop their description."""
+    match command:
+        case [_, dict(arguments)]:
+            return isinstance(next(iter(arguments), None), _SecondKey)
+    return False
+
+
+def with_terms(words: Any, payload: bytes) -> Any:
+    """Return the decoded `payload`, with the description as a term if it has one."""
+    if type(words) is not list or len(words) != 2 or type(arguments := words[1]) is not dict:
+        return words
+    if type(name := words[0]) is not str or not arguments:
+        return words
+    at = 1 + len(_pack(name))
+    if payload[at] == _SHORT_MAP + len(arguments) < _SHORT_MAP + 16:
+        return words
+    key = _pack(next(iter(arguments)))
+    at += len(key) + (3 if payload[at] == _MAP_16 else 1)
+    if at >= len(payload) or (size := _LENGTH_BYTES.get(payload[at])) is None:
+        return words
+    start = at + 1 + size
+    end = start + int.from_bytes(payload[at + 1 : start])
+    if payload[end : end + len(key)] != key:
+        return words
+    return [name, arguments, {"if": [], "then": [], TYPES: bytes(payload[start:end])}]
