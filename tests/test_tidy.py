@@ -123,6 +123,10 @@ cli                 storage testing tools.bench tools.chaos tools.replay transpo
 cli                 objects
 """
 
+# The folders of `raft.objects.durable`. Each may import those before it, and no module at the top.
+DURABLE_LAYERS = """values state reader rows queues schema methods indexes timers serving sharing
+migrations callers running""".split()
+
 FORBIDDEN_MODULES = frozenset({"pickle", "cPickle", "marshal", "shelve", "dill", "cloudpickle"})
 FORBIDDEN_CALLS = frozenset({"eval", "exec", "compile", "__import__"})
 CORE_CALLS = frozenset({"open", "print", "input", "breakpoint", "id", "hash"})
@@ -206,6 +210,14 @@ def room_of(name: str) -> str:
     return next((room for room in (".".join(parts[:2]), *parts[:1]) if room in TABLE), "")
 
 
+def layer_of(name: str) -> int | None:
+    """Return the position of a module among the layers of `Durable`, if it is in that package."""
+    if not within(name, ("raft.objects.durable",)):
+        return None
+    folder = "".join(name.split(".")[3:4])
+    return [*DURABLE_LAYERS, folder].index(folder)
+
+
 def directions(source: Source) -> Iterator[str]:
     room = room_of(source.module)
     for line, name in imports(source):
@@ -215,6 +227,8 @@ def directions(source: Source) -> Iterator[str]:
         other = room_of(name) if within(name, ("raft",)) else room
         if room and other != room and other not in TABLE[room]:
             yield f"{source.module}:{line}: imports {name}, of {other or 'raft'}"
+        if (layer := layer_of(source.module)) is not None and (layer_of(name) or 0) > layer:
+            yield f"{source.module}:{line}: imports {name}, of a later layer"
 
 
 def purity(source: Source) -> Iterator[str]:
@@ -267,7 +281,7 @@ def no_code_from_outside(source: Source) -> Iterator[str]:
     for node in ast.walk(source.tree):
         if isinstance(node, ast.Call) and called(node) in FORBIDDEN_CALLS:
             # It compares the result with the running code, and never runs it.
-            if (source.module, called(node)) == ("raft.objects.durable.sharing.source", "compile"):
+            if (source.module, called(node)) == ("raft.objects.durable.reader.source", "compile"):
                 continue
             yield f"{source.module}:{node.lineno}: calls {called(node)}"
 
@@ -345,6 +359,12 @@ def test_a_circle_is_found() -> None:
     assert circles(modules) == [{"b", "c"}]
 
 
+def test_each_folder_of_durable_is_a_layer_that_says_its_job() -> None:
+    files = list(ROOT.glob("objects/durable/*/__init__.py"))
+    assert {each.parent.name for each in files} == set(DURABLE_LAYERS)
+    assert all(ast.get_docstring(ast.parse(each.read_text(encoding="utf-8"))) for each in files)
+
+
 def test_no_arrow_of_the_table_points_back() -> None:
     rooms = list(TABLE)
     for at, room in enumerate(rooms):
@@ -388,6 +408,8 @@ BROKEN: list[tuple[Checker, str, str]] = [
         "if TYPE_CHECKING:\n    from raft.node.service import RaftService",
     ),
     (directions, "raft.api", "from raft.testing.cluster import SimCluster"),
+    (directions, "raft.objects.durable.rows.unit", "from raft.objects.durable.timers import hold"),
+    (directions, "raft.objects.durable.running.data", "from raft.objects.durable import machine"),
     (purity, "raft.core.server", "import time"),
     (purity, "raft.core.server", "import logging"),
     (purity, "raft.core.server", "import threading"),

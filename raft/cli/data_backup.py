@@ -15,12 +15,12 @@ from raft.cli.progress import progress
 from raft.cli.tables import printable
 from raft.errors import StateMachineFailed
 from raft.formats.backup_file import BackupReader
-from raft.objects.durable import keys
-from raft.objects.durable.evolution import recorded_in
-from raft.objects.durable.plain_json import json_of
-from raft.objects.durable.shapes import Misfit, Shape
-from raft.objects.durable.store import FIELDS, TYPES, Opened, Store
+from raft.objects.durable.schema.evolution import recorded_in
+from raft.objects.durable.schema.plain_json import json_of
+from raft.objects.durable.state.store import FIELDS, TYPES, Opened, Store
+from raft.objects.durable.values import keys
 from raft.objects.durable.values.json_forms import spelled_out
+from raft.objects.durable.values.shapes import Misfit, Shape
 from raft.objects.table import MISSING
 from raft.replica.backups import machine_chunks
 from raft.security.keys import Keyring

@@ -10,7 +10,7 @@ from raft.codec import PLAIN
 from raft.errors import RaftError
 from raft.formats.records import NO_OP_PAYLOAD, Kind, Record, decode_configuration
 from raft.node.log.entries import entry_of
-from raft.objects.durable.store import FIELDS
+from raft.objects.durable.state.store import FIELDS
 from raft.replica import chain
 from raft.replica.machine import CommandContext
 from raft.replica.snapshot_format import unwrap

@@ -26,7 +26,7 @@ from raft.runtime.application_log import logger
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
 
-    from raft.objects.durable.job_values import JobType
+    from raft.objects.durable.queues.job_values import JobType
 
     V = TypeVar("V", default=Any)
 else:
@@ -40,7 +40,7 @@ def job_type(hint: object) -> JobType | None:
     if hint is None:
         return None
     # A program without typed queues need not import this at its start.
-    from raft.objects.durable.job_values import JobType
+    from raft.objects.durable.queues.job_values import JobType
 
     return JobType(hint)
 

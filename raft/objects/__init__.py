@@ -24,7 +24,7 @@ shared by both.
 from raft.objects.changes import Change
 from raft.objects.durable.base import Durable, convert_rows, start_pass
 from raft.objects.durable.indexes.definition import Duplicate
-from raft.objects.durable.indexes.index import Index
+from raft.objects.durable.serving.index import Index
 from raft.objects.frozen.coordinated import Coordinated
 from raft.objects.frozen.replicated import Replicated
 from raft.objects.methods import Refusal, command, query

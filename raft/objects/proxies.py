@@ -45,7 +45,7 @@ from raft.objects import migration_retry
 from raft.objects.base import PLAIN_ERRORS, ClassPlan, ClusterObject, PlannedCall, PlannedMethod
 from raft.objects.changes import QUERY, Change
 from raft.objects.durable.base import Durable
-from raft.objects.durable.operations import Call
+from raft.objects.durable.methods.operations import Call
 from raft.objects.methods import Refusal, Remote, ReturnsCoroutines, ReturnsDeferreds
 
 PAUSE_SECONDS: Final = 0.1

@@ -10,7 +10,7 @@ from typing import Annotated, Any, NamedTuple, Union, get_args, get_origin
 
 from raft.coordination import Coordination, Item
 from raft.errors import BadConfiguration, cause_of
-from raft.objects.durable.job_values import JobFacts, JobType
+from raft.objects.durable.queues.job_values import JobFacts, JobType
 from raft.objects.durable.values.job_names import all_names
 from raft.objects.durable.values.nodes import TAG, is_wrapper
 from raft.worker.handlers import Handler

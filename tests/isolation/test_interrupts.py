@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.defer import DeferredList
 
 from raft.errors import CommandError
-from raft.objects.durable.commands import Commands
+from raft.objects.durable.running.commands import Commands
 from tests.node.deployment import Deployment
 from tests.objects.durable.releases import Release, module_of
 from tests.objects.durable.test_unit import SOURCE, Model, run, steps

@@ -11,8 +11,8 @@ from raft.errors import CommandError
 from raft.isolation.calls import TOO_LONG, Call, may_raise_in
 from raft.isolation.crashes import CALLS_FILE, CrashFiles
 from raft.isolation.pauses import Pauses
-from raft.objects.durable.dated_timers import DatedTimers
-from raft.objects.durable.timer_claims import HiddenFields
+from raft.objects.durable.timers.dated_timers import DatedTimers
+from raft.objects.durable.timers.timer_claims import HiddenFields
 
 
 class Node:

@@ -6,10 +6,10 @@ import textwrap
 import pytest
 
 from raft.objects import query
-from raft.objects.durable.served import Served
+from raft.objects.durable.serving.served import Served
 from raft.objects.durable.sharing.queries import Searches
-from raft.objects.durable.store import Store
-from raft.objects.durable.timer_claims import HiddenFields
+from raft.objects.durable.state.store import Store
+from raft.objects.durable.timers.timer_claims import HiddenFields
 from tests.objects.durable.releases import module_of
 
 pytestmark = pytest.mark.slow

@@ -1147,7 +1147,7 @@ SENTINELS = (
     Sentinel(
         "the trial of a command's jobs ends before the limits",
         "C3",
-        "raft.objects.durable.jobs",
+        "raft.objects.durable.queues.jobs",
         "    state.atomically(_operate, operations)\n",
         "    _operate(state, operations)\n",
         "tests/objects/durable/test_limits.py::test_concurrent_commands_fill_a_queue_exactly",
@@ -1179,7 +1179,7 @@ SENTINELS = (
     Sentinel(
         "a helper keeps a table that is not served",
         "an acknowledged write is stored",
-        "raft.objects.durable.served",
+        "raft.objects.durable.serving.served",
         "table._storage = forwarding\n",
         "pass\n",
         "tests/objects/durable/test_shared_fields.py::test_methods_and_views_of_a_table_that_were_taken_early_are_served",
@@ -1187,7 +1187,7 @@ SENTINELS = (
     Sentinel(
         "a helper changes the initial value of a field",
         "an acknowledged write is stored",
-        "raft.objects.durable.local_state",
+        "raft.objects.durable.rows.local_state",
         "self.values[name] = value",
         "pass",
         "tests/objects/durable/test_shared_fields.py::test_a_change_through_a_part_or_a_global_variable_is_refused",
@@ -1195,7 +1195,7 @@ SENTINELS = (
     Sentinel(
         "a leader trusts its own clock at once",
         "C10",
-        "raft.objects.durable.date_guard",
+        "raft.objects.durable.timers.date_guard",
         "return self._check.trusts(last, date)",
         "return True",
         "tests/objects/durable/test_clocks.py::test_a_single_node_does_not_trust_a_wrong_clock_after_restarts",
@@ -1235,7 +1235,7 @@ SENTINELS = (
     Sentinel(
         "a long query reads the live state",
         "A8",
-        "raft.objects.durable.queries",
+        "raft.objects.durable.running.queries",
         "copy.served.show(store.fork())",
         "copy.served.show(store)",
         "tests/isolation/test_embedded.py::test_a_long_query_reads_one_state_through_any_reference_while_commands_run",
@@ -1243,7 +1243,7 @@ SENTINELS = (
     Sentinel(
         "the commands on one fork are not added up for the quota",
         "A11",
-        "raft.objects.durable.unit",
+        "raft.objects.durable.rows.unit",
         "self.store.size_bytes += self.growth_bytes",
         "pass",
         "tests/objects/durable/test_quota.py::test_the_status_warns_and_a_deletion_makes_room",
@@ -1251,7 +1251,7 @@ SENTINELS = (
     Sentinel(
         "a command may catch the wait for a migration",
         "no value is converted twice",
-        "raft.objects.durable.fields",
+        "raft.objects.durable.rows.fields",
         "self.refusal_count += 1",
         "pass",
         "tests/objects/durable/test_migration_mistakes.py::test_a_call_fails_even_if_it_catches_the_wait_for_a_migration",
@@ -1259,7 +1259,7 @@ SENTINELS = (
     Sentinel(
         "a migration stores a row early that it still refers to",
         "a migration loses no change",
-        "raft.objects.durable.migration_unit",
+        "raft.objects.durable.migrations.migration_unit",
         " and not is_shared(row, unknown.origins if unknown else ())",
         "",
         "tests/objects/durable/test_migration_mistakes.py::test_a_migration_that_stores_rows_early_equals_a_command",
@@ -1291,7 +1291,7 @@ SENTINELS = (
     Sentinel(
         "a start does not read the pending jobs",
         "a value comes back as it went in",
-        "raft.objects.durable.job_classes",
+        "raft.objects.durable.queues.job_classes",
         "readers[cls].typed(each, facts)",
         "pass",
         "tests/objects/durable/test_job_classes.py::test_a_new_required_field_waits_until_the_pending_jobs_are_done",

@@ -9,7 +9,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from raft.errors import RaftError
 from raft.machines.coordination.status import LISTED_QUEUES
-from raft.objects.durable.store import size_of
+from raft.objects.durable.state.store import size_of
 from raft.objects.table import MISSING
 from raft.ops.metrics import Metrics
 from tests.node.deployment import Deployment

@@ -8,10 +8,10 @@ from typing import Any, ClassVar, Concatenate, ParamSpec, Self, TypeVar, cast
 
 from raft.interfaces import Context
 from raft.objects.base import ClassPlan, ClusterObject
-from raft.objects.durable.declaration import give_tables_defaults, prepare_defaults
-from raft.objects.durable.indexes.index import Index, check_without_node, indexes_of
-from raft.objects.durable.plan import plan_of
-from raft.objects.durable.tables import binding_of
+from raft.objects.durable.methods.plan import plan_of
+from raft.objects.durable.rows.declaration import give_tables_defaults, prepare_defaults
+from raft.objects.durable.serving.index import Index, check_without_node, indexes_of
+from raft.objects.durable.serving.tables import binding_of
 from raft.objects.methods import Remote
 from raft.objects.table import Table
 from raft.objects.timers import TimerFields

@@ -32,24 +32,24 @@ from raft.machines.coordination import checks
 from raft.objects import changes
 from raft.objects.changes import Change, ChangeLog
 from raft.objects.coordination import VERBS, BothViews
-from raft.objects.durable import hold, keys
-from raft.objects.durable.buffered_rows import BufferedStore
-from raft.objects.durable.commands import Commands, Version
-from raft.objects.durable.date_guard import DateGuard
-from raft.objects.durable.dated_timers import REACH
-from raft.objects.durable.fields import Field
-from raft.objects.durable.jobs import Jobs
-from raft.objects.durable.migration_run import MigrationRun, attempts_in, attempts_write
-from raft.objects.durable.pending_timers import pending
-from raft.objects.durable.queries import Queries
-from raft.objects.durable.quota import Quota
-from raft.objects.durable.schedules import PLAN
-from raft.objects.durable.served import Served
-from raft.objects.durable.shapes import Misfit
-from raft.objects.durable.staging import AGENDA, Staging, is_own
-from raft.objects.durable.store import END, FIELDS, TYPES, Head, Opened, Store
-from raft.objects.durable.timer_claims import CLAIM, HiddenFields
-from raft.objects.durable.values import pack, unpack
+from raft.objects.durable.queues.jobs import Jobs
+from raft.objects.durable.rows.fields import Field
+from raft.objects.durable.running.commands import Commands, Version
+from raft.objects.durable.running.migration_run import MigrationRun, attempts_in, attempts_write
+from raft.objects.durable.running.queries import Queries
+from raft.objects.durable.running.quota import Quota
+from raft.objects.durable.serving.served import Served
+from raft.objects.durable.state.buffered_rows import BufferedStore
+from raft.objects.durable.state.staging import AGENDA, Staging, is_own
+from raft.objects.durable.state.store import END, FIELDS, TYPES, Head, Opened, Store
+from raft.objects.durable.timers import hold
+from raft.objects.durable.timers.date_guard import DateGuard
+from raft.objects.durable.timers.dated_timers import REACH
+from raft.objects.durable.timers.pending_timers import pending
+from raft.objects.durable.timers.schedules import PLAN
+from raft.objects.durable.timers.timer_claims import CLAIM, HiddenFields
+from raft.objects.durable.values import keys, pack, unpack
+from raft.objects.durable.values.shapes import Misfit
 from raft.objects.roles import role_hook
 from raft.objects.table import MISSING
 from raft.objects.timer_batches import SILENCE_SECONDS

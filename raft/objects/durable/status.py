@@ -5,9 +5,9 @@ from __future__ import annotations
 import math
 from typing import Any, Final
 
-from raft.objects.durable.commands import Commands
-from raft.objects.durable.schedules import TIMER_PREFIX, ScheduleRow
-from raft.objects.durable.store import Store
+from raft.objects.durable.running.commands import Commands
+from raft.objects.durable.state.store import Store
+from raft.objects.durable.timers.schedules import TIMER_PREFIX, ScheduleRow
 
 LISTED_PASSES: Final = 200
 

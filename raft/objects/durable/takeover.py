@@ -23,10 +23,10 @@ from raft.isolation.threads import CallThreads
 from raft.machines.coordination import checks
 from raft.machines.slices import packed
 from raft.objects.base import ClusterObject
-from raft.objects.durable.conversion import converting
 from raft.objects.durable.machine import FORMAT, DurableMachine, schema_of, version_in
+from raft.objects.durable.schema.conversion import converting
+from raft.objects.durable.state.store import END, TYPES, Head, Opened, Store
 from raft.objects.durable.status import class_status
-from raft.objects.durable.store import END, TYPES, Head, Opened, Store
 from raft.objects.durable.values.nodes import MACHINE_VERSION
 from raft.objects.frozen.coordinated_machine import CoordinatedMachine
 from raft.objects.frozen.machine import ObjectMachine

@@ -13,9 +13,9 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 from raft import errors
 from raft.codec import PLAIN, UNREADABLE
 from raft.numbering import SEQUENCE_END, SessionCall
-from raft.objects.durable.operations import Call
-from raft.objects.durable.operations import Operation as DurableOperation
-from raft.objects.durable.plan import Plan as DurablePlan
+from raft.objects.durable.methods.operations import Call
+from raft.objects.durable.methods.operations import Operation as DurableOperation
+from raft.objects.durable.methods.plan import Plan as DurablePlan
 from raft.objects.durable.takeover import Takeover
 from raft.objects.frozen.machine import ObjectMachine
 from raft.objects.frozen.plan import Operation, Plan

@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from raft.objects.durable.buffered_rows import BufferedStore
-from raft.objects.durable.store import Store
+from raft.objects.durable.state.buffered_rows import BufferedStore
+from raft.objects.durable.state.store import Store
 from raft.objects.table import MISSING
 from tests.objects.durable.releases import Release
 

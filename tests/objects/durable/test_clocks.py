@@ -7,7 +7,7 @@ import pytest
 
 from raft import RaftService
 from raft.objects import BlockingProxy, Durable, command, query
-from raft.objects.durable import date_guard
+from raft.objects.durable.timers import date_guard
 from tests.node.deployment import Deployment
 
 HOUR = 3600

@@ -11,7 +11,7 @@ from raft.cli.cluster_options import Cluster
 from raft.errors import CommandError
 from raft.node.watchdog.calls import Watchdog
 from raft.objects import BlockingProxy
-from raft.objects.durable import data
+from raft.objects.durable.running import data
 from tests.node.deployment import Deployment, roll_out
 from tests.objects.durable.releases import Release
 from tests.objects.loading import load

@@ -5,7 +5,7 @@ from dataclasses import make_dataclass
 import pytest
 
 from raft.errors import BadConfiguration
-from raft.objects.durable.job_values import JobFacts, JobType
+from raft.objects.durable.queues.job_values import JobFacts, JobType
 from tests.node.deployment import Deployment
 from tests.objects.durable.releases import Release, module_of, with_keywords
 

@@ -10,8 +10,9 @@ from twisted.internet.defer import DeferredList
 
 from raft.errors import CommandError
 from raft.objects import Duplicate, Durable, Index, Refusal, Table, command, query
-from raft.objects.durable import unit
-from raft.objects.durable.indexes import building, entries, tracking
+from raft.objects.durable.indexes import building, tracking
+from raft.objects.durable.rows import unit
+from raft.objects.durable.state import index_entries as entries
 from tests.node.deployment import Deployment
 from tests.objects.durable.bench import Bench
 from tests.tiers import ci_and_deep

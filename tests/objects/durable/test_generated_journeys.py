@@ -10,7 +10,7 @@ import pytest
 
 from raft.errors import BadCommand, BadConfiguration, CommandError
 from raft.objects import BlockingProxy
-from raft.objects.durable.job_values import JobFacts, JobType, plain_job
+from raft.objects.durable.queues.job_values import JobFacts, JobType, plain_job
 from raft.objects.durable.values import pack, unpack
 from tests.objects.durable.programs import HARMLESS, Field, Place, Program, Record, Team
 from tests.objects.durable.releases import Release

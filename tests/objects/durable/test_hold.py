@@ -7,8 +7,8 @@ import pytest
 
 from raft.errors import BadBackup
 from raft.objects import migration
-from raft.objects.durable.hold import RELEASE
 from raft.objects.durable.takeover import Takeover
+from raft.objects.durable.timers.hold import RELEASE
 from raft.objects.timers import TIMER
 from raft.replica.machine import adapted
 from raft.replica.restoration import HeldEnd, encode_step

@@ -9,7 +9,8 @@ import pytest
 from raft.errors import BadConfiguration, CommandError
 from raft.internal_interfaces import DATA
 from raft.objects import BlockingProxy, Duplicate, Table
-from raft.objects.durable.indexes import building, entries, tracking
+from raft.objects.durable.indexes import building, tracking
+from raft.objects.durable.state import index_entries as entries
 from raft.objects.durable.values.in_place import Images
 from raft.replica.machine import adapted
 from raft.testing import SimCluster
@@ -141,7 +142,7 @@ def test_a_command_runs_again_only_if_a_row_has_changed_unseen(monkeypatch, logg
 
 
 def test_a_migration_can_use_indexes_and_they_follow_it(monkeypatch):
-    monkeypatch.setattr("raft.objects.durable.unit.KEPT_ROWS", 4)
+    monkeypatch.setattr("raft.objects.durable.rows.unit.KEPT_ROWS", 4)
     source = f"""{with_keywords(INDEXED, version=2)}
     @migration(2)
     def rename(self):

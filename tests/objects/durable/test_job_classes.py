@@ -5,8 +5,8 @@ from dataclasses import make_dataclass
 import pytest
 
 from raft.errors import BadCommand, BadConfiguration, Timeout
-from raft.objects.durable.job_classes import JobClass
-from raft.objects.durable.jobs import Jobs
+from raft.objects.durable.queues.job_classes import JobClass
+from raft.objects.durable.queues.jobs import Jobs
 from raft.objects.durable.values import unpack
 from raft.testing import InProcessCluster
 from tests.node.deployment import Deployment

@@ -12,7 +12,7 @@ from pydantic import BaseModel
 from raft.aio import AsyncCoordination
 from raft.errors import BadCommand, BadConfiguration, CommandError, Timeout
 from raft.objects import BlockingProxy, Durable, command
-from raft.objects.durable.job_values import JobType, plain_job
+from raft.objects.durable.queues.job_values import JobType, plain_job
 from raft.testing import check_determinism
 
 

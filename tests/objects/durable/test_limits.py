@@ -8,7 +8,7 @@ from twisted.internet.defer import DeferredList
 from raft.errors import CommandError, LimitReached, NotAppended
 from raft.machines.coordination.state import LIMITS
 from raft.objects import BlockingProxy, Durable, command, query, timers
-from raft.objects.durable.jobs import Jobs
+from raft.objects.durable.queues.jobs import Jobs
 from raft.replica.chain import Chain
 from tests.node.deployment import Deployment
 

@@ -6,7 +6,8 @@ import pytest
 
 from raft.errors import CommandError, Refused
 from raft.internal_interfaces import MigrationFailed
-from raft.objects.durable import migration_unit, unit
+from raft.objects.durable.migrations import migration_unit
+from raft.objects.durable.rows import unit
 from tests.node.deployment import Deployment
 from tests.objects.durable import test_unit
 from tests.objects.durable.releases import Release, module_of

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from raft.errors import BadConfiguration, CommandFailed
 from raft.internal_interfaces import MigrationFailed
-from raft.objects.durable import compatibility
+from raft.objects.durable.schema import compatibility
 from tests.objects.durable.releases import Release, refusal, with_keywords
 
 FIRST = """

@@ -245,7 +245,7 @@ def test_each_private_attribute_that_is_changed_in_place_is_named(caplog, base, 
 
 def test_a_long_scan_reports_a_private_attribute_of_a_row_that_it_forgets(caplog, monkeypatch):
     report_once.cache_clear()
-    monkeypatch.setattr("raft.objects.durable.unit.KEPT_ROWS", 2)
+    monkeypatch.setattr("raft.objects.durable.rows.unit.KEPT_ROWS", 2)
     release = Release(source("n: int = 0", "_seen: int = 0"))
     release.do("self.rows.update((key, Row()) for key in range(9))")
     release.do("self.rows[0]._seen = 1; sum(row.n for row in self.rows.values())")

@@ -97,7 +97,7 @@ def test_reading_rewrites_no_row(old):
 
 
 def test_a_long_scan_remembers_the_rows_with_newer_fields(old, monkeypatch):
-    monkeypatch.setattr("raft.objects.durable.unit.KEPT_ROWS", 1)
+    monkeypatch.setattr("raft.objects.durable.rows.unit.KEPT_ROWS", 1)
     code = "copies = [Item('x') for each in self.items.values()]; self.items.clear()"
     assert old.failure(f"{code}; self.archive.update(enumerate(copies))").startswith("newer-field")
 

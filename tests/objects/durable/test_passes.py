@@ -7,7 +7,8 @@ import pytest
 from raft.cli.timers import _shortened
 from raft.errors import BadConfiguration
 from raft.internal_interfaces import MigrationFailed
-from raft.objects.durable import added_rows, passes
+from raft.objects.durable.rows import added_rows
+from raft.objects.durable.timers import passes
 from raft.objects.timers import CANCEL, LIST
 from tests.node.deployment import Deployment
 from tests.objects.durable.releases import Release, module_of, with_keywords

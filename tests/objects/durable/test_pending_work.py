@@ -3,7 +3,7 @@
 import pytest
 
 from raft.errors import BadConfiguration
-from raft.objects.durable.job_values import JobType, plain_job
+from raft.objects.durable.queues.job_values import JobType, plain_job
 from raft.testing import InProcessCluster
 from tests.objects.durable.releases import Release, module_of, with_keywords
 

@@ -5,8 +5,8 @@ import pytest
 from raft.errors import CommandError, LimitReached
 from raft.node.bounds import Bounds
 from raft.node.health import memory
-from raft.objects.durable.quota import Quota
-from raft.objects.durable.store import FIELDS
+from raft.objects.durable.running.quota import Quota
+from raft.objects.durable.state.store import FIELDS
 from tests.node.deployment import Deployment
 from tests.objects.durable.releases import Release, module_of
 

@@ -9,7 +9,7 @@ import pytest
 
 from raft.errors import CommandFailed
 from raft.objects import Table
-from raft.objects.durable import unit
+from raft.objects.durable.rows import unit
 from raft.objects.table import MISSING
 from tests.objects.durable.releases import Release
 from tests.tiers import ci_and_deep

@@ -8,7 +8,7 @@ import pytest
 from twisted.logger import capturedLogs
 
 from raft.errors import BadCommand, CommandError
-from raft.objects.durable.plain_json import json_of
+from raft.objects.durable.schema.plain_json import json_of
 from raft.objects.durable.values.json_forms import JsonInput, to_json
 from tests.objects.durable.releases import Release, refusal
 

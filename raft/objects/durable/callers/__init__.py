@@ -3,7 +3,6 @@
 A proxy describes its records in each call, as a SQL statement names its columns. If that equals the
 node's own description, nothing else in this package runs.
 
-    description      what a proxy sends, and how a node compares it
     registry         the differing callers that a node has seen, for its status
     other_call       one call of such a caller
     tracing          the records that this call has received, read and stored

@@ -13,7 +13,6 @@ from typing import Any
 
 from raft.errors import CommandError
 from raft.objects.base import BAD_ARGUMENT
-from raft.objects.durable.callers.description import Difference, Gap, path_of
 from raft.objects.durable.callers.tracing import (
     Address,
     Argument,
@@ -22,9 +21,10 @@ from raft.objects.durable.callers.tracing import (
     content_in,
     value_in,
 )
-from raft.objects.durable.due_migrations import names_used
-from raft.objects.durable.fields import Field
-from raft.objects.durable.served import Served
+from raft.objects.durable.methods.description import Difference, Gap, path_of
+from raft.objects.durable.migrations.due_migrations import names_used
+from raft.objects.durable.rows.fields import Field
+from raft.objects.durable.serving.served import Served
 from raft.objects.durable.values import marks
 from raft.objects.durable.values.models import nodes_in
 from raft.objects.durable.values.nodes import pack, report_once, unpack

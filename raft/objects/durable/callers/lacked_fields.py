@@ -18,7 +18,6 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from raft.errors import CommandError
-from raft.objects.durable.callers.description import Gap, path_of
 from raft.objects.durable.callers.tracing import (
     Address,
     Argument,
@@ -28,10 +27,11 @@ from raft.objects.durable.callers.tracing import (
     dumping_with,
     value_in,
 )
-from raft.objects.durable.shapes import Misfit
+from raft.objects.durable.methods.description import Gap, path_of
 from raft.objects.durable.values import marks
 from raft.objects.durable.values.nodes import READING, Dumping, Loading, pack, unpack
 from raft.objects.durable.values.records import Record
+from raft.objects.durable.values.shapes import Misfit
 from raft.objects.durable.values.unknown_fields import UnknownFields
 
 

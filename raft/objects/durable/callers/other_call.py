@@ -18,15 +18,15 @@ from raft.objects.durable.callers.deleted_fields import (
     Source,
     accesses_of,
 )
-from raft.objects.durable.callers.description import Difference
 from raft.objects.durable.callers.lacked_fields import LackedFields
 from raft.objects.durable.callers.registry import MOST_VARIANTS
 from raft.objects.durable.callers.tracing import Argument, FormerRow, Stored, Tracer, maps_in
-from raft.objects.durable.fields import Field
-from raft.objects.durable.operations import Operation
-from raft.objects.durable.served import Served
-from raft.objects.durable.store import TYPES
-from raft.objects.durable.unit import KEPT_ROWS, Changed
+from raft.objects.durable.methods.description import Difference
+from raft.objects.durable.methods.operations import Operation
+from raft.objects.durable.rows.fields import Field
+from raft.objects.durable.rows.unit import KEPT_ROWS, Changed
+from raft.objects.durable.serving.served import Served
+from raft.objects.durable.state.store import TYPES
 from raft.objects.durable.values.nodes import pack, unpack
 from raft.objects.durable.values.records import Record, name_of
 from raft.objects.table import MISSING

@@ -10,8 +10,8 @@ from typing import Final
 from raft.codec import UNREADABLE
 from raft.errors import CommandError
 from raft.internal_interfaces import OtherCallers
-from raft.objects.durable.callers.description import Difference, compare
-from raft.objects.durable.operations import Operation
+from raft.objects.durable.methods.description import Difference, compare
+from raft.objects.durable.methods.operations import Operation
 
 ACTIVE_SECONDS: Final = 60.0
 """How long the status shows a caller after its last call."""

@@ -8,8 +8,8 @@ from functools import cached_property
 from typing import Any, NamedTuple
 
 from raft.errors import CommandError
-from raft.objects.durable.callers.description import Gap
-from raft.objects.durable.fields import Field
+from raft.objects.durable.methods.description import Gap
+from raft.objects.durable.rows.fields import Field
 from raft.objects.durable.values.marks import without_marks
 from raft.objects.durable.values.nodes import Dumping, Loading, Node, pack, unpack
 from raft.objects.durable.values.records import Record

@@ -11,10 +11,10 @@ from twisted.logger import Logger
 from raft.errors import CommandError
 from raft.internal_interfaces import IndexFacts
 from raft.isolation.calls import Call, CallAborted
-from raft.objects.durable import keys
-from raft.objects.durable.fields import Field
 from raft.objects.durable.indexes.definition import Definition
-from raft.objects.durable.indexes.entries import (
+from raft.objects.durable.rows.fields import Field
+from raft.objects.durable.rows.unit import Unit
+from raft.objects.durable.state.index_entries import (
     AFTER_KEYS,
     UNKNOWN,
     IndexContent,
@@ -22,7 +22,7 @@ from raft.objects.durable.indexes.entries import (
     TableIndexes,
     split,
 )
-from raft.objects.durable.unit import Unit
+from raft.objects.durable.values import keys
 from raft.objects.table import LEAF_ROWS, MISSING
 
 _log = Logger()

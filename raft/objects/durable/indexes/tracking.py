@@ -16,11 +16,11 @@ from twisted.logger import Logger
 
 from raft.errors import CommandError
 from raft.isolation.calls import NO_CALL, CallAborted
-from raft.objects.durable.fields import Field
 from raft.objects.durable.indexes.building import Builder, abandoned_text
 from raft.objects.durable.indexes.definition import Declared, Definition, Duplicate
-from raft.objects.durable.indexes.entries import IndexContent, RowEntries
-from raft.objects.durable.unit import Changed, Unit
+from raft.objects.durable.rows.fields import Field
+from raft.objects.durable.rows.unit import Changed, Unit
+from raft.objects.durable.state.index_entries import IndexContent, RowEntries
 from raft.objects.table import MISSING
 
 _log = Logger()

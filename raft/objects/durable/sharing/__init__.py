@@ -5,7 +5,6 @@
     libraries  says what is known about the objects and functions of libraries
     members    finds the attributes and the implicit methods of an object, without running its code
     sites      describes an expression's place in a call
-    source     reads the syntax tree of a function
 
 Whatever these modules do not understand counts as shared.
 """

@@ -19,7 +19,7 @@ from pathlib import PurePosixPath
 from types import MappingProxyType, NoneType, UnionType
 from typing import Any, Final, get_origin
 
-from raft.objects.durable.sharing.source import Source, last_name
+from raft.objects.durable.reader.source import Source, last_name
 
 
 def _words(text: str) -> frozenset[str]:

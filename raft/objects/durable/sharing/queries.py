@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Container
 from functools import cached_property
 
-from raft.objects.durable.operations import Operation
-from raft.objects.durable.served import Served
+from raft.objects.durable.methods.operations import Operation
+from raft.objects.durable.serving.served import Served
 from raft.objects.durable.sharing.search import Place, Scope, Sharing, search, written_by
 from raft.objects.durable.values.models import nodes_in
 from raft.objects.durable.values.nodes import Node

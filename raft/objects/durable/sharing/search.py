@@ -25,7 +25,9 @@ from types import FunctionType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple, get_args, get_origin
 
 from raft.isolation.calls import is_application
-from raft.objects.durable.shared_fields import Forwarding
+from raft.objects.durable.reader.source import Source, last_name
+from raft.objects.durable.rows.shared_fields import Forwarding
+from raft.objects.durable.serving.tables import ServedTable, binding_of
 from raft.objects.durable.sharing import libraries, members
 from raft.objects.durable.sharing.members import (
     is_collection,
@@ -41,8 +43,6 @@ from raft.objects.durable.sharing.sites import (
     is_called,
     name_argument,
 )
-from raft.objects.durable.sharing.source import Source, last_name
-from raft.objects.durable.tables import ServedTable, binding_of
 from raft.objects.methods import Method
 from raft.objects.table import MISSING, Table
 

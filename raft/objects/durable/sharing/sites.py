@@ -6,7 +6,7 @@ import ast
 from inspect import CO_COROUTINE, CO_GENERATOR
 from typing import Any, Final, NamedTuple
 
-from raft.objects.durable.sharing.source import Definition, Source, last_name
+from raft.objects.durable.reader.source import Definition, Source, last_name
 
 ANY_NAME: Final = "*"
 

@@ -16,7 +16,6 @@ from zoneinfo import ZoneInfo
 
 from msgspec import Meta, UnsetType
 
-from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.values.containers import Deque, Dict, Fixed, Items, Set
 from raft.objects.durable.values.hints import Member, hint_of, members_of, qualifiers_of
 from raft.objects.durable.values.models import ModelRecord
@@ -41,6 +40,7 @@ from raft.objects.durable.values.scalars import (
     constrain,
     restrict,
 )
+from raft.objects.durable.values.shapes import Misfit
 from raft.objects.durable.values.unions import Union
 from raft.objects.table import Table
 

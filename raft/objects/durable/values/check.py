@@ -14,7 +14,6 @@ from decimal import Decimal
 from typing import Any, Final
 
 from raft.codec import ENCODE_ERRORS, nests_deeper
-from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.values.nodes import (
     MACHINE_VERSION,
     VERIFYING,
@@ -26,6 +25,7 @@ from raft.objects.durable.values.nodes import (
 )
 from raft.objects.durable.values.pydantic_support import extras_of, private_values
 from raft.objects.durable.values.record_classes import record_class
+from raft.objects.durable.values.shapes import Misfit
 
 DEPTH_LIMIT: Final = 128
 """The deepest nesting. A value must stay readable in a command that has used much of the stack."""

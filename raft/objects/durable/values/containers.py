@@ -10,8 +10,8 @@ from typing import Any, Final
 
 import msgspec
 
-from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.values.nodes import Dumping, Loading, Node, is_wrapper, pack
+from raft.objects.durable.values.shapes import Misfit
 
 ARRAYS: Final = (list, tuple)
 """The classes of a plain array. It is a tuple within the key of a map."""

@@ -14,13 +14,13 @@ from typing import Annotated, Any, Final, NamedTuple
 import msgspec
 from msgspec.structs import asdict
 
-from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.values.containers import Items, Set
 from raft.objects.durable.values.marks import RESERVED_KEYS, UNSET_FIELDS
 from raft.objects.durable.values.models import ModelRecord
 from raft.objects.durable.values.nodes import READING, Node
 from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.scalars import Native, Text
+from raft.objects.durable.values.shapes import Misfit
 
 UNFIT: Final = (msgspec.ValidationError, Misfit)
 

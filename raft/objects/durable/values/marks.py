@@ -10,8 +10,8 @@ from typing import Any, Final
 
 import msgspec
 
-from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.values.nodes import TAG, pack, unpack
+from raft.objects.durable.values.shapes import Misfit
 
 UNSET_FIELDS: Final = "$u"
 ENUM_VALUES: Final = "$v"

@@ -15,7 +15,6 @@ from typing import Any
 
 import msgspec
 
-from raft.objects.durable.shapes import Shape
 from raft.objects.durable.values import check, marks
 from raft.objects.durable.values.carried_fields import Carried
 from raft.objects.durable.values.in_place import Images
@@ -30,6 +29,7 @@ from raft.objects.durable.values.pydantic_support import (
 )
 from raft.objects.durable.values.record_classes import RecordClass
 from raft.objects.durable.values.records import Record, Slot
+from raft.objects.durable.values.shapes import Shape
 
 
 class ModelRecord(Record):

@@ -9,9 +9,9 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from raft.objects.durable.shapes import Misfit, Release, Shape
 from raft.objects.durable.values.job_names import JobNames
 from raft.objects.durable.values.placeholders import placeholder
+from raft.objects.durable.values.shapes import Misfit, Release, Shape
 
 MACHINE_VERSION: Final = 2
 """The newest version of the state machine. txraft 0.3.0 has version 1."""

@@ -15,8 +15,8 @@ import attrs
 import msgspec
 from attrs import Factory, define
 
-from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.values.pydantic_support import Model, facts_of, is_model
+from raft.objects.durable.values.shapes import Misfit
 
 Make = Callable[[dict[str, Any]], Any]
 """Returns a record with the given fields."""

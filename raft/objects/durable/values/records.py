@@ -9,7 +9,6 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec import UNSET
 
-from raft.objects.durable.shapes import Misfit, Part, Release, Shape
 from raft.objects.durable.values import marks
 from raft.objects.durable.values.carried_fields import CARRIED_FIELDS, Carried
 from raft.objects.durable.values.job_names import JobNames
@@ -35,6 +34,7 @@ from raft.objects.durable.values.nodes import (
 from raft.objects.durable.values.pydantic_support import BOOKKEEPING
 from raft.objects.durable.values.record_classes import Attribute, RecordClass, cached_names
 from raft.objects.durable.values.scalars import NATIVE, TEXTS
+from raft.objects.durable.values.shapes import Misfit, Part, Release, Shape
 
 _BOOKKEEPING: Final = ("__orig_class__", "_attrs_cached_hash", *BOOKKEEPING)
 """Attributes that libraries put into a record."""

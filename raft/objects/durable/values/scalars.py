@@ -15,10 +15,10 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from raft.objects.durable.shapes import Misfit, Shape
 from raft.objects.durable.values.nodes import INPUT, Dumping, Loading, Node, report_once
 from raft.objects.durable.values.placeholders import placeholder, unknown_member
 from raft.objects.durable.values.pydantic_support import Adapter
+from raft.objects.durable.values.shapes import Misfit, Shape
 
 NATIVE: Final = (NoneType, bool, int, float, str, bytes)
 """The scalars that MessagePack has."""

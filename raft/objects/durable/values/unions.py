@@ -9,7 +9,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from raft.objects.durable.shapes import Misfit, Release, Shape
 from raft.objects.durable.values.nodes import (
     READING,
     TAG,
@@ -20,6 +19,7 @@ from raft.objects.durable.values.nodes import (
     is_wrapper,
 )
 from raft.objects.durable.values.placeholders import placeholder
+from raft.objects.durable.values.shapes import Misfit, Release, Shape
 
 
 class Union(Node):

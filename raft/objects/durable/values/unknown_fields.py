@@ -19,9 +19,9 @@ from enum import Enum
 from sys import getrefcount
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from raft.objects.durable.shapes import Misfit
 from raft.objects.durable.values.marks import EXTRAS, without_marks
 from raft.objects.durable.values.nodes import Dumping, Node, pack, unpack
+from raft.objects.durable.values.shapes import Misfit
 
 if TYPE_CHECKING:
     from raft.objects.durable.values.records import Record

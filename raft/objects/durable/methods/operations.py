@@ -1,0 +1,333 @@
+"""A command or query of a `Durable` class: the conversion of its arguments and its result."""
+
+from __future__ import annotations
+
+import copy
+import inspect
+import math
+import time
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+from functools import cached_property
+from inspect import Parameter
+from typing import Any, Final
+
+import msgspec
+from attrs import define
+
+from raft.errors import BadCommand, CommandError
+from raft.internal_interfaces import NO_CALL
+from raft.objects.base import BAD_ARGUMENT, renamed_in_bases
+from raft.objects.durable.methods.description import RESULT, Difference, describe
+from raft.objects.durable.rows.fields import bad_value
+from raft.objects.durable.rows.unit import Changed
+from raft.objects.durable.values import check, json_forms, unpack
+from raft.objects.durable.values.annotations import first_name, node_of
+from raft.objects.durable.values.hints import hints_of_method
+from raft.objects.durable.values.marks import CARRIED, DEFAULTS
+from raft.objects.durable.values.models import models_in
+from raft.objects.durable.values.nodes import (
+    INPUT,
+    RECEIVING,
+    TIMER_INPUT,
+    UNMARKED,
+    Dumping,
+    FieldKeeper,
+    Loading,
+    Node,
+    pack,
+)
+from raft.objects.durable.values.shapes import Misfit
+from raft.objects.methods import Method
+from raft.replica.call_types import TYPES, with_description
+
+_FORMER_REFUSAL: Final = "does not fit the schema"
+"""What `Replicated` and `Coordinated` say of an argument with `DEFAULTS`."""
+UNMARKED_SECONDS: Final = 1.0
+"""How long a proxy sends no terms after txraft 0.3.0 or a former base class has refused them."""
+_BY_NAME: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
+_LAZY_TESTS: Final = (
+    inspect.iscoroutinefunction,
+    inspect.isgeneratorfunction,
+    inspect.isasyncgenfunction,
+)
+
+
+@define
+class Call:
+    """One call of a proxy; see `PlannedCall`."""
+
+    request: list[Any]
+    _may_repeat: bool
+    asking: Operation | None = None
+    """Its method, if it sends that method's `terms`."""
+
+    def described(self, method: Operation, conditions: dict[str, Any] | None) -> list[Any]:
+        """Return the request with the types of `method`, and with a command's "if" and "then"."""
+        name, arguments = self.request
+        if conditions is not None:
+            return [name, arguments, method.terms | conditions]
+        if self._may_repeat or method.has_models:
+            return [name, arguments, method.terms]
+        return [name, with_description(arguments, method.description) if arguments else arguments]
+
+    def try_another_form(self, error: CommandError) -> bool:
+        """See `PlannedCall`. Until the switch to `Durable`, the former engine gets the calls."""
+        if self.asking is not None and self._may_repeat and error.detail == NO_CALL:
+            # txraft 0.3.0 takes no terms with a query, and `Replicated` takes none at all.
+            self.asking.asks_from = time.monotonic() + UNMARKED_SECONDS
+            self.asking = None
+            return True
+        is_former = error.reason == BAD_ARGUMENT and _FORMER_REFUSAL in error.detail
+        return is_former and self._may_repeat and self.suit_former_engine()
+
+    def suit_former_engine(self) -> bool:
+        """Take the form that `Replicated` accepts too; return whether that is another one."""
+        before, self.request = self.request, [self.request[0], _unmarked(self.request[1])]
+        return _has_marks(before[1])
+
+
+def _unmarked(plain: Any) -> Any:
+    if type(plain) is dict:
+        return {at: _unmarked(each) for at, each in plain.items() if at not in (DEFAULTS, CARRIED)}
+    return type(plain)(map(_unmarked, plain)) if type(plain) in (list, tuple) else plain
+
+
+def _has_marks(plain: Any) -> bool:
+    if type(plain) is dict:
+        return DEFAULTS in plain or any(map(_has_marks, plain.values()))
+    return type(plain) in (list, tuple) and any(map(_has_marks, plain))
+
+
+class Operation:
+    """A command or a query. What has no annotation is a plain value.
+
+    Attributes:
+        hints: the annotation of each argument. `*args` is a list, and `**kwargs` a dict.
+        arguments: their converters.
+        gives_marks: whether its results have their marks.
+        asks_from: the time from which a proxy sends `terms` again, after a refusal.
+        roots: the converters of the arguments and of the result.
+        difference: in a copy for a caller whose records have other fields, how they differ.
+    """
+
+    def __init__(
+        self, kind: Any, name: str, method: Method[..., Any], present: Iterable[str]
+    ) -> None:
+        """Raise `Misfit` if the method `name` of `kind` cannot be called through a cluster."""
+        self.name, self.stored_name = name, first_name(name, kind._renamed, {*present})
+        self.former_name = first_name(name, renamed_in_bases(kind), {*present})
+        self.function, self.is_command = method.function, method.is_command
+        self.recurrence = method.recurrence
+        self.thread = method._raft_thread
+        if any(test(inspect.unwrap(self.function)) for test in _LAZY_TESTS):
+            raise Misfit("it must return its result", "it cannot be async, or yield")
+        written = hints_of_method(kind, name, self.function)
+        parameters = list(inspect.signature(self.function).parameters.values())
+        if not parameters or parameters[0].kind > Parameter.POSITIONAL_OR_KEYWORD:
+            raise Misfit("its first parameter must be self", "a decorator needs functools.wraps")
+        self.signature = inspect.Signature(parameters := parameters[1:])
+        self.hints = {it.name: _hint_for(it, written.get(it.name, Any)) for it in parameters}
+        self.arguments = {at: _node(at, it, kind._renamed, True) for at, it in self.hints.items()}
+        self.result_type = written.get("return", Any)
+        self.result = _node("its result", self.result_type, kind._renamed)
+        self.has_models = bool(models_in(self.result))
+        self.gives_marks = False
+        self.roots = {**self.arguments, RESULT: self.result}
+        self.difference: Difference | None = None
+        self._version: int = kind._version
+        self.asks_from = -math.inf
+        variadic = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
+        fixed = [each for each in parameters if each.kind not in variadic]
+        self.required = {each.name for each in fixed if each.default is each.empty}
+        self._is_by_name = all(each.kind in _BY_NAME for each in parameters)
+        self._is_positional = all(each.kind is each.POSITIONAL_OR_KEYWORD for each in parameters)
+
+    @cached_property
+    def marked(self) -> Operation:
+        """The same method, for a caller that asks for marks."""
+        other = copy.copy(self)
+        other.gives_marks = True
+        return other
+
+    @cached_property
+    def description(self) -> bytes:
+        """Its types as a proxy sends them, or nothing if it has no record or enum."""
+        return describe(self.roots, self._version)
+
+    # What a proxy does.
+
+    @cached_property
+    def terms(self) -> dict[str, Any]:
+        """The third element of a call. txraft 0.4.0 needs the other keys, and ignores `TYPES`."""
+        if not self.is_command:
+            return {"marks": True, TYPES: self.description}
+        marks = {"marks": True} if self.has_models else {}
+        return {"if": [], "then": [], TYPES: self.description, **marks}
+
+    def call(self, args: tuple[object, ...], named: Mapping[str, object], may_repeat: bool) -> Call:
+        """See `PlannedMethod`."""
+        asking = self if self.description and time.monotonic() >= self.asks_from else None
+        request = [self.stored_name, self.plain(args, named)]
+        return Call(request, may_repeat or not self.is_command, asking)
+
+    def plain(
+        self, args: tuple[object, ...], named: Mapping[str, object], timer_version: int = 0
+    ) -> dict[str, Any]:
+        """Return the given arguments as plain values; raise `BadCommand` for a bad one.
+
+        For those of a timer, `timer_version` is the version of the state machine.
+        """
+        if self._is_positional and not named and len(args) == len(self.arguments):
+            given = dict(zip(self.arguments, args, strict=True))
+        elif self._is_by_name and not args and named.keys() == self.arguments.keys():
+            given = {name: named[name] for name in self.arguments}
+        else:
+            try:
+                given = self.signature.bind(*args, **named).arguments
+            except TypeError as error:
+                raise BadCommand(f"{self.name}(): {error}") from None
+        for name, value in given.items():
+            try:
+                given[name] = _plain_argument(self.arguments[name], value, timer_version)
+            except Misfit as error:
+                raise BadCommand(error.at(f"{self.name}(): {name}")) from error
+        return given
+
+    def first_argument(self, value: object) -> dict[str, Any]:
+        """Return the plain form of the first argument, such as the key in a pass."""
+        name, node = next(iter(self.arguments.items()))
+        return {name: _plain_argument(node, value)}
+
+    def decode_result(self, plain: object, how: Loading = RECEIVING) -> Any:
+        """See `PlannedMethod`."""
+        try:
+            return plain if type(plain) is self.result.exact else self.result.load(plain, how)
+        except Misfit as error:
+            raise ValueError(error.at("result")) from None
+
+    # What a node does.
+
+    def typed(self, given: Any, how: Loading = INPUT) -> dict[str, Any]:
+        """Return plain arguments as their annotated types, which runs their validators."""
+        nodes, found, name = self.arguments, {}, ""
+        try:
+            if type(given) is not dict or len(given) != len(nodes):
+                self._check_names(given)
+            for name, plain in given.items():
+                if name not in nodes:
+                    self._check_names(given)
+                node = nodes[name]
+                found[name] = plain if type(plain) is node.exact else node.load(plain, how)
+        except Misfit as error:
+            raise CommandError(BAD_ARGUMENT, error.at(f"{self.name}(): {name}")) from None
+        return found
+
+    def _check_names(self, given: Any) -> None:
+        if type(given) is not dict:
+            raise CommandError(BAD_ARGUMENT, f"{self.name}(): give the arguments as a dict")
+        for name in sorted(map(str, given.keys() - self.arguments.keys())):
+            text = f"{self.name}() has no argument {name[:100]} in this release"
+            raise CommandError(BAD_ARGUMENT, text)
+        for name in sorted(self.required - given.keys()):
+            raise CommandError(BAD_ARGUMENT, f"{self.name}() needs the argument {name}")
+
+    def invoke(self, instance: Any, given: Any, how: Loading = INPUT) -> Any:
+        """Call the method with plain arguments, and return its result."""
+        if self._is_by_name:
+            return self.function(instance, **self.typed(given, how))
+        bound = self.signature.bind_partial()
+        bound.arguments.update(self.typed(given, how))
+        bound.apply_defaults()
+        return self.function(instance, *bound.args, **bound.kwargs)
+
+    def encoded_result(self, result: Any, changed: list[Changed]) -> bytes:
+        """Return the bytes of a command's result. One that is a changed row shares that row's."""
+        if self.has_models and not self.gives_marks:
+            return pack(self.plain_result(result))
+        if not (is_plain := type(result) is self.result.exact):
+            for field, _, value, content in changed:
+                if value is result and content and field.types[-1] == self.result_type:
+                    return content
+        try:
+            return check.packed(result) if is_plain else check.encoded(self.result, result)
+        except Exception as error:
+            raise bad_value(f"the result of {self.name}()", error) from error
+
+    def answer(self, instance: Any, given: Any, how: Loading) -> Any:
+        """Run a query, and return the plain form of its result, which must come back equal too."""
+        return self.plain_result(self.invoke(instance, given, how))
+
+    def plain_result(self, result: object, keeper: FieldKeeper | None = None) -> Any:
+        """Return the plain form of a result, whose records `keeper` completes."""
+        how = Dumping()
+        if keeper is not None:
+            how.unknown = keeper
+        if self.has_models:
+            how.has_marks = self.gives_marks
+        try:
+            return check.plain_of(self.result, result, how)
+        except Exception as error:
+            raise bad_value(f"the result of {self.name}()", error) from error
+
+    # What the HTTP server does.
+
+    def request_from_json(self, body: bytes, deleted: Collection[str] = ()) -> list[Any]:
+        """Return the request for arguments in JSON; raise `BadCommand` for a bad one."""
+        found, name, reader = {}, "", json_forms.JsonInput()
+        reader.deleted = deleted
+        try:
+            self._check_names(given := reader.decode_json(body))
+            for name, each in given.items():
+                node = self.arguments[name]
+                found[name] = _plain_argument(node, reader.value(node, each))
+        except CommandError as error:
+            raise BadCommand(error.detail) from None
+        except Misfit as error:
+            raise BadCommand(error.at(f"{self.name}(): {name}")) from None
+        return [self.stored_name, found]
+
+    def json_of_result(self, content: bytes) -> bytes:
+        """Return the JSON of an encoded result; raise ValueError if it is unreadable."""
+        value = self.decode_result(unpack(content), UNMARKED)
+        return msgspec.json.encode(json_forms.to_json(self.result, value))
+
+
+def _hint_for(parameter: Parameter, hint: Any) -> Any:
+    if parameter.kind is parameter.VAR_POSITIONAL:
+        return tuple[hint, ...]
+    return dict[str, hint] if parameter.kind is parameter.VAR_KEYWORD else hint
+
+
+def _node(name: str, hint: Any, renamed: Mapping[str, str], is_argument: bool = False) -> Node:
+    try:
+        return node_of(hint, renamed, is_argument)
+    except Misfit as error:
+        raise error.within(name) from None
+
+
+def _plain_argument(node: Node, value: Any, timer_version: int = 0) -> Any:
+    """Return the plain form of an argument. The caller may also give that form itself."""
+    if type(value) is node.exact and (type(value) is not int or -(1 << 63) <= value < 1 << 63):
+        return value
+    try:
+        return _plain_object(node, value, timer_version)
+    except Misfit:
+        with suppress(Misfit):
+            return _plain_object(node, node.load(value, INPUT), timer_version)
+        raise
+
+
+def _plain_object(node: Node, value: object, timer_version: int) -> Any:
+    """Return the plain form of an object, which is marked if its converters would change it."""
+    how = Dumping()
+    how.is_argument = True
+    if timer_version:
+        how.machine_version = timer_version
+        how.input = TIMER_INPUT
+    with suppress(Misfit):
+        return check.plain_of(node, value, how)
+    how.is_converted = True
+    plain = check.plain_of(node, value, how)
+    how.require_version_2(f"a {type(value).__name__} that its validators would change again")
+    return plain

@@ -1,0 +1,186 @@
+"""The encoding of a `Refusal` as JSON on a node, and its reconstruction in a proxy.
+
+The detail of an attrs class or a dataclass is an object with its fields. That of any other class
+has its `args` as strings, and its public attributes under `scalars` and `attributes`. This is the
+form of `Replicated` too, so that nodes and clients can change their base class one by one.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import math
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+import attrs
+import msgspec
+
+from raft.errors import BadConfiguration, CommandError
+from raft.objects.durable.values import check, json_forms
+from raft.objects.durable.values.annotations import first_name, node_of
+from raft.objects.durable.values.hints import hint_of, hints_of_method
+from raft.objects.durable.values.nodes import Anything, Loading, Node
+from raft.objects.durable.values.shapes import Misfit
+from raft.objects.methods import Refusal, subclasses
+
+_READING: Final = Loading(is_json=True)
+_INFINITE: Final = (math.inf, -math.inf)
+_SCALARS: Final = (type(None), bool, int, float, str)
+
+
+class RefusalType:
+    """Encodes and decodes the exceptions of one subclass of `Refusal`."""
+
+    def __init__(self, kind: Any, renamed: Mapping[str, str]) -> None:
+        """Raise `Misfit` if one of its fields cannot be sent."""
+        self.kind, self.stored_name = kind, _name_of(kind, renamed)
+        self._renamed = renamed
+        self._has_fields = attrs.has(kind) or dataclasses.is_dataclass(kind)
+        self._fields: dict[str, Node] = {}
+        self._parameters: dict[str, str] = {}
+        listed: Any = attrs.fields if attrs.has(kind) else dataclasses.fields
+        for each in listed(kind) if self._has_fields else ():
+            try:
+                self._fields[each.name] = node_of(hint_of(kind, each.name), renamed)
+            except Misfit as error:
+                raise error.within(f".{each.name}") from None
+            if each.init:
+                self._parameters[each.name] = getattr(each, "alias", each.name)
+
+    def detail(self, refusal: Refusal) -> str:
+        """Return the JSON of an exception; raise `Misfit` for a field that would not come back."""
+        found: dict[str, Any] = {}
+        for name, node in self._fields.items():
+            try:
+                check.encoded(node, value := getattr(refusal, name))
+                found[name] = json_forms.to_json(node, value)
+            except Misfit as error:
+                raise error.within(f".{name}") from None
+        if not self._has_fields:
+            found |= {"args": [*map(_text, refusal.args)]} if refusal.args else {}
+            numbers = {at: each for at, each in enumerate(refusal.args) if _is_number(each)}
+            found |= {"numbers": numbers} if numbers else {}
+            for part, name, each in self._attributes(refusal):
+                found.setdefault(part, {})[name] = each
+        return msgspec.json.encode(found).decode()
+
+    def _attributes(self, refusal: Refusal) -> Iterator[tuple[str, str, Any]]:
+        """Yield those that can be sent. The others must not hide the refusal from its caller."""
+        for name, value in vars(refusal).items():
+            with suppress(Misfit):
+                if not name.startswith("_"):
+                    is_scalar = (
+                        type(value) in _SCALARS and value == value and value not in _INFINITE
+                    )
+                    node = Anything() if is_scalar else self._node_of_attribute(name)
+                    check.encoded(node, value)
+                    yield (
+                        "scalars" if is_scalar else "attributes",
+                        name,
+                        json_forms.to_json(node, value),
+                    )
+
+    def _node_of_attribute(self, name: str) -> Node:
+        """Return the converter for its annotation in the class, or else in `__init__`."""
+        with suppress(Misfit):
+            hint = hint_of(self.kind, name)
+            if hint is Any and inspect.isfunction(self.kind.__init__):
+                hint = hints_of_method(self.kind, "__init__", self.kind.__init__).get(name, Any)
+            return node_of(hint, self._renamed)
+        return Anything()
+
+    def made(self, detail: str) -> Refusal:
+        """Return the exception for a `detail`. That of another class may raise anything."""
+        plain = msgspec.json.decode(detail)
+        refusal: Refusal
+        if not self._has_fields:
+            texts, numbers = enumerate(plain.get("args", ())), plain.get("numbers", {})
+            refusal = self._with_args(tuple(numbers.get(str(at), each) for at, each in texts))
+            vars(refusal).update(plain.get("scalars", {}))
+            for name, each in plain.get("attributes", {}).items():
+                with suppress(Misfit):
+                    each = self._node_of_attribute(name).load(each, _READING)
+                vars(refusal)[name] = each
+            return refusal
+        values = {
+            at: it.load(plain[at], _READING) for at, it in self._fields.items() if at in plain
+        }
+        refusal = self.kind(
+            **{it: values[at] for at, it in self._parameters.items() if at in values}
+        )
+        for name, each in values.items():
+            # A converter has run a second time.
+            object.__setattr__(refusal, name, each)
+        return refusal
+
+    def _with_args(self, args: tuple[object, ...]) -> Refusal:
+        """Return an instance with these `args`, from `__init__` if they are its parameters."""
+        refusal: Refusal
+        with suppress(Exception):
+            if (refusal := self.kind(*args)).args == args:
+                return refusal
+        refusal = Exception.__new__(self.kind)
+        refusal.args = args
+        return refusal
+
+
+def _name_of(kind: type, renamed: Mapping[str, str]) -> str:
+    return vars(kind).get("_raft_name") or first_name(kind.__name__, renamed)
+
+
+def _is_number(value: Any) -> bool:
+    return value is None or (type(value) in (bool, int, float) and abs(value) < 1 << 63)
+
+
+def _text(value: object) -> str:
+    return str(value).encode(errors="backslashreplace").decode()
+
+
+class Refusals:
+    """The refusals of one class.
+
+    Attributes:
+        visible: those in the modules of the class and its bases, by their first names. They are
+            checked at the start, and come first if several classes have one name.
+    """
+
+    def __init__(self, kind: Any) -> None:
+        """Raise `BadConfiguration` if a field of a visible refusal cannot be sent."""
+        self._renamed, self._types = kind._renamed, dict[type, RefusalType]()
+        modules = [sys.modules.get(each.__module__) for each in kind.__mro__]
+        spaces = [getattr(each, "__dict__", {}) for each in (*kind.__mro__, *modules)]
+        self.visible: dict[str, RefusalType] = {}
+        for each in (it for space in spaces for it in list(space.values())):
+            # `isinstance` would evaluate a lazy object, such as Django's settings.
+            if issubclass(type(each), type) and issubclass(each, Refusal) and each is not Refusal:
+                try:
+                    found = self._type_of(each)
+                except Misfit as error:
+                    raise BadConfiguration(error.at(each.__name__)) from error
+                self.visible.setdefault(found.stored_name, found)
+
+    def _type_of(self, kind: type) -> RefusalType:
+        if kind not in self._types:
+            self._types[kind] = RefusalType(kind, self._renamed)
+        return self._types[kind]
+
+    def error_for(self, refusal: Refusal) -> CommandError:
+        """Return the error that carries a refusal; raise `Misfit` if a field cannot be sent."""
+        found = self._type_of(type(refusal))
+        return CommandError(found.stored_name, found.detail(refusal))
+
+    def typed(self, error: CommandError) -> Exception:
+        """Return the `Refusal` that a node has encoded in `error`, or else `error` itself."""
+        kinds = [self.visible[error.reason].kind] if error.reason in self.visible else []
+        kinds += [
+            each
+            for each in reversed([*subclasses()] if not kinds else [])
+            if _name_of(each, self._renamed) == error.reason
+        ]
+        for kind in kinds:
+            with suppress(Exception):
+                return self._type_of(kind).made(error.detail)
+        return error

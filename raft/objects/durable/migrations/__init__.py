@@ -1,0 +1,1 @@
+"""Finds the migrations that are due, and converts the rows for them."""

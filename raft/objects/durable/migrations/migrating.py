@@ -1,0 +1,273 @@
+"""The changes of the stored fields that come with the migrations of one switch.
+
+A field whose type has changed begins empty, and a migration must read all its former rows. At the
+end, the deleted fields that the class statement calls `retired` are erased.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from typing import Any, TypeVar
+
+from msgspec.structs import replace
+
+from raft.errors import CommandError
+from raft.internal_interfaces import PASS, TIMERS, RowCount
+from raft.objects.durable.migrations.migration_unit import MigrationUnit
+from raft.objects.durable.rows.fields import Field
+from raft.objects.durable.schema import plain_rows
+from raft.objects.durable.schema.evolution import recorded_in
+from raft.objects.durable.serving.served import Served
+from raft.objects.durable.state.store import FIELDS, TYPES, Store, Write
+from raft.objects.durable.values import keys, pack, unpack
+from raft.objects.durable.values.shapes import Misfit, Part, Recorded, Shape
+from raft.objects.table import MISSING, SortedRows
+
+T = TypeVar("T")
+
+
+class _Version:
+    """The state and its types at one moment."""
+
+    def __init__(self, store: Store) -> None:
+        self.store, self.fields = store.fork(), recorded_in(store[TYPES].get(b"")).fields
+
+    def place(self, name: str) -> tuple[str, SortedRows]:
+        """Return the table that has the rows of a recorded field, and these rows."""
+        if self.fields[name].shape.kind == "table":
+            return name, self.store[name]
+        (rows := SortedRows()).exchange(name.encode(), self.store[FIELDS].get(name.encode()))
+        return FIELDS, rows
+
+
+class Migration:
+    """One switch to a higher version, on the leader's copy of the state."""
+
+    def __init__(self, served: Served, unit: MigrationUnit) -> None:
+        self._unit = unit
+        unit.on_scan = self._check_scan
+        self._served, self._fork, self._retired = served, served.unit.store, served.kind._retired
+        self._unfit: dict[Field, str] = {}
+        """The fields whose types have changed, with their problems."""
+        self._taken_in: dict[Field, int] = {}
+        """The number of the migration that has asked for the former rows of such a field."""
+        self._read: set[str] = set()
+        self._named_in_former: set[str] = set()
+        self._step = 0
+        self._edited = ""
+        """A changed field whose former rows were edited in place, before any row was stored."""
+
+    def begin(self) -> list[Write]:
+        """Empty each field that does not fit the stored data, and record this code's types."""
+        fork, evolution = self._fork, self._served.evolution
+        writes = evolution.record(fork)
+        if evolution.renamings:
+            raise CommandError("stored-types", ". ".join(evolution.renamings))
+        self._first = self._latest = _Version(fork)
+        self._unfit = {each: each.problem for each in self._served.fields if each.problem}
+        recorded = recorded_in(fork[TYPES].get(b""))
+        for field in self._unfit:
+            name = field.stored_name
+            recorded.fields[name] = replace(recorded.fields[name], shape=field.shape)
+            recorded.accepted[name], fork[name] = [], SortedRows()
+            fork[FIELDS].exchange(name.encode(), MISSING)
+        defaults = [it for each in self._unfit if not each.is_table for it in each.initial_writes()]
+        return writes + self._recording(recorded, defaults)
+
+    def _recording(self, recorded: Recorded, writes: list[Write]) -> list[Write]:
+        """Store `writes` and changed types, and then what follows from those for this code."""
+        writes.append((TYPES, b"", pack(recorded)))
+        self._fork.put(writes)
+        return writes + self._served.evolution.record(self._fork)
+
+    def steps(self, due: Sequence[T]) -> Iterator[T]:
+        """Yield the migrations that are due, each after the preparation for it."""
+        for self._step, each in enumerate(due):
+            self._latest = _Version(self._fork)
+            for field in self._unfit.keys() - self._taken_in.keys():
+                # An earlier migration would find it empty, and so leave its rows as they were.
+                field.problem = "" if self._step == len(due) - 1 else _too_many(field)
+            yield each
+
+    def former(self, name: str) -> Iterator[tuple[Any, Any]]:
+        """See `Durable.former`."""
+        self._named_in_former.add(name)
+        return ((keys.decode(key) if key else None, row) for key, row in self._former(name))
+
+    def convert(self, field: Field, function: Callable[[Any], object]) -> None:
+        """See `convert_rows`."""
+        rows = self._former(field.name)
+        before = self._first.fields[field.stored_name].shape
+        if before.kind != "table":
+            raise _other_keys(field)
+        for key, row in rows:
+            try:
+                if field.checked_key(field.key_of(key)) != key:
+                    raise _other_keys(field)
+            except (Misfit, ValueError, TypeError):
+                raise _other_keys(field) from None
+            if (new := function(row)) is None and row is not None:
+                text = "the function of convert_rows() has returned None; let it return the new row"
+                raise CommandError("bad-value", text)
+            self._unit.write(field, key, new)
+
+    def _check_scan(self, field: Field) -> None:
+        """Refuse a loop over a table that only looks empty."""
+        is_early = field in self._unfit and field not in self._taken_in
+        if is_early and self._first.store[field.table].count and not self._fork[field.table].count:
+            raise CommandError(
+                "stored-types",
+                f"the type of {field.name} has changed, so it is empty until the migration has "
+                f"filled it; first call convert_rows(self.{field.name}, function)",
+            )
+
+    def _former(self, name: str) -> Iterator[tuple[bytes, Any]]:
+        field = next((each for each in self._served.fields if each.name == name), None)
+        stored_name, version = field.stored_name if field else self._stored_name(name), self._latest
+        field = next((it for it in self._unfit if it.stored_name == stored_name), None)
+        if field is not None:
+            if self._taken_in.setdefault(field, self._step) != self._step:
+                raise CommandError("stored-types", _too_many(field))
+            field.problem, version = "", self._first
+        return self._rows(version, stored_name, name, field is not None)
+
+    def _stored_name(self, name: str) -> str:
+        """Return the stored name of a field that this code lacks, or has renamed."""
+        fields = self._first.fields
+        found = [at for at, part in fields.items() if part.is_among([name], at)]
+        if not found:
+            known = ", ".join(sorted((at, *part.names)[-1] for at, part in fields.items()))
+            text = f"self.former({str(name)[:100]!r}) names no stored field; there are {known}"
+            raise CommandError("bad-command", text)
+        return found[0]
+
+    def _rows(
+        self, version: _Version, name: str, given_name: str, is_emptied: bool
+    ) -> Iterator[tuple[bytes, Any]]:
+        unit = self._unit
+        (table, rows), shape = version.place(name), version.fields[name].shape
+        as_last_read = plain_rows.as_last_read(shape if table == FIELDS else shape.items[1])
+        for count, (key, row) in enumerate(rows.forwards(MISSING), 1):
+            unit.touch(name, key)
+            unit.last_row = None if table == FIELDS else (given_name, key)
+            if count == rows.count and version is self._first:
+                self._read.add(name)
+            found = unit.former_row = as_last_read(unpack(row))
+            is_watched = is_emptied and not (unit.write_count or self._edited)
+            before = repr(found) if is_watched else ""
+            yield b"" if table == FIELDS else key, found
+            if is_watched and repr(found) != before:
+                self._edited = given_name
+        unit.last_row = unit.former_row = None
+
+    def row_counts(self) -> list[RowCount]:
+        """Return the tables whose number of rows the migrations have changed."""
+        tables = [each for each in self._served.fields if each.is_table]
+        copied = self._named_in_former - {each.name for each in self._unfit}
+        first = self._first.store
+        counts = [
+            RowCount(it.name, first[it.table].count, self._fork[it.table].count, it.name in copied)
+            for it in tables
+        ]
+        return [each for each in counts if each.before != each.after]
+
+    def _check_timers(self) -> None:
+        """Raise `CommandError` if this code could not run a timer that has not failed so far."""
+        failing = self._fork["_raft_failing"]
+        timers = (
+            it for it in self._fork[TIMERS].forwards(MISSING) if failing.get(it[0]) is MISSING
+        )
+        if problems := self._served.problems_of(timers):
+            text = f"{'. '.join(problems)}. Or let the migration cancel or replace such timers"
+            raise CommandError("stored-types", text)
+
+    def _check_passes(self) -> None:
+        """Raise `CommandError` if the cursor of a pass is a key of a type that has changed."""
+        shapes = {it: self._first.fields[it.stored_name].shape for it in self._unfit if it.is_table}
+        tables = {
+            field.table
+            for field, shape in shapes.items()
+            if shape.kind == "table" and shape.items[0].outline() != field.key_shape.outline()
+        }
+        for key, row in self._first.store[TIMERS].forwards(MISSING) if tables else ():
+            cursor = unpack(unpack(row)[1])[1].get(PASS, {})
+            if cursor.get("table") in tables and self._fork[TIMERS].get(key) == row:
+                raise CommandError(
+                    "stored-types",
+                    f"the keys of {cursor['table']} change their type, so the pass "
+                    f"{keys.decode(key)!r} would miss its rows; let it end first, or cancel it",
+                )
+
+    def end(self, has_written: bool) -> list[Write]:
+        """Raise `CommandError` if rows or timers would be lost; return the last writes."""
+        if self._edited and not has_written:
+            raise CommandError(
+                "stored-types",
+                f"it has changed copies of the rows of {self._edited}, and stored none; use "
+                f"convert_rows(self.{self._edited}, function), or assign them",
+            )
+        self._check_passes()
+        self._check_timers()
+        writes: list[Write] = []
+        for field, problem in self._unfit.items():
+            table, rows = self._first.place(name := field.stored_name)
+            if rows.count and name not in self._read:
+                raise CommandError(
+                    "stored-types",
+                    f"it must read self.former({field.name!r}) to the end, or those rows would be "
+                    f"lost ({problem})",
+                )
+            kept, field.problem = self._fork[table], ""
+            writes += [
+                (table, at, None) for at, _ in rows.forwards(MISSING) if kept.get(at) is MISSING
+            ]
+        return writes + self._erase_retired()
+
+    def _erase_retired(self) -> list[Write]:
+        now, writes = _Version(self._fork), list[Write]()
+        recorded = recorded_in(self._fork[TYPES].get(b""))
+        own = {each.stored_name for each in self._served.fields}
+        for name, part in now.fields.items():
+            table, rows = now.place(name)
+            if name not in own and part.is_among(self._retired, name):
+                del recorded.fields[name]
+                recorded.accepted.pop(name, None)
+                writes += [(table, key, None) for key, _ in rows.forwards(MISSING)]
+            elif (shape := _without_retired(part.shape, self._retired)) != part.shape:
+                recorded.fields[name] = replace(part, shape=shape)
+                # A release that has the erased field is checked anew. The positions stay.
+                recorded.accepted[name] = [""] * len(recorded.accepted.get(name, ()))
+                writes += self._rewritten(table, rows, shape if table == FIELDS else shape.items[1])
+        return self._recording(recorded, writes)
+
+    def _rewritten(self, table: str, rows: SortedRows, shape: Shape) -> Iterator[Write]:
+        without_unrecorded = plain_rows.without_unrecorded(shape)
+        for key, row in rows.forwards(MISSING):
+            self._served.unit.progress += 1
+            if (content := pack(without_unrecorded(unpack(row)))) != row:
+                yield table, key, content
+
+
+def _without_retired(shape: Shape, retired: Collection[str]) -> Shape:
+    fields: dict[str, Part] = {
+        name: replace(part, shape=_without_retired(part.shape, retired))
+        for name, part in shape.fields.items()
+        if not (part.gone and part.is_among(retired, name, shape.classes))
+    }
+    items = tuple(_without_retired(each, retired) for each in shape.items)
+    return replace(shape, items=items, fields=fields)
+
+
+def _other_keys(field: Field) -> CommandError:
+    return CommandError(
+        "stored-types",
+        f"convert_rows() keeps the keys, but those of {field.name} have another type now; loop "
+        f"over self.former({field.name!r}), and assign each row to its new key",
+    )
+
+
+def _too_many(field: Field) -> str:
+    return (
+        f"several migrations are due that use {field.name}, whose type has changed; first upgrade "
+        "to a release that has only the earlier one"
+    )

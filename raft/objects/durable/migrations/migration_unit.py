@@ -1,0 +1,141 @@
+"""The unit of work of a migration, which may change more rows than would fit in memory as objects.
+
+A changed row to which nothing refers becomes bytes again at once. That cannot be undone, but after
+a failure the whole copy of the state is dropped.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
+
+from raft.objects.durable.rows.fields import Field
+from raft.objects.durable.rows.unit import KEPT_ROWS, Changed, Place, Row, Unit
+from raft.objects.durable.schema.plain_rows import keep_unset
+from raft.objects.durable.state.store import Store, Write
+from raft.objects.durable.values.in_place import is_shared
+from raft.objects.durable.values.shapes import Misfit
+from raft.objects.table import MISSING
+
+MOST_REPEATS: Final = 2
+"""A row that keeps changing stays an object, or a growing list would take quadratic time."""
+
+
+class MigrationUnit(Unit):
+    """A `Unit` that stores rows before its end.
+
+    Attributes:
+        last_row: the name of the table and the key of the row that was last read or encoded.
+        former_row: the row that `former` has last yielded, during a loop over it.
+        write_count: how many rows the migrations have assigned or deleted.
+        on_scan: called before each loop over a table.
+    """
+
+    stores_early = True
+
+    def __init__(self, store: Store) -> None:
+        super().__init__(store)
+        # Rows that are stored early bypass the indexes, so a migration builds those that it uses.
+        store.indexes = {}
+        self.last_row: tuple[str, bytes] | None = None
+        self.write_count = 0
+        self.former_row: object = None
+        self.on_scan: Callable[[Field], None] = lambda _: None
+        self._stored: defaultdict[Field, dict[bytes, bytes]] = defaultdict(dict)
+        self._repeats: Counter[Place] = Counter()
+        """How often a row that was stored early has been stored again."""
+        self._added: dict[Field, dict[bytes, int]] = {}
+        """For each table that was scanned, the `assigned_at` of the new rows that are stored."""
+
+    def read(self, field: Field, key: bytes, content: bytes) -> object:
+        """See `Unit`."""
+        if field.is_table and not field.name.startswith("_raft_"):
+            self.last_row = field.name, key
+        return super().read(field, key, content)
+
+    def write(self, field: Field, key: bytes, value: object) -> None:
+        """See `Unit`."""
+        if self.rows and len(self.rows) >= self._most_rows:
+            self._forget_rows(self.rows)
+        self.write_count += 1
+        if field.has_models:
+            keep_unset(value, self.former_row)
+        super().write(field, key, value)
+
+    def scan(
+        self, field: Field, pairs: Iterable[tuple[bytes, bytes]]
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """See `Unit`."""
+        self.on_scan(field)
+        added = self._added.setdefault(field, {})
+        began = self.progress
+        for pair in super().scan(field, pairs):
+            if added.get(pair[0], 0) <= began:
+                yield pair
+
+    def _forget_rows(self, rows: dict[Place, Row]) -> None:
+        unknown, last_row = self._unknown, self.last_row
+        # An inner command may be undone, and the fields of a newer release are checked at the end.
+        if self._live_savepoints() or (unknown is not None and unknown.has_newer_fields):
+            super()._forget_rows(rows)
+            return
+        for (field, key), row in list(rows.items()):
+            if field.is_table and not is_shared(row, unknown.origins if unknown else ()):
+                try:
+                    self._store(rows, field, key, row)
+                except Misfit:
+                    # The migration may yet correct this row.
+                    continue
+        if self._unknown is not None:
+            self._unknown.begin_encoding()
+            self._unknown.forget_unused(it for row in rows.values() for it in row.origins or ())
+        self.last_row = last_row
+        self._most_rows = max(KEPT_ROWS, 2 * len(rows))
+
+    def _store(self, rows: dict[Place, Row], field: Field, key: bytes, row: Row) -> None:
+        if row.value is MISSING or self._repeats.get((field, key), 0) >= MOST_REPEATS:
+            return
+        content = self._checked_content(field, key, row)
+        if content != row.stored or row.is_assigned:
+            # An equal value is not enough: it may have lost its zone, or be of a base class.
+            is_doubtful = self._dumping.is_doubtful or self._unknown is not None
+            if is_doubtful and repr(field.decode(content)) != repr(row.value):
+                return
+            self.store[field.table].exchange(key, content)
+        if content != row.stored:
+            if key in self._stored[field]:
+                self._repeats[field, key] += 1
+            self._stored[field][key] = content
+        if row.stored is MISSING and field in self._added:
+            self._added[field][key] = row.assigned_at
+        del rows[field, key]
+
+    def _checked_content(self, field: Field, key: bytes, row: Row) -> bytes:
+        self.last_row = (field.name, key) if field.is_table else None
+        return super()._checked_content(field, key, row)
+
+    def commit(self, changes: list[Changed]) -> list[Write]:
+        """See `Unit`."""
+        for field, key, _, _ in changes:
+            self._stored[field].pop(key, None)
+        writes = super().commit(changes)
+        writes += [(it.table, *pair) for it, rows in self._stored.items() for pair in rows.items()]
+        self._stored.clear()
+        self._repeats.clear()
+        self.store.indexes = {}
+        self._added = {}
+        self.last_row = None
+        return writes
+
+    def roll_back(self) -> None:
+        """See `Unit`."""
+        self.abandon()
+
+    def release(self) -> None:
+        """Let go of all rows."""
+        self.store.clear()
+        self.store.indexes = {}
+        self._stored.clear()
+        self._added = {}
+        self.on_scan = lambda _: None

@@ -1,0 +1,1 @@
+"""The jobs that commands enqueue, and the classes of their values."""

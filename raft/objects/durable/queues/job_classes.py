@@ -1,0 +1,206 @@
+"""The classes of the jobs in each queue, which tell a renamed class from a second one.
+
+Two classes are *distinct* if one release has had both for a queue. A worker that expects one of
+them then does not take the other. The record also lets a node refuse a release whose class could
+not read the pending jobs.
+"""
+
+from __future__ import annotations
+
+import dis
+import inspect
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import lru_cache
+from types import FunctionType, ModuleType
+from typing import Any, NamedTuple
+
+from raft.isolation.calls import is_application
+from raft.objects.base import renamed_in_bases
+from raft.objects.durable.queues.job_values import JobFacts, JobType, node_of_class
+from raft.objects.durable.queues.jobs import Jobs
+from raft.objects.durable.rows.declaration import own_classes
+from raft.objects.durable.values import keys, unpack
+from raft.objects.durable.values.job_names import all_names
+from raft.objects.durable.values.nodes import TAG
+from raft.objects.durable.values.records import Record
+from raft.objects.durable.values.shapes import Misfit, fingerprint
+from raft.objects.table import Table
+
+
+class JobClass(NamedTuple):
+    """Where a class is, the tags of distinct ones, and the fingerprints of its accepted shapes."""
+
+    module: str
+    path: str
+    distinct: tuple[str, ...] = ()
+    accepted: tuple[str, ...] = ()
+
+
+class JobClasses:
+    """Keeps the `table` of the job classes of the `Durable` class `kind`, by queue and tag."""
+
+    def __init__(self, table: Table[tuple[str, str], JobClass], kind: Any) -> None:
+        self._table = table
+        self._kind = kind
+        self._renamed = renamed_in_bases(kind)
+        self._retired = sorted(
+            {it for each in kind.__mro__ for it in vars(each).get("_retired", ())}
+        )
+        self._seen: dict[tuple[str, str], type] = {}
+        """The classes that this process has put, by their modules and paths."""
+
+    def note(self, queue: str, cls: type) -> None:
+        """In a command, record that this release has jobs of the class `cls` in `queue`."""
+        if (described := _described(cls)) is None:
+            return
+        tag, mark = described
+        place = cls.__module__, cls.__qualname__
+        row = self._table.get((queue, tag))
+        if row is not None and mark in row.accepted and self._seen.get(place) is cls:
+            return
+        self._seen[place] = cls
+        row = row or JobClass(*place)
+        rows = self._table.starting_with((queue,))
+        others = [at for (_, at), it in rows if at != tag and self._class_of(it) not in (None, cls)]
+        distinct = tuple(dict.fromkeys((*row.distinct, *others)))
+        accepted = tuple(dict.fromkeys((*row.accepted, mark)))
+        self._table[queue, tag] = JobClass(*place, distinct, accepted)
+
+    def note_release(self) -> None:
+        """In a command, record the classes that this release has, before it puts their jobs."""
+        for queue, cls in _enqueued_by(self._kind):
+            self.note(queue, cls)
+        for (queue, tag), row in self._table.items():
+            described = _described(self._class_of(row) or self._named(tag))
+            if described is not None and described[1] not in row.accepted:
+                self._table[queue, tag] = row._replace(accepted=(*row.accepted, described[1]))
+
+    def _class_of(self, row: JobClass) -> type | None:
+        """Return the class that this release has in a recorded place, or None."""
+        if (row.module, row.path) in self._seen:
+            return self._seen[row.module, row.path]
+        # A test may have imported another release too.
+        modules = {each.__module__ for each in self._kind.__mro__}
+        variables = [it for at in modules for it in list(vars(sys.modules.get(at, sys)).values())]
+        found: object = sys.modules.get(row.module)
+        is_used = any(each is found for each in variables)
+        for name in row.path.split("."):
+            found = getattr(found, name, None)
+        packages = {each.partition(".")[0] for each in modules}
+        is_own = row.module.partition(".")[0] in packages or any(it is found for it in variables)
+        return found if isinstance(found, type) and (is_own or is_used) else None
+
+    def _named(self, tag: str) -> type | None:
+        """Return the only class with this tag that the class or its nearest base uses, or None."""
+        names = all_names(tag, self._renamed)
+        for home in (
+            sys.modules.get(each.__module__, sys) for each in own_classes(self._kind)[::-1]
+        ):
+            package = home.__name__.partition(".")[0]
+            used = [it for it in list(vars(home).values()) if type(it) is ModuleType]
+            own = [it for it in used if is_application(it.__name__, _file_of(it), package)]
+            variables = (vars(it).get(name) for it in (home, *own) for name in names)
+            if found := {each for each in variables if isinstance(each, type) and _described(each)}:
+                return found.pop() if len(found) == 1 else None
+        return None
+
+    def facts(self, queue: str, item: int, jobs: Jobs) -> JobFacts:
+        """Return what a worker needs to know of a job."""
+        rows = {at: row for (_, at), row in self._table.starting_with((queue,))}
+        pairs = [[at, other] for at, row in rows.items() for other in row.distinct]
+        # A client or txraft 0.3.0 may have put it, and neither records its class.
+        if (tag := _tag_of(jobs.value_of(item))) and tag not in rows and (cls := self._named(tag)):
+            pairs += [[at, tag] for at, it in rows.items() if self._class_of(it) not in (None, cls)]
+        return JobFacts(jobs.marks_of(item), pairs, self._renamed, self._retired)
+
+    def edited(self, rows: Iterable[tuple[bytes, bytes]]) -> dict[tuple[str, str], type]:
+        """Return this release's classes with shapes that the stored `rows` have not accepted."""
+        found = {}
+        for key, content in rows:
+            row, (queue, tag) = JobClass(**unpack(content)), keys.decode(key)
+            cls = self._class_of(row) or self._named(tag)
+            if cls and (described := _described(cls)) and described[1] not in row.accepted:
+                found[queue, tag] = cls
+        return found
+
+    def problem(self, edited: dict[tuple[str, str], type], jobs: Jobs) -> str:
+        """Return why a worker with an `edited` class could not read a pending job, or ""."""
+        readers = {cls: JobType(cls) for cls in set(edited.values())}
+        facts = JobFacts(renamed=self._renamed, retired=self._retired)
+        for queue, ids in jobs.pending_items(queue for queue, _ in edited).items():
+            for each in map(jobs.value_of, ids):
+                if (cls := edited.get((queue, _tag_of(each)))) is None:
+                    continue
+                try:
+                    readers[cls].typed(each, facts)
+                except ValueError as error:
+                    return (
+                        f"a pending job of the queue {queue!r} is no valid {cls.__name__}: "
+                        f"{error}. Until such jobs are done, keep the former fields, and give "
+                        "each new one a default"
+                    )
+        return ""
+
+
+def _file_of(module: ModuleType) -> str:
+    return vars(module).get("__file__") or "<none>"
+
+
+def _tag_of(job: object) -> str:
+    return tag if type(job) is dict and type(tag := job.get(TAG)) is str else ""
+
+
+@lru_cache(256)
+def _described(cls: type | None) -> tuple[str, str] | None:
+    """Return the tag and the fingerprint of a class of records, or None."""
+    with suppress(Misfit):
+        node = cls and node_of_class(cls)
+        if isinstance(node, Record) and node.described.style != "dict":
+            return node.tag, fingerprint(node.shape().outline())
+    return None
+
+
+@lru_cache(16)
+def _enqueued_by(kind: type) -> list[tuple[str, type]]:
+    """Return the queue and the class of each call like `self.enqueue("mail", Mail(...))`."""
+    found: list[tuple[str, type]] = []
+    for _, member in inspect.getmembers_static(kind):
+        if type(member).__module__ in ("builtins", "raft.objects.methods"):
+            function = inspect.unwrap(member)
+            if isinstance(function, FunctionType):
+                found += _enqueued_in(function)
+    return found
+
+
+def _enqueued_in(function: FunctionType) -> Iterator[tuple[str, type]]:
+    code, variables = function.__code__, function.__globals__
+    if "enqueue" not in code.co_names:
+        return
+    steps = [it for it in dis.get_instructions(code) if it.opname != "EXTENDED_ARG"]
+    for call, first, second in zip(steps, steps[1:], steps[2:], strict=False):
+        if call.argval != "enqueue" or first.opname not in ("LOAD_CONST", "LOAD_GLOBAL"):
+            continue
+        queue = first.argval if first.opname == "LOAD_CONST" else variables.get(first.argval)
+        for each in [second] if _calls_global(second) else _assigned_to(second.argval, steps):
+            if type(queue) is str and isinstance(cls := variables.get(each.argval), type):
+                yield queue, cls
+
+
+def _assigned_to(name: object, steps: list[dis.Instruction]) -> Iterator[dis.Instruction]:
+    """Yield the outermost call of each statement like `name = Mail(...)`."""
+    call = None
+    for step in steps:
+        if call is None and _calls_global(step):
+            call = step
+        elif step.opname.startswith(("STORE_", "POP_")):
+            target = step.argval[0] if type(step.argval) is tuple else step.argval
+            if call is not None and step.opname.startswith("STORE_FAST") and target == name:
+                yield call
+            call = None
+
+
+def _calls_global(step: dis.Instruction) -> bool:
+    # The lowest bit of the argument says that the variable is called.
+    return step.opname == "LOAD_GLOBAL" and bool((step.arg or 0) & 1)

@@ -1,0 +1,231 @@
+"""A field of a `Durable` class: the encoding of its keys and rows."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, Final
+
+from twisted.logger import Logger
+
+from raft.errors import CommandError
+from raft.objects.durable.state.store import FIELDS, Write
+from raft.objects.durable.values import bounds, check, keys, unpack
+from raft.objects.durable.values.annotations import node_of
+from raft.objects.durable.values.fast_path import UNFIT, decoder_for
+from raft.objects.durable.values.marks import EXTRAS
+from raft.objects.durable.values.models import models_in
+from raft.objects.durable.values.nodes import READING, Dumping, Loading, Node
+from raft.objects.durable.values.records import Record
+from raft.objects.durable.values.scalars import Choice
+from raft.objects.durable.values.shapes import Misfit, Release, Shape, fingerprint
+from raft.objects.table import MISSING, SortedRows
+
+_log = Logger()
+
+ROW_BYTES: Final = 4 << 20
+LARGE_ROW_BYTES: Final = 256 << 10
+"""A larger row is reported, since each change of it decodes, encodes and logs all of it."""
+
+
+def bad_value(place: str, error: Exception) -> CommandError:
+    """Return the error for a value that cannot be stored or sent. Only txraft's texts are shown."""
+    text = error.at(place) if isinstance(error, Misfit) else f"{place}: {type(error).__name__}"
+    return CommandError("bad-value", text)
+
+
+class Field:
+    """A field of the class. If it is no table, it is the row `key` of the table `FIELDS`.
+
+    Attributes:
+        types: the annotations of a table's keys and rows, or the one of any other field.
+        node: the converter of its rows, and `key_node` that of a table's keys.
+        place: how a message names one of its rows.
+        problem: why this code cannot read what is stored, or an empty string.
+        initial: its rows in a new cluster, which count until it `is_recorded`.
+        reading: a fingerprint of all in the recorded types that affects the values of its rows.
+        is_new: whether the last release that changed the set of fields has added it.
+        refusal_count: how often `check_usable` has raised.
+        is_tracked: whether a command must remember the rows that it has only read.
+        last: the latest bytes of an immutable field that is no table, with their value.
+    """
+
+    def __init__(
+        self, name: str, stored_name: str, types: tuple[Any, ...], renamed: Mapping[str, str]
+    ) -> None:
+        """Raise `Misfit` if values of these types cannot be stored."""
+        self.name, self.stored_name, self.types = name, stored_name, types
+        self.is_table, self.node = len(types) == 2, node_of(types[-1], renamed)
+        self.table = stored_name if self.is_table else FIELDS
+        self.key = b"" if self.is_table else stored_name.encode()
+        self.place = f"{name}[...]" if self.is_table else name
+        self.shape = self.node.shape()
+        if self.is_table:
+            self.key_node = node_of(types[0], renamed)
+            self.key_shape = _key_shape(self.key_node)
+            self.shape = Shape("table", (self.key_shape, self.shape))
+            self.encode_key = keys.encoder(self.key_shape)
+            self.has_times = bounds.has_times(self.key_shape)
+            self._typed_key = _key_converter(self.key_node)
+            is_tuple = self.key_node.kind == "tuple" and "dump" not in vars(self.key_node)
+            self._exact_parts = [each.exact for each in self.key_node.items] if is_tuple else None
+        self.problem, self.initial, self.is_recorded = "", SortedRows(), True
+        self.is_tracked, self.lacks_fields = self.node.is_mutable, False
+        self.last: tuple[bytes | None, Any] = None, None
+        self._decode_fast: Callable[[bytes], Any] = self._decode_first
+        self._is_reported = False
+        self.has_models = bool(models := models_in(self.node))
+        self.has_private = any(each.model.private_names for each in models)
+        self.is_new = False
+        self.reading = ""
+        self.refusal_count = 0
+
+    def learn(self, recorded: Shape, release: Release) -> None:
+        """Prepare to read all that the `recorded` shape of this field covers."""
+        node = self.node
+        node.learn(recorded.items[1] if self.is_table else recorded, release)
+        self.reading = fingerprint(recorded.as_read_by(self.shape))
+        self.lacks_fields, self.last = release.lacks_fields, (None, None)
+        self.is_tracked = node.is_mutable or release.lacks_fields
+        self._decode_fast = self._decode_first
+
+    def check_usable(self) -> None:
+        """Raise `CommandError` if this code cannot read what is stored."""
+        if self.problem:
+            self.refusal_count += 1
+            raise CommandError("stored-types", self.problem)
+
+    def begin_with(self, value: Any) -> None:
+        """Take the field's default; raise `Misfit` if it cannot be stored."""
+        if self.is_table and not isinstance(value, Mapping):
+            raise Misfit(f"expected a Table, got {type(value).__name__}")
+        for key, row in value.items() if self.is_table else [(None, value)]:
+            at = self.checked_key(key) if self.is_table else self.key
+            self.initial.exchange(at, check.encoded(self.node, row))
+
+    def initial_writes(self) -> list[Write]:
+        """Return the writes that store the field's default."""
+        return [(self.table, key, row) for key, row in self.initial.forwards(MISSING)]
+
+    def checked_key(self, key: Any) -> bytes:
+        """Return the bytes of a key that comes back equal, or raise `Misfit`."""
+        content, kind = self.encode_key(key), type(key)
+        if kind is self.key_node.exact and (kind is not int or key.bit_length() < 64):
+            return content
+        if kind is tuple and [*map(type, key)] == self._exact_parts:
+            check.packed(key)
+            return content
+        check.packed(self.key_node.dump(key, how := Dumping(), None))
+        if not how.is_doubtful:
+            return content
+        try:
+            found = self.key_of(content)
+        except (LookupError, OverflowError, ValueError):
+            raise Misfit(f"it is no valid key like {self.key_shape}") from None
+        check.compare(key, found)
+        check.encoded(self.key_node, key)
+        return content
+
+    def key_of(self, content: bytes, how: Loading = READING) -> Any:
+        """Return a key as the class annotates it; raise `Misfit` for an unknown member."""
+        key = keys.decode(content)
+        return key if self._typed_key is None else self._typed_key(key, how)
+
+    def readable_key(self, content: bytes) -> Any:
+        """Return a key for the application; raise `CommandError` for an unknown member."""
+        try:
+            return self.key_of(content)
+        except Misfit as error:
+            raise self.unreadable(error) from None
+
+    def comparable(self, bound: bytes, has_prefix: Callable[[bytes], bool]) -> bytes:
+        """See `bounds.comparable`. This raises `CommandError`."""
+        try:
+            return bounds.comparable(bound, has_prefix)
+        except Misfit as error:
+            raise bad_value(f"a range of {self.name}", error) from None
+
+    def _decode_first(self, content: bytes) -> Any:
+        self._decode_fast = decoder_for(self.node)
+        return self._decode_fast(content)
+
+    @contextmanager
+    def decoding_with(self, decode: Callable[[bytes], Any]) -> Iterator[None]:
+        """Let another function decode the rows within the block."""
+        before = self._decode_fast
+        self._decode_fast = decode
+        try:
+            yield
+        finally:
+            self._decode_fast = before
+
+    def decode(self, content: bytes) -> Any:
+        """Return a new object for a stored row, or raise `CommandError`."""
+        try:
+            return self._decode_fast(content)
+        except UNFIT:
+            return self.load(unpack(content), READING)
+
+    def load(self, plain: Any, how: Loading) -> Any:
+        """Return a new object for the plain form of a stored row, or raise `CommandError`."""
+        try:
+            return plain if type(plain) is self.node.exact else self.node.load(plain, how)
+        except Misfit as error:
+            raise self.unreadable(error) from None
+
+    def unreadable(self, error: Misfit) -> CommandError:
+        """Return the error for a stored key or row that this code does not know."""
+        text = f"{error.at(self.place)}. A newer release has stored this row; run that release"
+        if any(each.allows_extras or EXTRAS in each.foreign for each in models_in(self.node)):
+            text += ". Or it was stored as an extra field; then widen the type of the new field"
+        return CommandError("unreadable-row", text)
+
+    def check_size(self, size_bytes: int) -> None:
+        """Report a row above `LARGE_ROW_BYTES` once; raise `Misfit` if it is too large."""
+        remedy = "keep a large collection in a Table, with a row for each item"
+        if size_bytes > ROW_BYTES:
+            raise Misfit(f"a row has at most {ROW_BYTES >> 20} MiB", remedy)
+        if not self._is_reported:
+            self._is_reported = True
+            _log.warn(
+                "A row of {field} has {size} KiB. Each change logs all of it, and commands will "
+                "fail at {limit} KiB; {remedy}",
+                field=self.name,
+                size=size_bytes >> 10,
+                limit=ROW_BYTES >> 10,
+                remedy=remedy,
+            )
+
+
+def key_parts(node: Node) -> list[Node] | None:
+    """Return the converters of the parts of a key that is a tuple of a fixed length, or None."""
+    if isinstance(node, Record) and node.described.style == "tuple" and not node.is_recursive:
+        return [each.node for each in node.slots]
+    return [*node.items] if node.kind == "tuple" else None
+
+
+def _key_shape(node: Node) -> Shape:
+    if (parts := key_parts(node)) is not None:
+        names = [each.stored_name for each in node.slots] if isinstance(node, Record) else []
+        positions = {name: at for at, name in enumerate(names)}
+        return Shape("tuple", tuple(map(_key_shape, parts)), members=positions)
+    if node.kind == "list" and node.classes[0] is tuple:
+        return Shape("list", (_key_shape(node.items[0]),))
+    return Shape("mutable list") if node.kind == "list" else node.head()
+
+
+def _key_converter(node: Node) -> Callable[[Any, Loading], Any] | None:
+    """Return a function that restores the enums and NamedTuples of a decoded key, if it has any."""
+    if isinstance(node, Choice):
+        return node.load
+    parts = key_parts(node)
+    inner = [_key_converter(each) for each in (node.items if parts is None else parts)]
+    if not any(inner) and not isinstance(node, Record):
+        return None
+    cls = node.cls if isinstance(node, Record) else tuple
+
+    def convert(key: tuple[Any, ...], how: Loading) -> Any:
+        pairs = zip(inner * len(key) if parts is None else inner, key, strict=True)
+        return tuple.__new__(cls, [each(part, how) if each else part for each, part in pairs])
+
+    return convert

@@ -1,0 +1,147 @@
+"""Detects state that is kept in attributes other than fields, which only one node would have."""
+
+from __future__ import annotations
+
+import inspect
+import itertools
+from collections.abc import Callable, Collection, Iterable
+from typing import Any, Final
+
+from raft.errors import BadConfiguration, CommandError
+from raft.objects.durable.rows.declaration import class_variables, own_classes
+from raft.objects.durable.rows.shared_fields import (
+    constants_of,
+    reachable,
+    shared_field,
+    shared_values,
+)
+from raft.objects.durable.values.in_place import Images, can_change
+from raft.objects.table import Table
+
+WATCHED_ITEMS: Final = 200
+"""A larger collection is taken for a constant, since it would be compared in each command."""
+_REMEDY: Final = (
+    "declare it in the class body, with an annotation and a default. If it is local to a node, "
+    "keep it outside of the class"
+)
+_OWN_PREFIXES: Final = ("__", "_raft_", "_abc_")
+_OWN_NAMES: Final = ("_renamed", "_retired", "_class_plan")
+
+
+def no_field(kind: type, name: str) -> CommandError:
+    """Return the error for a change of an attribute that is not stored."""
+    return CommandError(
+        "no-field", f"{kind.__name__}.{name} is no field, and is not stored; {_REMEDY}"
+    )
+
+
+class LocalState:
+    """What a command can change in place without changing the state.
+
+    Attributes:
+        attributes: the attributes of the object and of its class that are no fields.
+        values: those that can change in place, and the initial values of shared fields.
+    """
+
+    def __init__(
+        self,
+        instance: Any,
+        fields: Collection[str],
+        caches: Collection[str],
+        has_other_calls: Callable[[], bool],
+    ) -> None:
+        """Raise `BadConfiguration` for an attribute that can only be meant as state."""
+        self._kind = kind = type(instance)
+        self._has_other_calls = has_other_calls
+        self._watched: dict[str, Images] = {}
+        self._shared = shared_values(instance, fields)
+        self.attributes = _attributes(instance, {*fields, *caches})
+        self.values: dict[str, Any] = {}
+        self._in_helpers: set[str] = set()
+        """The shared fields of which one of `attributes` refers to a part."""
+        self._fixed: set[str] = set()
+        """Those that cannot change on `self` either, since a helper has the initial value."""
+        if self._shared:
+            self._watch_shared()
+        initial = {id(getattr(instance, name)) for name in fields}
+        for name, each in self.attributes.items():
+            if id(each) in initial:
+                continue
+            is_empty = can_change(each) and isinstance(each, Collection) and not each
+            if isinstance(each, Table | itertools.count | bytearray) or (
+                is_empty and not name.startswith("_") and not name.isupper()
+            ):
+                raise BadConfiguration(no_field(kind, name).detail)
+            if can_change(each):
+                self.values[name] = each
+        self._images: dict[str, Images] = {}
+        self._take()
+
+    def _watch_shared(self) -> None:
+        in_helpers = reachable(self.attributes.values())
+        classes = own_classes(self._kind)
+        for name, value in self._shared.items():
+            (images := Images()).take([value])
+            if not (parts := images.mutable_ids):
+                continue
+            self.values[name] = value
+            if parts & in_helpers.keys():
+                self._in_helpers.add(name)
+            # A field may begin with a constant, such as a setting, and then differ from it.
+            if id(value) in in_helpers and id(value) not in reachable(constants_of(classes)):
+                self._fixed.add(name)
+
+    def _take(self) -> None:
+        self._images = {}
+        for name, each in self.values.items():
+            (images := Images()).take([each])
+            if images.size <= WATCHED_ITEMS or name in self._in_helpers:
+                self._images[name] = images
+
+    def begin(self) -> None:
+        """Begin a command. The program may have changed the attributes since the last one."""
+        if self._has_other_calls():
+            # Another thread may change an attribute, for which this call must not be blamed.
+            self._watched = {at: it for at, it in self._images.items() if at in self._in_helpers}
+            return
+        if any(each.changed() for each in self._images.values()):
+            self._take()
+        self._watched = self._images
+
+    def end(self, changed_fields: Iterable[str]) -> None:
+        """Raise `CommandError` if the command has changed an attribute or a shared field."""
+        if self._watched is self._images and self._has_other_calls():
+            self.begin()
+        for name, each in self._watched.items():
+            if each.changed():
+                raise (shared_field if name in self._shared else no_field)(self._kind, name)
+        if self._fixed and (names := self._fixed.intersection(changed_fields)):
+            raise shared_field(self._kind, min(names))
+
+    def undo(self) -> None:
+        """Undo the changes of the command."""
+        for each in self._watched.values():
+            each.restore()
+
+
+def _attributes(instance: Any, served: Collection[str]) -> dict[str, Any]:
+    """Return the application's attributes of an object and of its class, except those `served`."""
+    kind = type(instance)
+    found = {name: it for base in own_classes(kind) for name, it in vars(base).items()}
+    for name, each in list(found.items()):
+        if inspect.ismemberdescriptor(each):
+            found[name] = _in_slot(each, instance)
+    found |= vars(instance) if kind.__dictoffset__ else {}
+    skipped = {*served, *class_variables(kind), *_OWN_NAMES}
+    return {
+        name: each
+        for name, each in found.items()
+        if name not in skipped and not name.startswith(_OWN_PREFIXES)
+    }
+
+
+def _in_slot(slot: Any, instance: Any) -> Any:
+    try:
+        return slot.__get__(instance)
+    except (AttributeError, TypeError):
+        return None

@@ -1,0 +1,74 @@
+"""One run of the due migrations, on a copy of the state. Any thread may carry it out."""
+
+from __future__ import annotations
+
+import contextvars
+import math
+from typing import Final
+
+from raft.errors import CommandError
+from raft.internal_interfaces import Migrated, MigrationFailed, RunContext
+from raft.isolation.calls import Call, CallAborted, line_of
+from raft.objects.durable.migrations.migrating import Migration
+from raft.objects.durable.migrations.migration_unit import MigrationUnit
+from raft.objects.durable.running.commands import Commands
+from raft.objects.durable.state.store import FIELDS, Store, Write
+from raft.objects.durable.values import keys, pack, unpack
+from raft.objects.table import MISSING
+from raft.replica.error_facts import class_name
+
+ATTEMPTS: Final = b"_raft_attempts"
+KEY_CHARACTERS: Final = 200
+
+
+def attempts_in(store: Store) -> int:
+    """Return how many leaders have begun a migration, and have not seen its end."""
+    row = store[FIELDS].get(ATTEMPTS)
+    return 0 if row is MISSING else int(unpack(row))
+
+
+def attempts_write(count: int) -> Write:
+    """Return the write that stores that number."""
+    return FIELDS, ATTEMPTS, pack(count) if count else None
+
+
+class MigrationRun:
+    """See `MigrationWork`."""
+
+    def __init__(self, commands: Commands, store: Store, context: RunContext) -> None:
+        self._unit = MigrationUnit(store.fork())
+        self._copy = commands.for_copy(self._unit.store, self._unit)
+        self._copy.begin(self._unit.store, context)
+        self._variables = contextvars.copy_context()
+        self.call = Call("migration", "migration", commands.module, math.inf)
+
+    @property
+    def progress(self) -> int:
+        """See `MigrationWork`."""
+        return self._unit.progress
+
+    def run(self) -> Migrated:
+        """See `MigrationWork`."""
+        try:
+            return self._variables.run(self._copy.served.bound, self._migrate)
+        except BaseException as error:
+            raise self.failure(error) from error
+        finally:
+            # The engine's objects refer to each other, so the rows would stay in memory for long.
+            self._unit.release()
+
+    def _migrate(self) -> Migrated:
+        return self._copy.migrate(Migration(self._copy.served, self._unit), self.call)
+
+    def failure(self, error: BaseException) -> MigrationFailed:
+        """See `MigrationWork`."""
+        if isinstance(error, CallAborted):
+            text = f"{error}, in {self.call.line}"
+        else:
+            found = self._copy.error_for(error)
+            reason = found if isinstance(found, CommandError) else class_name(error)
+            text = f"{reason}, in {line_of(error, self.call.module, f'{self.call.name}()')}"
+        failure = MigrationFailed(text)
+        if (row := self._unit.last_row) is not None:
+            failure.row = f"{row[0]}[{repr(keys.decode(row[1]))[:KEY_CHARACTERS]}]"
+        return failure

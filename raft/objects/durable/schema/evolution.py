@@ -1,0 +1,125 @@
+"""Compares this node's fields with the recorded types, and records them when it leads."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from raft.objects.durable.rows.fields import Field
+from raft.objects.durable.schema import compatibility
+from raft.objects.durable.state.store import TYPES, Store, Write
+from raft.objects.durable.values import pack
+from raft.objects.durable.values.shapes import Part, Recorded, Release, fingerprint
+from raft.objects.table import MISSING
+
+SIGNATURES: Final = "$commands"
+_ALL_NAMES: Final = ""
+_decode: Final = msgspec.msgpack.Decoder(Recorded).decode
+
+
+def recorded_in(content: bytes) -> Recorded:
+    """Decode the row of the recorded types, which is `MISSING` in a new cluster."""
+    return Recorded() if content is MISSING else _decode(content)
+
+
+class Evolution:
+    """Tells each field what is stored for it, or why it cannot read that.
+
+    Attributes:
+        renamings: the problems of fields that may have been renamed, which no migration solves.
+        deleted: the fields of records that this code has deleted or retired, as "Class.field".
+        unused: for one content of the recorded types, the empty tables that begin anew.
+    """
+
+    def __init__(self, fields: list[Field], retired: Collection[str], signatures: str) -> None:
+        self._fields, self._retired, self._signatures = fields, retired, signatures
+        self._own = {each.stored_name: Part(each.shape, names=(each.name,)) for each in fields}
+        self._content: object = None
+        self._wanted = b""
+        self.renamings: list[str] = []
+        self.deleted: set[str] = set()
+        self.unused: dict[bytes, list[str]] = {}
+
+    def follow(self, store: Store) -> None:
+        """Compare again if the recorded types have changed."""
+        if (content := store[TYPES].get(b"")) != self._content:
+            self.compare(content)
+
+    def compare(self, content: bytes) -> list[str]:
+        """Compare with the recorded types in `content`, and return the problems."""
+        recorded = recorded_in(content)
+        for name in self.unused.get(content, ()):
+            del recorded.fields[name]
+            recorded.accepted.pop(name, None)
+        self.deleted.clear()
+        self.deleted.update(self._retired)
+        renamed = compatibility.renamed_fields(recorded.fields, self._own, (), self._retired)
+        number = _position(recorded, _ALL_NAMES, fingerprint(sorted(self._own)))
+        _position(recorded, SIGNATURES, self._signatures)
+        self.renamings = []
+        for field in self._fields:
+            field.is_recorded = field.stored_name in recorded.fields
+            if former := renamed.get(field.stored_name):
+                field.problem = compatibility.renaming_text("", field.name, former)
+                self.renamings.append(field.problem)
+            else:
+                field.problem = self._merge(field, recorded, number)
+        problems = [each.problem for each in self._fields if each.problem]
+        if not self.renamings:
+            release = Release(number, self._retired)
+            recorded.fields = compatibility.parts_as_led_by(recorded.fields, self._own, (), release)
+        self._content, self._wanted = content, pack(recorded)
+        return problems
+
+    def _merge(self, field: Field, recorded: Recorded, since: int) -> str:
+        """Add the shape of `field` to `recorded`, or return why it does not fit."""
+        name, mark = field.stored_name, fingerprint(field.shape.outline())
+        part = recorded.fields.get(name) or Part(field.shape, since=since)
+        field.is_new = 0 < since == part.since
+        shape, is_known = part.shape, mark in recorded.accepted.get(name, ())
+        if not is_known:
+            comparison = compatibility.Comparison(field.name, self._retired)
+            if problems := [*comparison.problems(shape, field.shape, field.name)]:
+                return ". ".join(dict.fromkeys(problems))
+        release = Release(_position(recorded, name, mark), self._retired)
+        if not is_known:
+            shape = compatibility.merged(shape, field.shape, release.number)
+        shape = compatibility.as_led_by(shape, field.shape, release)
+        if release.problems:
+            if not is_known:
+                recorded.accepted[name].remove(mark)
+            return ". ".join(release.problems)
+        recorded.fields[name] = replace(part, shape=shape)
+        field.learn(shape, release)
+        self.deleted |= release.deleted
+        return ""
+
+    def forget_empty(self, content: bytes, store: Store) -> None:
+        """Let the empty tables begin anew that this code lacks or cannot read, after `compare`.
+
+        No other node may be able to add rows to them.
+        """
+        fitting = {each.stored_name for each in self._fields if not each.problem}
+        tables = (at for at, it in recorded_in(content).fields.items() if it.shape.kind == "table")
+        self.unused = {content: [at for at in tables if at not in fitting and not store[at].count]}
+
+    def record(self, store: Store) -> list[Write]:
+        """Store this code's types, and the initial rows of new fields, unless that is done."""
+        self.follow(store)
+        if self._content == self._wanted:
+            return []
+        new = [each for each in self._fields if not (each.is_recorded or each.problem)]
+        writes = [(TYPES, b"", self._wanted), *(it for each in new for it in each.initial_writes())]
+        store.put(writes)
+        self.follow(store)
+        return writes
+
+
+def _position(recorded: Recorded, name: str, mark: str) -> int:
+    """Return the position of a fingerprint among the accepted ones, and add it if it is new."""
+    if mark not in (accepted := recorded.accepted.setdefault(name, [])):
+        accepted.append(mark)
+    return accepted.index(mark)

@@ -1,0 +1,218 @@
+"""Stored rows as plain values, guided by their recorded shape, for code that lacks their class."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from operator import call
+from typing import Any
+
+import msgspec
+
+from raft.objects.durable.values import unpack
+from raft.objects.durable.values.marks import (
+    EXTRAS,
+    RESERVED_KEYS,
+    UNSET_FIELDS,
+    extras_in,
+    move_masks,
+    names_in,
+)
+from raft.objects.durable.values.nodes import TAG, VALUE, is_wrapper
+from raft.objects.durable.values.pydantic_support import set_fields
+from raft.objects.durable.values.record_classes import record_class
+from raft.objects.durable.values.shapes import Shape
+
+Around = tuple[Shape, ...]
+"""The records and recursive unions that contain a place, the outermost first."""
+
+
+class _FormerRecord(dict[str, Any]):
+    """A record by the latest names of its fields, which also answers to their earlier names.
+
+    Attributes:
+        defaults: the values of the deleted fields that the row lacks.
+        unset: the values of the fields that a model has not set.
+    """
+
+    __slots__ = ("defaults", "latest", "unset")
+    defaults: dict[str, Any]
+    latest: dict[str, str]
+    unset: dict[str, Any]
+
+    def __missing__(self, name: str) -> Any:
+        latest = self.latest.get(name, name)
+        return self[latest] if super().__contains__(latest) else self.defaults[latest]
+
+    def __contains__(self, name: Any) -> bool:
+        latest = self.latest.get(name, name)
+        return super().__contains__(name) or super().__contains__(latest) or latest in self.defaults
+
+    def get(self, name: str, default: Any = None, /) -> Any:
+        return self[name] if name in self else default  # noqa: SIM401
+
+    def pop(self, name: str, /, *default: Any) -> Any:
+        key = name if super().__contains__(name) else self.latest.get(name, name)
+        return super().pop(key) if super().__contains__(key) else self.defaults.pop(key, *default)
+
+
+Rewrite = Callable[[Any], Any]
+"""Returns another form of a plain value, which it may change in place."""
+
+
+def as_last_read(shape: Shape) -> Rewrite:
+    """Give rows as the former release saw them: with its names, and with the fields' defaults."""
+    return _Rewriting(_with_defaults, keeps_tags=False).of(shape, ())
+
+
+def without_unrecorded(shape: Shape) -> Rewrite:
+    """Give rows without the fields of records that `shape` lacks."""
+    return _Rewriting(_recorded_only, keeps_tags=True).of(shape, ())
+
+
+def _with_defaults(shape: Shape, inner: dict[str, Rewrite]) -> Rewrite:
+    parts = sorted(shape.fields.items(), key=lambda pair: not pair[1].gone)
+    fields = [(name, (name, *part.names)[-1], part) for name, part in parts]
+    names = {each: latest for name, latest, part in fields for each in (name, *part.names)}
+    # A row with exactly these keys needs no other names and no defaults.
+    complete = [*names] if all(name == latest for name, latest in names.items()) else None
+    nested = [(name, each) for name, each in inner.items() if each is not _same]
+
+    def rewrite(plain: dict[str, Any]) -> dict[str, Any]:
+        if [*plain] == complete:
+            for name, each in nested:
+                plain[name] = each(plain[name])
+            return plain
+        found = _FormerRecord({TAG: plain[TAG]} if TAG in plain else {})
+        found.latest, found.defaults, found.unset = names, {}, {}
+        unset = names_in(plain, UNSET_FIELDS) if UNSET_FIELDS in plain else ()
+        for name, latest, part in fields:
+            if name in plain:
+                found[latest] = inner[name](plain[name])
+            elif part.default:
+                values = found.defaults if part.gone else found
+                values[latest] = inner[name](unpack(part.default))
+            if (name in unset or name not in plain) and dict.__contains__(found, latest):
+                found.unset[latest] = found[latest]
+        if EXTRAS in plain:
+            found.update(extras_in(plain))
+        return found
+
+    return rewrite
+
+
+def keep_unset(value: object, former: object) -> None:
+    """Let the fields stay unset that a migration has only copied from `former` into a new model."""
+    if isinstance(former, dict) and (described := record_class(type(value))) is not None:
+        for name, each in former.items():
+            if name in described.attributes and isinstance(each, (dict, list)):
+                keep_unset(getattr(value, name, None), each)
+        unset = former.unset if isinstance(former, _FormerRecord) and described.model else {}
+        for name in unset and unset.keys() & described.attributes.keys():
+            new, default = getattr(value, name, None), described.attributes[name].default
+            is_default = default is not None and new == default()
+            if is_default or msgspec.to_builtins(new, enc_hook=str) == unset[name]:
+                set_fields(value).discard(name)
+    elif isinstance(value, list | tuple) and type(former) is list and len(value) == len(former):
+        for pair in zip(value, former, strict=True):
+            keep_unset(*pair)
+    elif isinstance(value, dict) and isinstance(former, dict):
+        for key in value.keys() & former.keys():
+            keep_unset(value[key], former[key])
+
+
+def _recorded_only(shape: Shape, inner: dict[str, Rewrite]) -> Rewrite:
+    def rewrite(plain: dict[str, Any]) -> dict[str, Any]:
+        found = {
+            name: inner[name](each) if name in shape.fields else each
+            for name, each in plain.items()
+            if name in shape.fields or name in RESERVED_KEYS
+        }
+        if len(found) < len(plain):
+            move_masks(plain, found, {})
+        return found
+
+    return rewrite
+
+
+def _same(plain: Any) -> Any:
+    return plain
+
+
+class _Rewriting:
+    """Makes the `Rewrite` for a shape. `of_record` makes that of a record from its fields'."""
+
+    def __init__(
+        self, of_record: Callable[[Shape, dict[str, Rewrite]], Rewrite], keeps_tags: bool
+    ) -> None:
+        self._of_record, self._keeps_tags = of_record, keeps_tags
+        self._made: dict[int, Rewrite] = {}
+        """By the `id` of their shapes, for the references of recursive types."""
+
+    def of(self, shape: Shape, around: Around) -> Rewrite:
+        if shape.back:
+            if (definition := definition_of(shape, around)) is None:
+                return _same
+            return lambda plain: self._made[id(definition)](plain)
+        if shape.kind == "record":
+            inner = {at: self.of(it.shape, (*around, shape)) for at, it in shape.fields.items()}
+            found = self._of_record(shape, inner)
+        elif shape.kind == "union":
+            found = self._of_union(shape, (*around, shape) if shape.recursive else around)
+        else:
+            found = self._of_container(shape.kind, [self.of(each, around) for each in shape.items])
+        self._made[id(shape)] = found
+        return found
+
+    def _of_union(self, shape: Shape, around: Around) -> Rewrite:
+        members = {id(each): self.of(each, around) for each in shape.items}
+
+        def rewrite(plain: Any) -> Any:
+            if type(plain) not in (list, dict):
+                return plain
+            if not is_wrapper(plain):
+                return members[id(owner_of(shape, plain))](plain)
+            member = next(each for each in shape.items if each.tag == plain[TAG])
+            found = members[id(member)](plain[VALUE])
+            return {**plain, VALUE: found} if self._keeps_tags else found
+
+        return rewrite
+
+    def _of_container(self, kind: str, items: list[Rewrite]) -> Rewrite:
+        if kind != "deque" and all(each is _same for each in items):
+            return _same
+        item = items[-1]
+        match kind:
+            case "dict":
+                return lambda plain: {key: item(each) for key, each in plain.items()}
+            case "pairs":
+                return lambda plain: [[items[0](key), item(each)] for key, each in plain]
+            case "tuple":
+                return lambda plain: list(map(call, items, plain))
+            case "deque" if self._keeps_tags:
+                return lambda plain: [plain[0], list(map(item, plain[1]))]
+            case "deque":
+                return lambda plain: list(map(item, plain[1]))
+        return lambda plain: list(map(item, plain))
+
+
+def owner_of(union: Shape, plain: Any) -> Shape:
+    """Return the member of a union that has stored a list or a map which is no wrapper."""
+    untagged = (each for each in union.items if each.bare or not each.tagged)
+    owner = next((each for each in untagged if type(plain).__name__ in each.plain_types), None)
+    if owner is not None and (owner.kind != "record" or TAG not in plain):
+        return owner
+    return next(each for each in union.items if each.tag == plain[TAG])
+
+
+def definition_of(reference: Shape, around: Around) -> Shape | None:
+    """Return the shape to which `reference` points back, or None if that is not recorded.
+
+    txraft 0.3 forgot that a union was recursive when the field that referred to it was deleted. The
+    caller then leaves the value as it is stored, because another shape would drop its fields.
+    """
+    level, found = 1, None
+    for each in around:
+        if level == reference.back and each.kind == reference.kind:
+            found = each
+        level += each.kind == "record"
+    return found

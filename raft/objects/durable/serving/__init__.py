@@ -1,0 +1,1 @@
+"""The object whose methods a node calls, with its tables and indexes."""

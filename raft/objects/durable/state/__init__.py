@@ -1,0 +1,1 @@
+"""The replicated state as bytes: rows, their pending changes, and the entries of indexes."""

@@ -1,0 +1,65 @@
+"""Refuses a new release that could not run the pending timers, which may be due in a month."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from itertools import chain
+
+from raft.errors import CommandError
+from raft.internal_interfaces import PASS
+from raft.objects.durable.methods.operations import Operation
+from raft.objects.durable.timers.schedules import SCHEDULE
+from raft.objects.durable.values import keys, unpack
+from raft.objects.durable.values.nodes import Loading
+from raft.objects.durable.values.shapes import fingerprint
+from raft.objects.roles import by_request_name
+from raft.objects.table import MISSING, SortedRows
+
+Timer = tuple[bytes, bytes]
+"""The stored key and row of a timer."""
+
+
+def signatures(commands: Iterable[Operation]) -> str:
+    """Return the fingerprint of the names and the arguments of commands."""
+    found = [
+        (
+            each.stored_name,
+            [(at, at in each.required, it.shape().outline()) for at, it in each.arguments.items()],
+        )
+        for each in commands
+    ]
+    return fingerprint(sorted(found, key=lambda each: each[0]))
+
+
+def pending(stored: SortedRows, logged: dict[bytes, bytes | None]) -> Iterator[Timer]:
+    """Yield the timers that remain once the `logged` writes are applied to the `stored` ones."""
+    kept = (each for each in stored.forwards(MISSING) if each[0] not in logged)
+    return ((key, row) for key, row in chain(kept, logged.items()) if row is not None)
+
+
+def problems(
+    timers: Iterable[Timer], commands: list[Operation], retired: Collection[str], how: Loading
+) -> list[str]:
+    """Return the reason and the remedy for each command whose timers would fail."""
+    by_name = by_request_name(commands)
+    found: dict[str, str] = {}
+    for key, row in timers:
+        name, given = unpack(unpack(row)[1])
+        given.pop(PASS, None)
+        if name in found or name in retired or SCHEDULE in given:
+            continue
+        if name not in by_name:
+            found[name] = (
+                f"the timer {keys.decode(key)!r} will call {name}(), which this code lacks. If you "
+                f"have renamed it, write renamed={{'NEW_NAME': '{name}'}} in the class statement. "
+                "Otherwise keep the command, with an empty body, until its timers have run"
+            )
+            continue
+        try:
+            by_name[name].typed(given, how)
+        except CommandError as error:
+            found[name] = (
+                f"the timer {keys.decode(key)!r} would fail: {error.detail}. Until such timers "
+                "have run, keep the former arguments, and give each new one a default"
+            )
+    return list(found.values())
