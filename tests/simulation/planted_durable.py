@@ -112,7 +112,7 @@ def durable_switches_take_effect_without_their_parts(patch):
 
 @injected("C7", where=is_durable)
 def durable_queries_see_the_fork(patch):
-    patch.setattr(Commands, "end", lambda commands: setattr(commands, "context", None))
+    patch.setattr(Commands, "end", lambda commands: setattr(commands.api, "context", None))
 
 
 @injected("I17", "I16", where=is_durable)

@@ -34,7 +34,8 @@ from raft.objects.changes import Change, ChangeLog
 from raft.objects.coordination import VERBS, BothViews
 from raft.objects.durable.queues.jobs import Jobs
 from raft.objects.durable.rows.fields import Field
-from raft.objects.durable.running.commands import Commands, Version
+from raft.objects.durable.running.command_api import Version
+from raft.objects.durable.running.commands import Commands
 from raft.objects.durable.running.migration_run import MigrationRun, attempts_in, attempts_write
 from raft.objects.durable.running.queries import Queries
 from raft.objects.durable.running.quota import Quota
@@ -110,7 +111,7 @@ class DurableMachine:
         self._last_time, self.plain_entries = 0.0, 0
         self.known_rows: Store | None = None
         """The rows of the next snapshot, if another machine has loaded them already."""
-        served.serve(self.commands)
+        served.serve(self.commands.api)
 
     @property
     def progress(self) -> int:
@@ -225,7 +226,7 @@ class DurableMachine:
         self, clock: Callable[[], float], date: Callable[[], float], applied: Callable[[], float]
     ) -> None:
         """See `ITimerMachine`."""
-        self.commands.clock, self.commands.outside.wall_clock = clock, date
+        self.commands.clock, self.commands.api.outside.wall_clock = clock, date
         self._applied_time = applied
 
     def timer_commands(self, time: float, most: int) -> tuple[list[Value], float | None]:
@@ -241,7 +242,7 @@ class DurableMachine:
             return unfinished
         if runner.awaits_migration or not most:
             return [], None
-        date = float(runner.outside.wall_clock())
+        date = float(runner.api.outside.wall_clock())
         if runner.schedules.need_plan(date):
             return [[PLAN, []]], None
         if (seconds := self.date_guard.wait_seconds(time, date)) == 0:
@@ -366,7 +367,7 @@ class DurableMachine:
                 return [self.changes.revision, self.changes.history, listed]
             case [verb, bool(only_failing), limit, *after] if verb == LIST and len(after) < 2:
                 last = checks.name(after[0]) if after else None
-                ahead = self.commands.outside.wall_clock() - self._applied_time()
+                ahead = self.commands.api.outside.wall_clock() - self._applied_time()
                 return checks.page(limit, self.timers.listed_at(last, only_failing, ahead))
         raise CommandError("bad-command", NO_CALL)
 
@@ -420,7 +421,7 @@ class DurableMachine:
     def installing(self, head: Head, store: Store, rest: Iterator[bytes] | None) -> Iterator[None]:
         """Replace the state. `rest` has the chunks of coordination, or is None to keep that."""
         former, self.store = self.store, store
-        self.served.serve(self.commands)
+        self.served.serve(self.commands.api)
         self.served.show(store)
         self.switch_to(head.schema, None)
         self.timers.restored()

@@ -175,7 +175,7 @@ class Takeover:
             self.old.coordination = self.new.coordination
             self.old.record_effects = lambda *facts: self.record_effects(*facts)
             self.old.record_exception = lambda *facts: self.record_exception(*facts)
-            self.old.use_clock(self.commands.clock, self.commands.outside.wall_clock)
+            self.old.use_clock(self.commands.clock, self.commands.api.outside.wall_clock)
             self.new.changes.pass_observers(self.old.changes)
         return self.old
 

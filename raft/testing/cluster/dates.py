@@ -61,7 +61,7 @@ def simulate_date(instance: object) -> None:
     begin, end, query = commands.begin, commands.end, machine.new.query
 
     def begin_at_date(*arguments: object) -> None:
-        travels.append(travel(commands.outside.wall_clock(), tick=False))
+        travels.append(travel(commands.api.outside.wall_clock(), tick=False))
         travels[-1].start()
         begin(*arguments)
 
@@ -70,7 +70,7 @@ def simulate_date(instance: object) -> None:
         end()
 
     def query_at_date(*arguments: object) -> object:
-        with travel(commands.outside.wall_clock(), tick=False):
+        with travel(commands.api.outside.wall_clock(), tick=False):
             return query(*arguments)
 
     commands.begin, commands.end, machine.new.query = begin_at_date, end_at_date, query_at_date

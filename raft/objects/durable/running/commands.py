@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 import signal
-import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from datetime import UTC, datetime, timedelta
+from collections.abc import Callable
 from functools import partial
 from time import perf_counter
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 
-from attrs import define
 from twisted.logger import Logger
 
-from raft.errors import BadCommand, CommandError, CommandFailed, cause_of
-from raft.interfaces import Context
+from raft.errors import CommandError, CommandFailed
 from raft.internal_interfaces import (
     CORRECTION,
     DATA,
@@ -27,7 +23,7 @@ from raft.internal_interfaces import (
 from raft.isolation.calls import Call, CallAborted
 from raft.isolation.pauses import Pauses
 from raft.isolation.placement import UNKNOWN_DEADLINE
-from raft.objects.coordination import VERBS, checked_name, checked_seconds, is_for_coordination
+from raft.objects.coordination import VERBS, checked_name, is_for_coordination
 from raft.objects.durable.callers.other_call import Incomplete, OtherCalls
 from raft.objects.durable.callers.registry import Registry
 from raft.objects.durable.indexes.tracking import StaleLookup
@@ -36,12 +32,13 @@ from raft.objects.durable.methods.operations import Operation
 from raft.objects.durable.migrations.due_migrations import Holding, held_fields, unfilled_tables
 from raft.objects.durable.migrations.migrating import Migration
 from raft.objects.durable.queues.job_classes import JobClasses
-from raft.objects.durable.queues.job_values import plain_job
-from raft.objects.durable.queues.jobs import JOB_BYTES, JOB_OVERHEAD_BYTES, MOST_JOBS, Jobs
+from raft.objects.durable.queues.jobs import Jobs
 from raft.objects.durable.rows.added_rows import AddedRows
-from raft.objects.durable.rows.fields import Field, bad_value
+from raft.objects.durable.rows.fields import bad_value
 from raft.objects.durable.rows.unit import Changed, Unit
+from raft.objects.durable.running.command_api import CommandApi, Version
 from raft.objects.durable.running.data import Data, change_in
+from raft.objects.durable.running.guard import Guard
 from raft.objects.durable.running.quota import Quota
 from raft.objects.durable.serving.served import Served
 from raft.objects.durable.state.store import Store, size_of
@@ -52,11 +49,9 @@ from raft.objects.durable.timers.schedules import PLAN, Schedules
 from raft.objects.durable.timers.timer_claims import CLAIM, TimerClaims
 from raft.objects.durable.timers.timer_runs import TimerRuns
 from raft.objects.durable.values import pack, unpack
-from raft.objects.durable.values.nodes import MACHINE_VERSION
 from raft.objects.methods import Refusal
 from raft.objects.migration_retry import IS_WAITING
 from raft.objects.roles import by_request_name
-from raft.objects.table import MISSING
 from raft.objects.timers import CANCEL, RESUME, TIMER
 from raft.replica.call_types import TYPES
 from raft.replica.error_facts import class_name, encoded_error
@@ -69,43 +64,14 @@ Done = tuple[Result, list[Changed]]
 """The outcome and the changed rows of a unit of work."""
 
 
-class Version(NamedTuple):
-    """A schema: the format of the engine, and the `version` of the class."""
-
-    format: int
-    version: int
-
-
-@define
-class OutsideContext:
-    """The part of `Context` that a query has: this node's wall clock."""
-
-    wall_clock: Callable[[], float] = time.time
-
-    @property
-    def date(self) -> datetime:
-        """The date in UTC."""
-        return datetime.fromtimestamp(self.wall_clock(), UTC)
-
-    def __getattr__(self, name: str) -> Any:
-        if name in ("index", "term", "time", "random", "uuid"):
-            text = f"only a command has self.context.{name}; a query has self.context.date"
-            raise CommandError("no-context", text)
-        raise AttributeError(name)
-
-
 class Commands:
-    """Runs the code of a class; see `CommandRunner`. The base class `Durable` calls it too.
+    """Runs the code of a class; see `CommandRunner`.
 
     Attributes:
-        active: the schema in force.
-        context: the context of the running command, or None.
-        outside: what `self.context` gives outside a command.
+        api: what that code calls through the base class `Durable`.
         log_exception: gets each exception that is neither a `Refusal` nor a `CommandError`.
     """
 
-    is_coordinated = True
-    active: Version
     _due: list[Callable[[Any], None]]
 
     def __init__(self, served: Served, coordination: Jobs, quota: Quota, active: Version) -> None:
@@ -116,7 +82,6 @@ class Commands:
         self._has_noted_release = False
         self.needs_migration = False
         self.has_migration_failed: Callable[[], bool] = bool
-        self.context: Context | None = None
         self.log_exception: Callable[[BaseException], None] = lambda _: None
         self.timers = DatedTimers(served.hidden)
         self.job_classes = JobClasses(served.hidden._raft_job_classes, served.kind)
@@ -126,19 +91,17 @@ class Commands:
         self.passes = Passes(
             served.unit, served.fields, self.timers, served.hidden._raft_passes, added
         )
-        self.timer_runs = TimerRuns(self)
+        self._guard = Guard(coordination)
+        self.api = CommandApi(served, self.timers, self.passes, self.job_classes, self._guard)
+        self.timer_runs = TimerRuns(self, self.api.begin_nested)
         self._indexes = served.indexes if served.indexes.definitions else None
         self.clock: Callable[[], float] = float
         self.callers = Registry(lambda: self.clock())
         self._other_calls = OtherCalls(served)
-        self.outside, self.data = OutsideContext(), Data(served)
+        self.data = Data(served)
         self.served, self._unit, self._coordination = served, served.unit, coordination
         self._calls = by_request_name(served.operations)
-        self._methods = {each.name: each for each in served.operations}
-        self.counts = {name: MethodCounts() for name in self._methods}
-        self._conditions: list[Any] | None = None
-        self._operations: list[Any] = []
-        self._migration: Migration | None = None
+        self.counts = {each.name: MethodCounts() for each in served.operations}
         self._applied = served.unit.store
         self.run_context: RunContext
         self.switch_to(active)
@@ -147,12 +110,12 @@ class Commands:
 
     def begin(self, fork: Store, context: RunContext) -> None:
         """See `CommandRunner`."""
-        self._applied, self.context, self.run_context = self._unit.store, context, context
+        self._applied, self.api.context, self.run_context = self._unit.store, context, context
         self.served.show(fork)
 
     def end(self) -> None:
         """See `CommandRunner`."""
-        self.context = self._unit.rows = None
+        self.api.context = self._unit.rows = None
         self.deadline = UNKNOWN_DEADLINE
         self.served.show(self._applied)
 
@@ -194,14 +157,15 @@ class Commands:
 
     def run(self, words: Any) -> Ran:
         """See `CommandRunner`."""
-        self._conditions, self._operations = None, []
+        if (guard := self._guard).operations or guard.conditions is not None:
+            guard.clear()
         try:
             if type(words) is list and len(words) > 1 and type(words[1]) is dict:
                 if len(words) == 2:
                     return self._command(words[0], words[1])
                 if len(words) == 3 and type(terms := words[2]) is dict:
                     if terms.get("if") != [] or terms.get("then") != []:
-                        self._take_conditions(terms)
+                        guard.take(terms)
                     return self._command(words[0], words[1], terms)
             return self._run_other(words)
         except CallAborted:
@@ -228,14 +192,6 @@ class Commands:
                 runs = self.timer_runs
                 return NOTHING, [] if runs.ends_batch else runs.fail(name, error)[1], b""
         return encoded_error(self.error_for(error)), [], b""
-
-    def _take_conditions(self, terms: dict[str, Any]) -> None:
-        match terms:
-            case {"if": list(conditions), "then": list(operations)}:
-                self._coordination.check(conditions)
-                self._conditions, self._operations = conditions, list(operations)
-            case _:
-                raise CommandError("bad-command", NO_CALL)
 
     def _run_other(self, words: Any) -> Ran:
         match words:
@@ -288,10 +244,11 @@ class Commands:
         """Return a runner of the same object on `store`, for a long query or a migration."""
         served = self.served.copy_with(unit or Unit(store))
         other = Commands(served, self._coordination, self._quota, self.active)
-        other.outside, other.counts = self.outside, self.counts
+        other.api.outside = self.api.outside
+        other.counts = self.counts
         other.log_exception = self.log_exception
         other.callers = self.callers
-        served.binding.machine = other
+        served.binding.machine = other.api
         return other
 
     def migrate(self, migration: Migration, call: Call) -> Migrated:
@@ -303,7 +260,7 @@ class Commands:
             )
             _log.warn(text, version=version)
         self.switch_to(self.active._replace(version=version))
-        self._migration = migration
+        self.api.migration = migration
         try:
             writes = migration.begin()
             own_count = len(writes)
@@ -318,13 +275,19 @@ class Commands:
             state_bytes = self._unit.store.size_bytes + self._coordination.size_bytes
             return Migrated(writes, migration.row_counts(), written_bytes, state_bytes)
         finally:
-            self._migration = None
+            self.api.migration = None
 
     # Versions.
 
+    @property
+    def active(self) -> Version:
+        """The schema in force."""
+        return self.api.active
+
     def switch_to(self, active: Version) -> None:
         """Take the schema that is in force from now on."""
-        self.active, migrations = active, self.served.plan.migrations
+        self.api.active = active
+        migrations = self.served.plan.migrations
         self._due = [each for at, each in migrations.items() if at > active.version]
         self._held = held_fields(self.served, self._due)
 
@@ -356,7 +319,7 @@ class Commands:
         self, function: Callable[..., object], *arguments: object, call: Call | None = None
     ) -> Ran:
         """Run a function that is no command of the class in a unit of work."""
-        self._conditions, self._operations = None, []
+        self._guard.clear()
         return self._atomically(self._run_function, partial(function, *arguments), call)
 
     def run_timer(self, method: Operation, given: object, timer: str, call: Call) -> Ran:
@@ -391,27 +354,27 @@ class Commands:
         if method.difference is None:
             return self._atomically(self._run_method, (method, given, ""), call)
         other = self._other_calls.new(method, method.difference, self.active.version)
-        count = len(self._operations)
+        count = len(self._guard.operations)
         while True:
             try:
                 return self._atomically(other.run_command, given, call)
             except Incomplete:
-                del self._operations[count:]
+                del self._guard.operations[count:]
 
     def _atomically(self, work: Callable[[T], Done], argument: T, call: Call | None = None) -> Ran:
         """Call `work` in a unit of work. Only as a `call` can it be interrupted."""
         if (indexes := self._indexes) is None:
             return self._attempt(work, argument, call)
-        count = len(self._operations)
+        count = len(self._guard.operations)
         # A migration cannot run again, and the rows that it stores count as existing ones.
-        indexes.is_exact = self._migration is not None
+        indexes.is_exact = self.api.migration is not None
         work = work if indexes.is_exact else partial(indexes.checked, work)
         while True:
             try:
                 return indexes.command(self._attempt, work, argument, call)
             except StaleLookup:
                 indexes.is_exact = True
-                del self._operations[count:]
+                del self._guard.operations[count:]
 
     def _attempt(self, work: Callable[[T], Done], argument: T, call: Call | None) -> Ran:
         unit = self._unit
@@ -424,12 +387,15 @@ class Commands:
             else:
                 with Holding(self._held):
                     outcome, changed = unit.run(call, work, argument)
-            guard = self._guard() if self._operations or self._conditions is not None else b""
-            growth_bytes = unit.growth_bytes + (self._job_bytes(guard) if guard else 0)
+            guard = b""
+            growth_bytes = unit.growth_bytes
+            if self._guard.operations or self._guard.conditions is not None:
+                guard = self._encoded_guard()
+                growth_bytes += self._guard.growth_bytes(guard)
             if growth_bytes > 0 and call is not None and call.kind != "migration":
                 self._quota.check(unit.store, growth_bytes, changed)
         except CallAborted as aborted:
-            self._operations = []
+            self._guard.clear()
             unit.abandon()
             if aborted.__cause__ is not None:
                 self.log_exception(aborted.__cause__)
@@ -474,31 +440,11 @@ class Commands:
         unit.store.put(direct)
         return outcome, writes + direct, guard
 
-    def _job_bytes(self, guard: bytes) -> int:
-        """Return about by how much the jobs that a command puts and finishes enlarge the state."""
-        verbs = [each[0] for each in self._operations]
-        count = verbs.count("put")
-        return (count and len(guard)) + JOB_OVERHEAD_BYTES * (count - verbs.count("done"))
-
-    def _guard(self) -> bytes:
-        """Return the conditions and jobs of a command, or raise if they would be refused now."""
-        if self._migration is not None:
+    def _encoded_guard(self) -> bytes:
+        if self.api.migration is not None:
             text = "a migration cannot enqueue a job; let it start a timer that does"
             raise CommandError("bad-command", text)
-        guard = pack([self._conditions, self._operations])
-        if len(guard) > JOB_BYTES or len(self._operations) > MOST_JOBS:
-            raise CommandError(
-                "too-large",
-                f"one command can put {MOST_JOBS:,} jobs with {JOB_BYTES >> 20} MiB in all; let it "
-                "put a part, and start a timer for the rest",
-            )
-        # The end of a job cannot fail, since its delivery was checked as a condition.
-        checked = [["done", *it[1:]] for it in self._conditions or () if it[0] == "given"]
-        if self._operations and self._operations != checked[:1]:
-            self._coordination.try_out(
-                self._operations, self.run_context.entry, self.run_context.time
-            )
-        return guard
+        return self._guard.encoded(self.run_context)
 
     def typed_error(self, error: BaseException) -> CommandError | None:
         """Return the error that carries a refusal to the caller, or None for any other."""
@@ -526,122 +472,6 @@ class Commands:
             return found
         self.log_exception(error)
         return CommandFailed(class_name(error))
-
-    # What a command calls.
-
-    def begin_nested(
-        self, arguments: Iterable[object] = ()
-    ) -> tuple[Callable[[], None], Callable[[], None]]:
-        """Begin a command within another one.
-
-        Return a function that undoes it if it raises, and one that checks it once it has returned.
-        """
-        undo_entries, check = _nothing, _nothing
-        if self._indexes is not None:
-            undo_entries, check = self._indexes.savepoint(is_checked=self._migration is None)
-        count, undo_rows = len(self._operations), self._unit.savepoint(arguments)
-
-        def undo() -> None:
-            undo_entries()
-            undo_rows()
-            del self._operations[count:]
-
-        return undo, check
-
-    def _operation_of(self, function: str, call: Any) -> Operation:
-        method = getattr(getattr(call, "func", None), "__self__", None)
-        operation = self._methods.get(getattr(method, "name", ""))
-        is_plain = getattr(call, "args", ()) == (self.served.instance,) and not call.keywords
-        if operation is None or not operation.is_command or not is_plain:
-            raise TypeError(
-                f"{function}() needs a command, such as self.expire, followed by its arguments; a "
-                "partial, a lambda or a method without @command cannot be stored"
-            )
-        return operation
-
-    def _stored_call(self, operation: Operation, args: Any, named: Mapping[str, Any]) -> list[Any]:
-        self._unit.carry_newer_fields()
-        try:
-            return [operation.stored_name, operation.plain(args, named, self._unit.machine_version)]
-        except BadCommand as error:
-            # It raises again unless only the version in force was the obstacle.
-            operation.plain(args, named, MACHINE_VERSION)
-            raise CommandError("bad-value", cause_of(error)) from None
-
-    def start_pass(
-        self, name: str, field: Field, call: Any, args: Any, named: Mapping[str, Any]
-    ) -> bool:
-        """See `raft.objects.start_pass`."""
-        operation = self._operation_of("start_pass", call)
-        try:
-            operation.signature.bind(None, *args, **named)
-        except TypeError as error:
-            text = (
-                f"a pass calls {operation.name}() with a key, and then its own arguments: {error}"
-            )
-            raise CommandError("bad-command", text) from None
-        if (name := checked_name(name)) in self.timers:
-            return False
-        if (key := next(iter(getattr(self.served.instance, field.name)), MISSING)) is not MISSING:
-            command = self._stored_call(operation, (key, *args), named)
-            self.passes.start(name, field, command, self.run_context.time)
-        return True
-
-    def start_timer(
-        self, name: str, when: Any, call: Any, args: Any, named: Mapping[str, Any]
-    ) -> None:
-        """See `Durable.start_timer`."""
-        command = self._stored_call(self._operation_of("start_timer", call), args, named)
-        if isinstance(when, datetime):
-            if when.utcoffset() is None:
-                raise ValueError("start_timer() needs a datetime with a time zone, such as UTC")
-            self.timers.start_at(checked_name(name), when.timestamp(), command)
-        else:
-            self.timers.start(
-                checked_name(name), self.run_context.time + _seconds("when", when), command
-            )
-
-    def cancel_timer(self, name: str) -> bool:
-        """See `Durable.cancel_timer`."""
-        return self.passes.cancel(checked_name(name))
-
-    def enqueue(self, queue: str, value: object, delay: Any, attempts: int) -> None:
-        """See `Durable.enqueue`."""
-        self._unit.carry_newer_fields()
-        try:
-            job, marks = plain_job(value, machine_version=self._unit.machine_version)
-        except Exception as error:
-            raise bad_value("the job", error) from None
-        options: dict[str, object] = {"delay": _seconds("delay", delay), "attempts": attempts}
-        if marks and self._unit.machine_version > 1:
-            options["marks"] = marks
-        self._operations.append(["put", queue := checked_name(queue), job, options])
-        if queue not in (names := self.served.hidden._raft_queues):
-            names[queue] = None
-        self.job_classes.note(queue, type(value))
-
-    def former(self, name: str) -> Iterator[tuple[Any, Any]]:
-        """See `Durable.former`."""
-        return self.migration_for("self.former()").former(name)
-
-    def migration_for(self, function: str) -> Migration:
-        """Return the running migration, or raise TypeError for a `function` that needs one."""
-        if self._migration is None:
-            raise TypeError(f"{function} works only in a migration")
-        return self._migration
-
-
-def _nothing() -> None:
-    pass
-
-
-def _seconds(name: str, delay: Any) -> float:
-    """Return the checked length of a delay. One that has already passed is 0."""
-    if isinstance(delay, timedelta):
-        delay = delay.total_seconds()
-    if type(delay) not in (int, float):
-        raise TypeError(f"{name} is a {type(delay).__name__}; give seconds or a timedelta")
-    return checked_seconds(name, max(delay, 0))
 
 
 def _signal_raises() -> bool:

@@ -33,6 +33,8 @@ PAUSE_FACTOR: Final = 2
 
 _RowRun = tuple[float, Exception | None]
 """How long the command of a pass has run for a row, and its refusal."""
+BeginNested = Callable[[], tuple[Callable[[], None], Callable[[], None]]]
+"""See `CommandApi.begin_nested`."""
 
 
 class Runner(Protocol):
@@ -60,9 +62,6 @@ class Runner(Protocol):
     def invoke(self, method: Operation, given: object) -> object:
         """Call a command with the arguments of a timer, within a unit of work."""
 
-    def begin_nested(self) -> tuple[Callable[[], None], Callable[[], None]]:
-        """Begin an inner command."""
-
     def error_for(self, error: BaseException) -> CommandError | CommandFailed:
         """Describe an exception, and log an unexpected one."""
 
@@ -74,10 +73,11 @@ class TimerRuns:
         ends_batch: whether the other claimed timers must wait, because one was interrupted.
     """
 
-    def __init__(self, runner: Runner) -> None:
+    def __init__(self, runner: Runner, begin_nested: BeginNested) -> None:
         self.batches = TimerBatches(runner.timers)
         self.ends_batch = False
         self._runner = runner
+        self._begin_nested = begin_nested
         self._timers = runner.timers
         self._paused_until: dict[str, float] = {}
         self._pause_step = 0.0
@@ -182,7 +182,7 @@ class TimerRuns:
 
     def _run_row(self, rows: list[_RowRun], method: Operation, given: object) -> bool:
         began = perf_counter()
-        undo, check = self._runner.begin_nested()
+        undo, check = self._begin_nested()
         try:
             self._runner.invoke(method, given)
         except Exception as error:
