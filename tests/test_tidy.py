@@ -283,6 +283,10 @@ def no_code_from_outside(source: Source) -> Iterator[str]:
             # It compares the result with the running code, and never runs it.
             if (source.module, called(node)) == ("raft.objects.durable.reader.source", "compile"):
                 continue
+            # It runs the converters that txraft generates from the application's classes.
+            generator = "raft.objects.durable.values.function_source"
+            if (source.module, called(node)) == (generator, "exec"):
+                continue
             yield f"{source.module}:{node.lineno}: calls {called(node)}"
 
 

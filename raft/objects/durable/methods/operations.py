@@ -23,6 +23,7 @@ from raft.objects.durable.rows.fields import bad_value
 from raft.objects.durable.rows.unit import Changed
 from raft.objects.durable.values import check, json_forms, unpack
 from raft.objects.durable.values.annotations import first_name, node_of
+from raft.objects.durable.values.generated_writer import writer_for
 from raft.objects.durable.values.hints import hints_of_method
 from raft.objects.durable.values.marks import CARRIED, DEFAULTS
 from raft.objects.durable.values.models import models_in
@@ -31,6 +32,7 @@ from raft.objects.durable.values.nodes import (
     RECEIVING,
     TIMER_INPUT,
     UNMARKED,
+    Dump,
     Dumping,
     FieldKeeper,
     Loading,
@@ -241,6 +243,10 @@ class Operation:
         bound.apply_defaults()
         return self.function(instance, *bound.args, **bound.kwargs)
 
+    @cached_property
+    def _dump_result(self) -> Dump:
+        return writer_for(self.result)
+
     def encoded_result(self, result: Any, changed: list[Changed]) -> bytes:
         """Return the bytes of a command's result. One that is a changed row shares that row's."""
         if self.has_models and not self.gives_marks:
@@ -266,7 +272,8 @@ class Operation:
         if self.has_models:
             how.has_marks = self.gives_marks
         try:
-            return check.plain_of(self.result, result, how)
+            dump = self._dump_result if keeper is None else None
+            return check.plain_of(self.result, result, how, dump)
         except Exception as error:
             raise bad_value(f"the result of {self.name}()", error) from error
 

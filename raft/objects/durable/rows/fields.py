@@ -8,14 +8,16 @@ from typing import Any, Final
 
 from twisted.logger import Logger
 
+from raft.codec import ENCODE_ERRORS
 from raft.errors import CommandError
 from raft.objects.durable.state.store import FIELDS, Write
-from raft.objects.durable.values import bounds, check, keys, unpack
+from raft.objects.durable.values import bounds, check, keys, pack, unpack
 from raft.objects.durable.values.annotations import node_of
-from raft.objects.durable.values.fast_path import UNFIT, decoder_for
+from raft.objects.durable.values.generated_reader import UNFIT, reader_for
+from raft.objects.durable.values.generated_writer import writer_for
 from raft.objects.durable.values.marks import EXTRAS
 from raft.objects.durable.values.models import models_in
-from raft.objects.durable.values.nodes import READING, Dumping, Loading, Node
+from raft.objects.durable.values.nodes import READING, Dump, Dumping, Loading, Node
 from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.scalars import Choice
 from raft.objects.durable.values.shapes import Misfit, Release, Shape, fingerprint
@@ -73,6 +75,7 @@ class Field:
         self.is_tracked, self.lacks_fields = self.node.is_mutable, False
         self.last: tuple[bytes | None, Any] = None, None
         self._decode_fast: Callable[[bytes], Any] = self._decode_first
+        self._dump: Dump = self._dump_first
         self._is_reported = False
         self.has_models = bool(models := models_in(self.node))
         self.has_private = any(each.model.private_names for each in models)
@@ -145,8 +148,19 @@ class Field:
         except Misfit as error:
             raise bad_value(f"a range of {self.name}", error) from None
 
+    def _dump_first(self, value: Any, how: Dumping, old: Any) -> Any:
+        self._dump = writer_for(self.node)
+        return self._dump(value, how, old)
+
+    def encode(self, value: Any, how: Dumping) -> bytes:
+        """Do what `check.content_of` does, for a row that keeps no unknown fields."""
+        try:
+            return pack(value if type(value) is self.node.exact else self._dump(value, how, None))
+        except (RecursionError, *ENCODE_ERRORS):
+            return check.content_of(self.node, value, how)
+
     def _decode_first(self, content: bytes) -> Any:
-        self._decode_fast = decoder_for(self.node)
+        self._decode_fast = reader_for(self.node)
         return self._decode_fast(content)
 
     @contextmanager

@@ -20,7 +20,7 @@ from raft.isolation.calls import CallSite
 from raft.objects.durable.rows.fields import LARGE_ROW_BYTES, Field, bad_value
 from raft.objects.durable.rows.local_state import LocalState
 from raft.objects.durable.state.store import FIELDS, ROW_OVERHEAD_BYTES, Store, Write
-from raft.objects.durable.values import check, pack, unpack
+from raft.objects.durable.values import check, unpack
 from raft.objects.durable.values.in_place import Images, is_shared
 from raft.objects.durable.values.marks import MARKS
 from raft.objects.durable.values.nodes import Dumping, Loading, report_once, storing
@@ -312,7 +312,7 @@ class Unit(CallSite):
             raise Misfit("its assignment was interrupted by an exception that the command caught")
         if self._unknown is None and not field.lacks_fields:
             (how := self._dumping).is_doubtful = False
-            content = check.content_of(field.node, value, how)
+            content = field.encode(value, how)
         else:
             content = self._content(field, row, how := storing(self.machine_version))
         if not row.is_assigned and _is_unchanged(field, row, content):
@@ -337,6 +337,8 @@ class Unit(CallSite):
         elif self._unknown is not None:
             # A record that was moved here has left its unknown fields on purpose.
             how.unknown = self._unknown
+        else:
+            return field.encode(row.value, how)
         return check.content_of(field.node, row.value, how, old)
 
     def commit(self, changes: list[Changed]) -> list[Write]:
@@ -439,6 +441,4 @@ def _is_unchanged(field: Field, row: Row, content: bytes) -> bool:
             other = after.get(name)
             if each != other and type(each) is type(other) in _SIMPLE and name not in MARKS:
                 return False
-    values = field.decode(row.stored), row.value
-    first, second = (pack(field.node.dump(each, Dumping(), None)) for each in values)
-    return first == second
+    return field.encode(field.decode(row.stored), Dumping()) == field.encode(row.value, Dumping())

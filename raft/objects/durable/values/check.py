@@ -17,6 +17,7 @@ from raft.codec import ENCODE_ERRORS, nests_deeper
 from raft.objects.durable.values.nodes import (
     MACHINE_VERSION,
     VERIFYING,
+    Dump,
     Dumping,
     Node,
     pack,
@@ -34,10 +35,10 @@ _SEQUENCES: Final = (list, tuple, deque)
 _TOO_DEEP: Final = f"it contains itself, or nests deeper than {DEPTH_LIMIT} levels"
 
 
-def dumped(node: Node, value: Any, how: Dumping, old: Any = None) -> Any:
+def dumped(node: Node, value: Any, how: Dumping, old: Any = None, dump: Dump | None = None) -> Any:
     """Return the plain form of a value, which may still fail `verify`; or raise `Misfit`."""
     try:
-        return node.dump(value, how, old)
+        return (dump or node.dump)(value, how, old)
     except RecursionError:
         raise Misfit(_TOO_DEEP, "refer to other rows by their keys") from None
 
@@ -80,9 +81,12 @@ def encoded(node: Node, value: Any, machine_version: int = MACHINE_VERSION) -> b
     return content
 
 
-def plain_of(node: Node, value: Any, how: Dumping) -> Any:
-    """Return the plain form of a value that comes back equal, or raise `Misfit`."""
-    plain = dumped(node, value, how)
+def plain_of(node: Node, value: Any, how: Dumping, dump: Dump | None = None) -> Any:
+    """Return the plain form of a value that comes back equal, or raise `Misfit`.
+
+    `dump` is a generated equivalent of `node.dump`.
+    """
+    plain = dumped(node, value, how, None, dump)
     content = packed(plain)
     if how.is_doubtful and not how.has_marks:
         encoded(node, value)

@@ -150,6 +150,10 @@ class Dumping:
             )
 
 
+Dump = Callable[[Any, Dumping, Any], Any]
+"""A function like `Node.dump`."""
+
+
 def storing(machine_version: int) -> Dumping:
     """Return the options for a value that a cluster of that version stores."""
     how = Dumping()

@@ -59,6 +59,7 @@ class Record(Node):
         cls: its class, and `tag` the first name of that class.
         foreign: the recorded fields that this code lacks.
         newer: the names of those that a later release has added.
+        allowed_attributes: the names that its `__dict__` may have, if it has one.
         first_defaults: the encoded values of the fields that a stored row lacks.
     """
 
@@ -81,9 +82,9 @@ class Record(Node):
         self._present_names: dict[str, str] = {}
         self._other_names: dict[str, str] = {}
         self._is_doubtful = False
-        self._attributes: set[str] | None = None
+        self.allowed_attributes: set[str] | None = None
         if cls.__dictoffset__ and not self._is_dict:
-            self._attributes = {*described.attributes, *cached_names(cls), *_BOOKKEEPING}
+            self.allowed_attributes = {*described.attributes, *cached_names(cls), *_BOOKKEEPING}
 
     def fill(self, slots: list[Slot]) -> None:
         """Take the fields; raise `Misfit` if two are stored under one name."""
@@ -104,6 +105,13 @@ class Record(Node):
                 raise duplicate(f"{self.cls.__name__}.{each.name}", each.name)
         if len(self._stored_names) < len(slots):
             raise Misfit(f"two fields of {self.tag} had the same name", "correct `renamed`")
+
+    @property
+    def is_regular(self) -> bool:
+        """Whether it has each field as an attribute, and comes back equal if those do."""
+        return not (
+            self._is_dict or self._is_doubtful or any(it.may_be_absent for it in self.slots)
+        )
 
     def has_field(self, name: str) -> bool:
         """Return whether JSON may give one of the declared fields under `name`."""
@@ -126,8 +134,9 @@ class Record(Node):
             value, how.is_doubtful = self._converted(value), True
         if self._is_doubtful or how.is_argument:
             how.is_doubtful = True
-        if self._attributes is not None and not self._attributes.issuperset(value.__dict__):
-            raise self._no_field(vars(value).keys() - self._attributes)
+        allowed = self.allowed_attributes
+        if allowed is not None and not allowed.issuperset(value.__dict__):
+            raise self._no_field(vars(value).keys() - allowed)
         if old is not None and (type(old) is not dict or not self._is_own(old)):
             old = None
         plain, get = {}, _item if self._is_dict else getattr

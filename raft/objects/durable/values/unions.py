@@ -60,6 +60,12 @@ class Union(Node):
         untagged = (each.exact for each in self.items if each not in self._tags)
         self.exact = next(filter(None, untagged), None)
 
+    def members_by_class(self) -> list[Node]:
+        """Return the members to which `dump` only passes on each value of their first class."""
+        if self._tags or self.is_recursive:
+            return []
+        return [each[0] for each in self._by_class.values() if len(each) == 1]
+
     def dump(self, value: Any, how: Dumping, old: Any) -> Any:
         """See `Node`."""
         how.is_doubtful |= self.is_recursive

@@ -1,0 +1,153 @@
+"""Generates the function that reads a stored row. msgspec checks and converts the scalars.
+
+Each converter becomes an annotation for msgspec, and code that finishes what that decodes.
+A part that msgspec would read differently is left to its converter. A row that does not fit raises
+one of `UNFIT`, and the general path then reads it or names its fault.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Annotated, Any, Final, NamedTuple
+
+import msgspec
+
+from raft.objects.durable.values.containers import Items, Set
+from raft.objects.durable.values.function_source import (
+    MOST_LEVELS,
+    FunctionSource,
+    dict_display,
+    is_plain_name,
+)
+from raft.objects.durable.values.marks import RESERVED_KEYS, UNSET_FIELDS
+from raft.objects.durable.values.models import ModelRecord
+from raft.objects.durable.values.nodes import READING, Node
+from raft.objects.durable.values.records import Record
+from raft.objects.durable.values.scalars import Native, Text
+from raft.objects.durable.values.shapes import Misfit
+
+UNFIT: Final = (msgspec.ValidationError, Misfit)
+
+_FLOAT: Final = Annotated[float, msgspec.Meta(gt=-(2**53), lt=2**53)]
+"""A larger one may have been stored as an int, whose digits must be kept."""
+_MASK: Final = "_raft_unset"
+
+Finish = Callable[[FunctionSource, str], str]
+"""Adds the code for the expression of a decoded part, and returns the expression of its value."""
+
+
+class _Step(NamedTuple):
+    hint: Any
+    finish: Finish | None = None
+
+
+def reader_for(node: Node) -> Callable[[bytes], Any]:
+    """Return a function that reads a row as `node.load` does. Make it after `node.learn`."""
+    hint, finish = _step(node, 0)
+    decode = msgspec.msgpack.Decoder(hint).decode
+    if finish is None:
+        return decode
+    source = FunctionSource("content")
+    return source.function(finish(source, f"{source.constant(decode)}(content)"))
+
+
+def _step(node: Node, level: int) -> _Step:
+    def load(source: FunctionSource, plain: str) -> str:
+        return f"{source.constant(node.load)}({plain}, {source.constant(READING)})"
+
+    found = _inlined(node, level + 1) if level < MOST_LEVELS else None
+    return found or _Step(Any, load)
+
+
+def _inlined(node: Node, level: int) -> _Step | None:
+    if isinstance(node, Native | Text) and not node.reserved - {"NoneType"}:
+        return _Step(_FLOAT if node.kind == "float" else node.classes[0])
+    if isinstance(node, Items) and type(node) in (Items, Set):
+        return _of_items(node, level)
+    if isinstance(node, Record):
+        return _of_record(node, level)
+    if node.kind == "union" and not getattr(node, "is_recursive", True):
+        return _of_optional(node, level)
+    return None
+
+
+def _of_items(node: Items, level: int) -> _Step:
+    hint, finish_item = _step(node.items[0], level)
+
+    def finish(source: FunctionSource, items: str) -> str:
+        found = items
+        if finish_item is not None:
+            found = source.variable("[]")
+            item = source.variable()
+            with source.block(f"for {item} in {items}"):
+                source.add(f"{found}.append({finish_item(source, item)})")
+        return found if node.cls is list else f"{source.constant(node.cls)}({found})"
+
+    is_finished = finish_item is None and node.cls is list
+    return _Step(list[hint], None if is_finished else finish)  # type: ignore[valid-type]
+
+
+def _of_optional(node: Node, level: int) -> _Step | None:
+    others = [each for each in node.items if each.kind != "None"]
+    if len(node.items) != 2 or len(others) != 1 or (inner := _step(others[0], level)).hint is Any:
+        return None
+    if (finish_other := inner.finish) is None:
+        return _Step(inner.hint | None)
+
+    def finish(source: FunctionSource, decoded: str) -> str:
+        value = source.variable(decoded)
+        with source.block(f"if {value} is not None"):
+            source.add(f"{value} = {finish_other(source, value)}")
+        return value
+
+    return _Step(inner.hint | None, finish)
+
+
+def _of_record(node: Record, level: int) -> _Step | None:
+    """A model's mask depends on the fields of its row, so that must have exactly its own."""
+    is_model = isinstance(node, ModelRecord)
+    is_odd = not all(it.stored_name.isidentifier() for it in node.slots)
+    if node.is_recursive or is_odd or any(it.may_be_absent for it in node.slots):
+        return None
+    fields: list[Any] = []
+    finishes = {}
+    for name, stored_name, inner, _ in node.slots:
+        hint, finish = _step(inner, level)
+        field = msgspec.field(name=stored_name)
+        if not is_model and (content := node.first_defaults.get(stored_name)):
+            default = partial(msgspec.msgpack.Decoder(hint).decode, content)
+            field = msgspec.field(name=stored_name, default_factory=default)
+        fields.append((f"f{len(fields)}", hint, field))
+        finishes[name] = finish
+    foreign = [] if is_model else sorted(node.foreign.keys() - RESERVED_KEYS)
+    ignored = {f"_raft_{at}": name for at, name in enumerate(foreign) if name.isidentifier()}
+    fields += [(at, Any, msgspec.field(name=name, default=None)) for at, name in ignored.items()]
+    if is_model:
+        fields.append((_MASK, bytes, msgspec.field(name=UNSET_FIELDS, default=b"")))
+    hint = msgspec.defstruct("Row", fields, gc=False, kw_only=True, forbid_unknown_fields=True)
+    return _Step(hint, partial(_finish_record, node, finishes))
+
+
+def _finish_record(
+    node: Record, finishes: dict[str, Finish | None], source: FunctionSource, decoded: str
+) -> str:
+    """See `Finish`. The decoded Struct has the fields f0, f1 and so on."""
+    row = source.variable(decoded)
+    values = {
+        name: finish(source, f"{row}.f{at}") if finish else f"{row}.f{at}"
+        for at, (name, finish) in enumerate(finishes.items())
+    }
+    if isinstance(node, ModelRecord):
+        values[_MASK] = f"{row}.{_MASK}"
+        return source.variable(f"{source.constant(node.maker(_MASK))}({dict_display(values)})")
+    if not node.described.is_in_dict:
+        return source.variable(f"{source.constant(node.described.restore)}({dict_display(values)})")
+    made = source.variable(f"{source.constant(object.__new__)}({source.constant(node.cls)})")
+    if node.cls.__setattr__ is object.__setattr__ and all(map(is_plain_name, values)):
+        for name, value in values.items():
+            source.add(f"{made}.{name} = {value}")
+    else:
+        assign = source.constant(object.__setattr__)
+        source.add(f"{assign}({made}, '__dict__', {dict_display(values)})")
+    return made

@@ -1,0 +1,194 @@
+"""Generated code converts a row exactly as the general path does, or leaves it to that."""
+
+import random
+import sys
+from collections import Counter
+from dataclasses import dataclass
+from functools import lru_cache
+from itertools import product
+from typing import TypedDict
+
+import pytest
+
+from raft.isolation.calls import may_raise_in
+from raft.objects.durable.values import check, unpack
+from raft.objects.durable.values.annotations import node_of
+from raft.objects.durable.values.generated_reader import UNFIT, reader_for
+from raft.objects.durable.values.generated_writer import writer_for
+from raft.objects.durable.values.nodes import READING, Dumping
+from raft.objects.durable.values.shapes import Misfit
+from tests.objects.durable.programs import Team
+from tests.objects.durable.releases import Release, module_of, with_keywords
+from tests.objects.durable.test_generated_journeys import Version, versions_of
+from tests.tiers import ci_and_deep
+
+cached_reader = lru_cache(reader_for)
+cached_writer = lru_cache(writer_for)
+
+
+def written(dump, value, has_marks):
+    how = Dumping()
+    how.has_marks = has_marks
+    try:
+        plain = dump(value, how, None)
+        content = check.packed(plain)
+        return repr(plain), content, how.is_doubtful, how.has_any
+    except Misfit as error:
+        return error.at("row")
+
+
+def check_written_alike(node, value):
+    for marks in True, False:
+        assert written(cached_writer(node), value, marks) == written(node.dump, value, marks)
+
+
+def compared(node, content):
+    """Return the path that has read a row."""
+    try:
+        fast = cached_reader(node)(content)
+    except UNFIT:
+        return "general"
+    general = node.load(unpack(content), READING)
+    # The first shows the classes of all parts, and the second also which fields are set.
+    assert repr(fast) == repr(general)
+    assert written(node.dump, fast, True) == written(node.dump, general, True)
+    check_written_alike(node, fast)
+    return "fast"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", ci_and_deep(range(20), 1))
+def test_each_release_reads_the_rows_of_each_other_one_alike(seed):
+    rng, counts = random.Random(seed), Counter()
+    for _ in range(12):
+        writers = versions_of(Team(rng))
+        readers = [Version(each.program, writers[-1]) for each in writers]
+        for writer, reader, _ in product(writers, readers, range(3)):
+            row = writer.made(writer.place.draw(rng))
+            check_written_alike(writer.save.arguments["row"], row)
+            (field,) = (it for it in reader.served.fields if it.name == reader.table.name)
+            counts[compared(field.node, check.encoded(writer.save.arguments["row"], row))] += 1
+    assert counts["fast"] > counts["general"]
+
+
+def test_lists_enums_and_added_or_deleted_fields_stay_on_the_fast_path():
+    source = """
+class Size(enum.Enum):
+    SMALL = 1
+
+@dataclass
+class Line:
+    size: Size
+    weight: int
+    note: str = ""
+
+class App(Durable):
+    rows: Table[int, list[Line | None]]
+"""
+    first = Release(source).do("self.rows[1] = [Line(Size.SMALL, 1), None]")
+    usual = first.last_writes[0][2]
+    large = first.do("self.rows[2] = [Line(Size.SMALL, 2**53 + 1)]").last_writes[0][2]
+    source = source.replace('note: str = ""', "").replace("weight: int", "weight: float")
+    last = first.then(source).then(source.replace("float", "float\n    count: int = 3"))
+    node = last.machine.served.fields[0].node
+    assert (compared(node, usual), compared(node, large)) == ("fast", "general")
+
+
+def test_a_stored_name_that_msgspec_refuses_is_left_to_the_general_path():
+    source = """
+from typing import TypedDict
+Part = TypedDict("Part", {'size"': int})
+class App(Durable):
+    rows: Table[int, list[Part]]
+"""
+    first = Release(source).do("""self.rows[1] = [{'size"': 3}]""")
+    source = with_keywords(source.replace('size"', "inches"), renamed={"Part.inches": 'size"'})
+    assert first.then(source).see("self.rows[1]") == [{"inches": 3}]
+
+
+RECORDS = """
+@dataclass
+class Plain:
+    größe: int
+
+    def __repr__(self):
+        return repr((type(self), vars(self)))
+
+class Child(Plain): ...
+
+@dataclass(frozen=True)
+class Frozen:
+    part: Any
+
+class Model(pydantic.BaseModel):
+    count: int = 1
+
+class Open(pydantic.BaseModel, extra="allow"): ...
+
+def edited(record, **attributes):
+    vars(record).clear()
+    vars(record).update(attributes)
+    return record
+
+class App(Durable):
+"""
+HINTS = """int; float; str; Any; Decimal; datetime; date; time; timedelta; UUID; Plain; Frozen
+Model; Open; int | None; Decimal | str; Plain | Frozen; Plain | Decimal | None; set[int]
+Annotated[int, Meta(gt=0)]; Annotated[list[int], Meta(max_length=1)] | None; tuple[int, ...]"""
+VALUES = """None; UNSET; True; 1; 2**70; 1.5; 'a'; Decimal('1.50'); [1, 2]; (1,); {8, 1}; HOUR
+datetime(2030, 1, 1); datetime(2030, 1, 1, tzinfo=UTC); datetime(2030, 1, 1, tzinfo=timezone(HOUR))
+date(2030, 1, 1); time(1); UUID(int=1); Plain(1); Plain('a'); Child(1); Frozen(1); Frozen(UNSET)
+edited(Plain(1)); edited(Plain(1), größe=1, other=2); Model(); Model(count=1); Open(other=1)"""
+
+
+def test_each_value_in_each_place_gives_the_same_bytes_and_doubt_or_the_same_error():
+    names = vars(module_of(RECORDS))
+    hints, values = (
+        [eval(each, names) for each in text.replace("\n", ";").split(";")]
+        for text in (HINTS, VALUES)
+    )
+    for hint in hints:
+        node = node_of(list[hint], {})
+        for value in values:
+            check_written_alike(node, [value])
+            found = written(node.dump, [value], True)
+            if not isinstance(found, str):
+                compared(node, found[1])
+
+
+@pytest.mark.parametrize("name", ["class", "__debug__", "\ufb01le", "v0", "a = 1 / 0 #", "'\"\n{}"])
+def test_a_name_of_the_application_is_never_code(name):
+    members = {"__annotations__": {name: int}, "__repr__": lambda it: repr(vars(it))}
+    kind = dataclass(init=False, repr=False, eq=False)(type("Odd", (), members))
+    value = kind()
+    setattr(value, name, 7)
+    for renamed, stored in ({}, name), ({f"Odd.{name}": "first"}, "first"):
+        node = node_of(kind, renamed)
+        assert writer_for(node)(value, Dumping(), None) == {stored: 7}
+        assert vars(reader_for(node)(check.packed({stored: 7}))) == {name: 7}
+    node = node_of(TypedDict("Odd", {name: int}), {f"Odd.{name}": "first"})
+    assert reader_for(node)(check.packed({"first": 7})) == {name: 7}
+
+
+def test_a_type_may_nest_deeper_than_the_loops_of_a_function():
+    hint, value = int, 1
+    for _ in range(25):
+        hint, value = tuple[hint, ...], (value,)
+    node = node_of(hint, {})
+    assert compared(node, check.encoded(node, value)) == "fast"
+
+
+def test_a_regular_record_is_written_by_generated_code_in_which_no_interrupt_is_raised():
+    callers = []
+
+    @dataclass
+    class Watched:
+        count: int
+
+        def __getattribute__(self, name):
+            frame = sys._getframe(1)
+            callers.append((frame.f_code.co_name, may_raise_in(frame, True)))
+            return object.__getattribute__(self, name)
+
+    writer_for(node_of(list[Watched | None], {}))([Watched(1)], Dumping(), None)
+    assert set(callers) == {("convert", False)}
