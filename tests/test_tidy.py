@@ -124,7 +124,7 @@ cli                 objects
 """
 
 # The folders of `raft.objects.durable`. Each may import those before it, and no module at the top.
-DURABLE_LAYERS = """values state reader rows queues schema methods indexes timers serving sharing
+DURABLE_LAYERS = """reader values state rows queues schema methods indexes timers serving sharing
 migrations callers running""".split()
 
 FORBIDDEN_MODULES = frozenset({"pickle", "cPickle", "marshal", "shelve", "dill", "cloudpickle"})

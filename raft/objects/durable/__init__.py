@@ -5,9 +5,9 @@ what the leader runs, on a copy of the state. `raft.replica.chain` has the rules
 
 Each folder imports only those above it in this list:
 
+    reader       reads the application's code
     values       converts keys, rows, arguments and results
     state        holds the replicated bytes
-    reader       reads the application's code
     rows         has the fields, and the rows of one call
     queues       has the jobs
     schema       compares the types of releases

@@ -137,6 +137,12 @@ def test_the_fields_that_helpers_and_decorators_use_are_held(first, body):
     ]
 
 
+def test_a_helper_holds_the_fields_of_a_function_that_it_calls(first):
+    helpers = HELPERS.replace("self.app.stock", "of(self.app)") + "def of(app): return app.stock\n"
+    second = first.then(migrating(helpers + FIRST + MEMBERS, "self.helper.work()"))
+    assert second.machine.unusable_fields == ["stock"]
+
+
 def test_a_helper_in_a_slot_holds_its_fields_too(first):
     source = HELPERS + FIRST + MEMBERS + "    __slots__ = ('helper', '__dict__')\n"
     assert "stock" in first.then(migrating(source, "self.helper.work()")).machine.unusable_fields

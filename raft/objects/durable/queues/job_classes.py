@@ -7,10 +7,9 @@ not read the pending jobs.
 
 from __future__ import annotations
 
-import dis
 import inspect
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import lru_cache
 from types import FunctionType, ModuleType
@@ -20,6 +19,7 @@ from raft.isolation.calls import is_application
 from raft.objects.base import renamed_in_bases
 from raft.objects.durable.queues.job_values import JobFacts, JobType, node_of_class
 from raft.objects.durable.queues.jobs import Jobs
+from raft.objects.durable.reader.names import constructed_arguments
 from raft.objects.durable.rows.declaration import own_classes
 from raft.objects.durable.values import keys, unpack
 from raft.objects.durable.values.job_names import all_names
@@ -164,43 +164,14 @@ def _described(cls: type | None) -> tuple[str, str] | None:
 
 @lru_cache(16)
 def _enqueued_by(kind: type) -> list[tuple[str, type]]:
-    """Return the queue and the class of each call like `self.enqueue("mail", Mail(...))`."""
+    """Return the queue and the class of each call like `self.enqueue("mail", Mail(...))`.
+
+    The class of any other call is recorded when a command puts its first job.
+    """
     found: list[tuple[str, type]] = []
     for _, member in inspect.getmembers_static(kind):
         if type(member).__module__ in ("builtins", "raft.objects.methods"):
             function = inspect.unwrap(member)
             if isinstance(function, FunctionType):
-                found += _enqueued_in(function)
+                found += constructed_arguments(function, "enqueue")
     return found
-
-
-def _enqueued_in(function: FunctionType) -> Iterator[tuple[str, type]]:
-    code, variables = function.__code__, function.__globals__
-    if "enqueue" not in code.co_names:
-        return
-    steps = [it for it in dis.get_instructions(code) if it.opname != "EXTENDED_ARG"]
-    for call, first, second in zip(steps, steps[1:], steps[2:], strict=False):
-        if call.argval != "enqueue" or first.opname not in ("LOAD_CONST", "LOAD_GLOBAL"):
-            continue
-        queue = first.argval if first.opname == "LOAD_CONST" else variables.get(first.argval)
-        for each in [second] if _calls_global(second) else _assigned_to(second.argval, steps):
-            if type(queue) is str and isinstance(cls := variables.get(each.argval), type):
-                yield queue, cls
-
-
-def _assigned_to(name: object, steps: list[dis.Instruction]) -> Iterator[dis.Instruction]:
-    """Yield the outermost call of each statement like `name = Mail(...)`."""
-    call = None
-    for step in steps:
-        if call is None and _calls_global(step):
-            call = step
-        elif step.opname.startswith(("STORE_", "POP_")):
-            target = step.argval[0] if type(step.argval) is tuple else step.argval
-            if call is not None and step.opname.startswith("STORE_FAST") and target == name:
-                yield call
-            call = None
-
-
-def _calls_global(step: dis.Instruction) -> bool:
-    # The lowest bit of the argument says that the variable is called.
-    return step.opname == "LOAD_GLOBAL" and bool((step.arg or 0) & 1)

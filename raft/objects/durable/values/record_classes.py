@@ -15,6 +15,7 @@ import attrs
 import msgspec
 from attrs import Factory, define
 
+from raft.objects.durable.reader.names import outer_names
 from raft.objects.durable.values.pydantic_support import Model, facts_of, is_model
 from raft.objects.durable.values.shapes import Misfit
 
@@ -166,8 +167,7 @@ def _of_class(cls: Any) -> RecordClass:
         attribute.is_parameter = each.init
         if each.init:
             parameters[each.name] = each.alias if is_attrs else (*attribute.aliases, each.name)[0]
-    hash_code = getattr(cls.__hash__, "__code__", None)
-    caches_hash = "_attrs_cached_hash" in getattr(hash_code, "co_names", ())
+    caches_hash = "_attrs_cached_hash" in (outer_names(cls.__hash__) or ())
 
     def restore(values: dict[str, Any]) -> Any:
         made = object.__new__(cls)

@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec import UNSET
 
+from raft.objects.durable.reader.names import outer_names
 from raft.objects.durable.values import marks
 from raft.objects.durable.values.carried_fields import CARRIED_FIELDS, Carried
 from raft.objects.durable.values.job_names import JobNames
@@ -513,8 +514,8 @@ def _is_constant(attribute: Attribute) -> bool:
         return True
     if not isinstance(factory(), NATIVE + TEXTS):
         return True
-    code = getattr(factory, "__code__", None)
-    return code is not None and not code.co_freevars and {*code.co_names} <= _CONSTANT_MAKERS
+    names = outer_names(factory)
+    return names is not None and names <= _CONSTANT_MAKERS
 
 
 def _constant_default(attribute: Attribute, node: Node) -> bytes:
