@@ -66,6 +66,10 @@ class Limits:
         seconds = BUSY_TIMEOUTS * busy_timeout if call_timeout is None else call_timeout
         return cls(busy_timeout or seconds, seconds) if seconds else cls(math.inf, math.inf)
 
+    def advice(self, seconds: float) -> str:
+        """Refer to the setting from which a limit of `seconds` comes."""
+        return f"(see timings.{'call' if seconds == self.call_seconds else 'busy'}_timeout)"
+
 
 @define(eq=False)
 class _Watched:
@@ -175,7 +179,7 @@ class CallWatch:
         if not (call.reason or call.has_returned) and (
             cause := self._cause(watched, stuck_seconds)
         ):
-            call.interrupt(f"after {call.seconds:.1f} s, {cause} (see timings.call_timeout)")
+            call.interrupt(f"after {call.seconds:.1f} s, {cause}")
         return watched
 
     def _cause(self, watched: _Watched, stuck_seconds: float) -> str:
@@ -187,26 +191,30 @@ class CallWatch:
             stuck_seconds >= limits.busy_seconds * call.limit_factor and self.is_replaceable()
         )
         if call.kind in ("query", "index"):
+            cause = "in which the node could answer no other request"
             is_over = not is_awaited and call.seconds >= short_seconds
             if call.kind == "query":
                 if call.pace is None:
                     # It may be filling a cache, which an interrupt would leave half full.
                     is_over &= _repeats_rows(watched, short_seconds, short_seconds)
-                # It would cost an election, and its retry would block the next leader.
-                is_over |= is_stuck and (call.pace is not None or self.leads())
-            return "in which the node could answer no other request" if is_over else ""
+                if not is_over and is_stuck and (call.pace is not None or self.leads()):
+                    # It would cost an election, and its retry would block the next leader.
+                    return f"{cause} {limits.advice(limits.busy_seconds)}"
+            return f"{cause} {limits.advice(short_seconds)}" if is_over else ""
         if call.kind == "migration":
             is_over = not is_awaited and stuck_seconds >= limits.call_seconds
-            return "because it touched no more rows" if is_over else ""
+            return "because it touched no more rows (see timings.call_timeout)" if is_over else ""
         last = self._interrupted_at.get(call.name, -math.inf)
         is_known = call.limit_factor == 1 and self.clock() < last + REMEMBERED_SECONDS
         limit_seconds = short_seconds if is_known else limits.call_seconds * call.limit_factor
         is_looping = _repeats_rows(watched, limit_seconds, short_seconds * call.limit_factor)
         if is_awaited or not (is_stuck or is_looping):
             return ""
+        loop_seconds = short_seconds if is_known else limits.call_seconds
+        advice = limits.advice(loop_seconds if is_looping else limits.busy_seconds)
         if call.kind == "timer":
-            return "because it reached no more rows that had existed before it"
-        return "because nobody waited for it and it reached no new rows"
+            return f"because it reached no more rows that had existed before it {advice}"
+        return f"because nobody waited for it and it reached no new rows {advice}"
 
 
 def _repeats_rows(watched: _Watched, limit_seconds: float, window_seconds: float) -> bool:

@@ -83,6 +83,29 @@ def test_a_command_that_was_lately_interrupted_gets_less_time(pause, row_at, sec
     node.watch.ended()
     node.now += pause
     assert node.end_of(row_at) == seconds
+    assert ("busy_timeout" in node.call.reason) is (seconds == 10)
+
+
+@pytest.mark.parametrize(
+    ("node", "call", "setting"),
+    [
+        ({}, {"kind": "query", "row_at": cycle}, "busy_timeout"),
+        ({}, {"kind": "query", "waits": 30}, "busy_timeout"),
+        ({}, {"kind": "index"}, "busy_timeout"),
+        ({"call_timeout": 4}, {"kind": "query"}, "call_timeout"),
+        ({"call_timeout": 4}, {"kind": "query", "waits": 30}, "busy_timeout"),
+        ({"busy_timeout": 0, "call_timeout": 30}, {"kind": "query"}, "call_timeout"),
+        ({}, {}, "busy_timeout"),
+        ({"voters": 1}, {}, "call_timeout"),
+        ({}, {"kind": "timer", "limit_factor": 3}, "busy_timeout"),
+        ({}, {"kind": "timer", "limit_factor": 3, "row_at": cycle}, "call_timeout"),
+        ({}, {"kind": "migration"}, "call_timeout"),
+    ],
+)
+def test_an_interrupt_names_the_setting_that_has_applied(node, call, setting):
+    watched = Watched(**node)
+    watched.end_of(**call)
+    assert watched.call.reason.endswith(f"(see timings.{setting})")
 
 
 def test_a_node_with_its_own_process_exits_if_the_interrupt_has_no_effect():
