@@ -135,8 +135,14 @@ def locks(cluster: Cluster, as_json: bool) -> None:
 @coordination.command()
 @cluster_options
 def queues(cluster: Cluster, as_json: bool) -> None:
-    """Show the number of items and idle workers of each queue."""
-    _list(cluster, as_json, ["queues"], "name ready delayed given failed waiting")
+    """Show the number of jobs and idle workers of each queue.
+
+    With --json, `ready` counts the waiting jobs, `given` the running ones, and `waiting` the idle
+    workers.
+    """
+    keys = "name ready delayed given failed waiting"
+    heads = "name waiting delayed running failed idle-workers"
+    _list(cluster, as_json, ["queues"], keys if as_json else heads)
 
 
 @coordination.command()

@@ -25,7 +25,8 @@ HEADS: Final = ("name", "seconds", "command", "failures", "error")
 def timers() -> None:
     """List, cancel, resume and release the timers of a Durable or Coordinated class.
 
-    For cron timers and others created with `schedule`, see `raft coordination timers`.
+    These include its passes, and its commands with `cron` or `every`. For the timers that a
+    coordination client has created with `schedule`, see `raft coordination timers`.
     """
 
 

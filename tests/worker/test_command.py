@@ -1,5 +1,6 @@
 """`raft worker`, and the commands for failed and wrong jobs, against a node with TLS."""
 
+import json
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -44,6 +45,12 @@ def test_a_worker_with_a_hung_job_exits_and_an_admin_purges_its_queue(tmp_path, 
         assert run(["coordination", "failed", "work", *options("reader")]) == 0
         assert "SystemExit: out of paper" in capsys.readouterr().out
         app.put("Charge", 1200)
+        assert run(["coordination", "queues", *options("reader")]) == 0
+        shown = dict(zip(*map(str.split, capsys.readouterr().out.splitlines()), strict=True))
+        assert (int(shown["waiting"]) >= 1200, shown["idle-workers"]) == (True, "0")
+        assert run(["coordination", "queues", "--json", *options("reader")]) == 0
+        (counts,) = json.loads(capsys.readouterr().out)
+        assert (counts["ready"] >= 1200, counts["waiting"]) == (True, 0)
         assert run(["coordination", "purge", "work", "--yes", *options("writer")]) == 1
         assert run(["coordination", "purge", "work", *options("admin")]) == 1
         assert run(["coordination", "purge", "wrok", "--yes", *options("admin")]) == 1

@@ -318,7 +318,7 @@ def awaited(state: Tables, queue: str, place: bytes) -> list[str]:
 
 
 def counted(state: Tables, queue: str) -> dict[str, int]:
-    """Count the `ready`, `delayed`, `given` and `failed` items, and the `waiting` requests."""
+    """Count the `ready`, `delayed`, `given` and `failed` items; `waiting` counts idle workers."""
     return asdict(state.counts_of(checks.name(queue)))
 
 
@@ -340,7 +340,7 @@ def failed(
 def listed(state: Tables, limit: int, after: str = "") -> list[list[Any]]:
     """Return up to `limit` rows `[name, ready, delayed, given, failed, waiting]`, by queue name.
 
-    The first four numbers count items at each stage, and the last counts waiting requests.
+    The first four numbers count items at each stage, and the last counts idle workers.
     """
     checks.name(after, 0)
     names = state.queue_names.after(after)
