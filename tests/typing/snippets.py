@@ -41,7 +41,7 @@ from raft.blocking import BlockingClient, BlockingCoordination
 from raft.codec import Codec
 from raft.errors import BulkWriteStopped, NotApplied, RaftError
 from raft.objects import AsyncProxy, BlockingProxy, Durable, Refusal, Replicated, Table
-from raft.objects import command, migration
+from raft.objects import command, migration, query
 
 class RemoteHall(AsyncProxy, Hall): ...
 class RemoteLibrary(AsyncProxy, Library): ...
