@@ -45,6 +45,7 @@ class History:
         self.counts = counts
         self.defaults = {}
         self.deleted = set()
+        self.replaced = set()
         self.rows = {}
         self.callers = []
         self.node = None
@@ -71,19 +72,23 @@ class History:
             field = self.rng.choice(fields)
             field.former_names.append(field.name)
             field.name += "x"
+        migration = "len(self.rows)" if kind == "unrelated" else "[*self.former('rows')]"
         if kind in ("delete", "beside", "unrelated", "replace") and fields[1:]:
             field = fields.pop(self.rng.randrange(len(fields)))
             if any(columns(each) == columns(program) for each, _ in self.callers):
                 # That would be a rollback.
                 return
             self.deleted.add(field.number)
+            if kind == "replace":
+                self.replaced.add(field.number)
+                migration = f"[row[{field.name!r}] for _, row in self.former('rows')]"
         if kind == "replace":
             # In one release, the node could take the two fields for a renamed one.
             self.start(copy.deepcopy(program))
         if kind in ("add", "back", "replace"):
             fields.append(self.column())
         if migrates := kind in ("beside", "unrelated", "replace"):
-            program.migrations.append("pass" if kind == "unrelated" else "len(self.rows)")
+            program.migrations.append(migration)
         before = self.program
         self.start(program)
         if migrates:
@@ -106,11 +111,10 @@ class History:
         return type("Remote", (BlockingProxy, release.module.App), {})(self.node)
 
     def is_migrated(self, program):
-        return "len(self.rows)" in self.program.migrations[len(program.migrations) :]
+        return "former" in str(self.program.migrations[len(program.migrations) :])
 
     def is_replaced(self, program):
-        own, other = columns(self.program), columns(program)
-        return self.is_migrated(program) and own - other and other - own
+        return columns(program) & self.replaced
 
     def read(self, program, release, key):
         if self.is_replaced(program):

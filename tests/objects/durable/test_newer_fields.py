@@ -52,6 +52,7 @@ def old():
         ("[*self.items.values()]; self.items[4] = Item('four')", {4: ""}),
         ("self.items[4] = replace(self.items.pop(3))", {3: None, 4: ""}),
         ("self.orders[1] = evolve(self.orders[1])", {}),
+        ("self.orders[1] = copy.deepcopy(self.orders[1])", {}),
         ("self.orders[1].by_name['k'] = replace(self.orders[1].by_name['k'], count=2)", {}),
         ("self.orders[1].items.reverse()", {"order": ["E", "", "C", "D"]}),
         ("self.orders[1].items.append(Item('new'))", {"order": ["E", "C", "", "", "D"]}),
@@ -67,7 +68,7 @@ def test_ordinary_changes_moves_and_deletes_keep_newer_fields(old, code, changes
 COPIES = [
     "items = self.orders[1].items; items[0] = replace(items[0], count=2)",
     "items = self.orders[1].items; items[0] = Item('all', 9)",
-    "self.orders[1] = copy.deepcopy(self.orders[1])",
+    "self.orders[1] = Order([Item('tea', 2)], {})",
     "self.items[4] = replace(self.items.pop(1), count=5)",
     "self.items[2] = replace(self.items.pop(1))",
     "self.items[4] = copy.copy(self.items[1])",

@@ -40,6 +40,7 @@ self.users.update({1: User(name="a", rank=1), 2: User(name="b"), 3: User(name="c
 self.team = [User(name="s", rank=7), User(name="t")]
 """
 UNCHANGED = "a1 b0 c3 s7 t0"
+UNRELATED = "self.notes[1] = len(self.users)"
 
 
 @pytest.fixture(params=[DATACLASS, MODEL], ids=["dataclass", "model"])
@@ -51,7 +52,7 @@ def widened(source, field="rank: int = 0"):
     return source.replace("# field", field)
 
 
-def migrated(release, source, body="len(self.users)", **keywords):
+def migrated(release, source, body, **keywords):
     source = with_keywords(source, version=2, **keywords)
     node = release.then(f"{source}    @migration(2)\n    def second(self) -> None: {body}\n")
     node.migrate()
@@ -71,11 +72,17 @@ def shown(proxy):
     [
         ("self.users[1] = user", "x", "x1 b0 c3 s7 t0"),
         ("self.users[4] = user", "x", "a1 b0 c3 x0 s7 t0"),
-        ("user.rank += 1; self.users[3] = user", "x", "a1 b0 x4 s7 t0"),
+        ("user.rank += 1; self.users[3] = user", "x", None),
+        ("user.rank += self.users[3].rank; self.users[3] = user", "x", "a1 b0 x3 s7 t0"),
+        ("user.rank = user.rank or 9; self.users[3] = user", "x", "a1 b0 x3 s7 t0"),
+        ("self.users[4] = self.users.pop(1); self.users[1] = user", "x", "x0 b0 c3 a1 s7 t0"),
+        ("self.team = [self.team[1], user]", "s", "a1 b0 c3 t0 s0"),
+        ("self.users[4] = self.users[1] = user", "x", None),
+        ("self.users[4] = self.users[2] = user", "x", "a1 x0 c3 x0 s7 t0"),
         ("user.rank = 0; self.users[1] = self.users[3] = user", "x", "x0 b0 x0 s7 t0"),
         ("self.users[3], self.users[1] = given", "xy", "y1 b0 x3 s7 t0"),
         ("self.users[1] = copy.copy(user)", "x", "x1 b0 c3 s7 t0"),
-        ("self.users[1] = copy.copy(user); self.team += given", "x", "x1 b0 c3 s7 t0 x1"),
+        ("self.users[1] = copy.copy(user); self.team += given", "x", None),
         ("self.users[1].rank = user.rank", "x", UNCHANGED),
         ("self.users[1].rank = 0; self.users[3] = copy.copy(user)", "x", "a0 b0 x3 s7 t0"),
         ("self.users[1].rank = 0", "xy", "a0 b0 c3 s7 t0"),
@@ -128,8 +135,8 @@ def test_only_the_last_run_has_effects(narrow):
     index = '    by_rank = Index[int, int, User]("users", lambda _, it: it.rank, unique=True)\n'
     node = Release(widened(narrow) + index).do(FILL)
     old, user = caller(module_of(narrow), node)
-    old.use("self.users[1] = user; self.team += given; self.enqueue('jobs', 1)", user(name="x"))
-    assert shown(node.proxy) == "x1 b0 c3 s7 t0 x1"
+    old.use("self.users[1] = user; self.team.pop(); self.enqueue('jobs', 1)", user(name="x"))
+    assert shown(node.proxy) == "x1 b0 c3 s7"
     assert node.read(["queue", "jobs"])["ready"] == 1
     assert node.see("self.by_rank.get(1).name") == "x"
 
@@ -138,7 +145,7 @@ def test_only_the_last_run_has_effects(narrow):
 def test_a_deleted_field_is_read_and_written(narrow, migrates, monkeypatch):
     monkeypatch.setattr("raft.objects.durable.callers.other_call.KEPT_ROWS", 1)
     first = Release(widened(narrow)).do(FILL)
-    node = migrated(first, narrow, "self.notes[1] = 1") if migrates else first.then(narrow)
+    node = migrated(first, narrow, UNRELATED) if migrates else first.then(narrow)
     old, user = caller(first.module, node)
     assert shown(old) == UNCHANGED
     old.save(1, user(name="x"))
@@ -173,14 +180,18 @@ def test_a_copy_has_the_default_which_is_reported_once_and_not_stored(narrow, ca
         (found,) = old.find("[copy.copy(self.users[1])]")
         assert found == user(name="a")
     assert caplog.text.count("gets the default of User.rank") == 1
-    old.save(1, found)
+    for each in found, copy.copy(found), user(name="a"):
+        old.save(1, each)
     assert shown(old) == UNCHANGED
     found.rank = 4
     old.save(1, found)
     assert shown(old) == "a4 b0 c3 s7 t0"
+    (loaded := old.find()[0]).rank = 0
+    old.save(1, loaded)
+    assert shown(old) == "a0 b0 c3 s7 t0"
 
 
-@pytest.mark.parametrize("migration", ["len(self.users)", "list(self.former('users'))", None])
+@pytest.mark.parametrize("migration", ["list(self.former('users'))", None])
 def test_after_a_migration_or_a_rollback_a_value_can_be_sent_back(narrow, migration):
     if migration:
         node = migrated(wide := Release(widened(narrow)).do(FILL), narrow, migration)
@@ -193,13 +204,69 @@ def test_after_a_migration_or_a_rollback_a_value_can_be_sent_back(narrow, migrat
     for code in "self.users[4] = user", "self.users[1]; self.users[2] = user", "pass":
         with pytest.raises(CommandError, match="User has no field rank"):
             other.use(code, user(name="y", rank=1))
-    assert shown(other) == "x1 b0 t0 s7"
+    other.use("pass", loaded := other.find()[0])
+    other.save(2, loaded)
+    loaded.rank = 5
+    with pytest.raises(CommandError, match="User has no field rank"):
+        other.use("pass", loaded)
+    assert shown(other) == "x1 x1 t0 s7"
+
+
+def test_a_list_that_is_saved_whole_after_a_rollback_keeps_its_newer_fields(narrow):
+    wide = Release(narrow).then(widened(narrow)).do(FILL)
+    same, user = caller((node := wide.then(narrow)).module, node)
+    same.use("self.team = [*given]", *(user(name=each) for each in "tsu"))
+    with pytest.raises(CommandError, match=r"would drop User\.rank"):
+        same.use("self.team = [*given]", *(user(name=each) for each in "txu"))
+    newer = caller(wide.module, node)[0]
+    (team := newer.find("self.team"))[1].name = "y"
+    newer.use("self.team = [*given]", *team)
+    assert shown(newer) == "a1 b0 c3 t0 y7 u0"
+
+
+def test_a_command_may_give_a_lacked_field_a_random_value(narrow):
+    node = Release(widened(narrow)).do(FILL)
+    old, user = caller(module_of(narrow), node)
+    code = "import secrets; user.rank = 9 + secrets.randbits(60); self.users[1] = user"
+    old.use(code, user(name="x"))
+    assert node.see("self.users[1].rank") >= 9
+
+
+HELPERS = """
+NAMES = {"first": ("rank",)}
+def by_keyword(name, rank=0): return rank
+class Former:
+    @classmethod
+    def of(cls, row): return row["rank"]
+"""
+
+
+@pytest.mark.parametrize(
+    "value", ["row['rank']", "row[NAMES['first'][0]]", "by_keyword(**row)", "Former.of(row)"]
+)
+def test_a_field_that_a_migration_has_moved_to_another_table_is_refused(value):
+    first = Release(widened(source := HELPERS + DATACLASS + BODY)).do(FILL)
+    body = f"self.notes.update((at, {value}) for at, row in self.former('users'))"
+    old, user = caller(first.module, migrated(first, source, body, retired=["User.rank"]))
+    for call in old.find, lambda: old.save(1, user(name="x")):
+        with pytest.raises(CommandError, match="no field rank since a migration"):
+            call()
+
+
+@pytest.mark.parametrize("body", [UNRELATED, "[*self.former('notes')]", "[*self.former('users')]"])
+def test_a_field_that_is_deleted_beside_a_migration_and_a_new_field_is_read(narrow, body):
+    first = Release(widened(narrow)).do(FILL)
+    node = migrated(first, widened(narrow, "title: str = ''"), body)
+    assert shown(caller(first.module, node)[0]) == UNCHANGED
 
 
 @pytest.mark.parametrize("retired", [[], ["User.rank"]])
 def test_a_field_that_a_migration_has_replaced_is_refused(narrow, retired):
     first = Release(widened(narrow)).do(FILL)
-    node = migrated(first, widened(narrow, "title: str = ''"), retired=retired)
+    body = "convert_rows(self.users, lambda it: User(name=it['name'], title='x' * it['rank']))"
+    node = migrated(first, widened(narrow, "title: str = ''"), body, retired=retired)
+    with pytest.raises(CommandError, match="no field rank since a migration"):
+        caller(first.module, node)[0].save(1, first.module.User(name="x"))
     old, user = caller(first.module, node)
     for call in old.find, lambda: old.save(1, user(name="x", rank=1)):
         with pytest.raises(CommandError, match="no field rank since a migration"):

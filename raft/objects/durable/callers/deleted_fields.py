@@ -6,13 +6,14 @@ Where a written value would have no effect, the call is refused instead; see `Ac
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Mapping
-from enum import Enum, auto
+from collections.abc import Callable, Iterable, Mapping
 from functools import cache
 from typing import Any
+from zlib import crc32
 
 from raft.errors import CommandError
 from raft.objects.base import BAD_ARGUMENT
+from raft.objects.durable.callers.access import Access, Accesses
 from raft.objects.durable.callers.tracing import (
     Address,
     Argument,
@@ -21,80 +22,14 @@ from raft.objects.durable.callers.tracing import (
     content_in,
     value_in,
 )
-from raft.objects.durable.methods.description import Difference, Gap, path_of
-from raft.objects.durable.migrations.due_migrations import names_used
-from raft.objects.durable.rows.fields import Field
-from raft.objects.durable.serving.served import Served
+from raft.objects.durable.methods.description import Gap, path_of
 from raft.objects.durable.values import marks
-from raft.objects.durable.values.models import nodes_in
 from raft.objects.durable.values.nodes import pack, report_once, unpack
 from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.unknown_fields import UnknownFields
 
 Source = tuple[Record, dict[str, Any]]
 """A map with the fields that this code lacks, and the converter that knows their defaults."""
-
-
-class Access(Enum):
-    """What a caller can do with a field that this code lacks."""
-
-    STORED = auto()
-    """It reads and writes it."""
-    NEWER = auto()
-    """It reads it, sends it back or resets it. Only a later release could check a new value."""
-    MIGRATED = auto()
-    """It reads it or sends it back. A migration has used its table, and may have copied it."""
-    ERASED = auto()
-    """It reads and writes only the default, because the field is `retired` and erased."""
-    REPLACED = auto()
-    """It cannot read it, and writes only the default."""
-
-
-Accesses = dict[tuple[type, str], Access]
-
-
-def accesses_of(served: Served, difference: Difference, version: int) -> Accesses:
-    """Decide for each field that only the caller has, and that is or was stored."""
-    places = defaultdict(list)
-    for field in served.fields:
-        for each in nodes_in(field.node):
-            if isinstance(each, Record):
-                places[each.cls].append((field, each))
-    migrated = _migrated_fields(served, difference.version, version)
-    found = {}
-    for node, gap in difference.gaps.items():
-        is_migrated = any(field in migrated for field, _ in places[node.cls])
-        for name in gap.only_caller:
-            storing = [each for _, each in places[node.cls] if name in each.foreign]
-            is_retired = _is_among(served.kind._retired, node, name)
-            if node.allows_extras and not storing:
-                continue
-            if is_migrated and (gap.only_node or not (storing or is_retired)):
-                found[node.cls, name] = Access.REPLACED
-            elif any(name in each.newer for each in storing) and not node.allows_extras:
-                found[node.cls, name] = Access.NEWER
-            elif storing:
-                found[node.cls, name] = Access.MIGRATED if is_migrated else Access.STORED
-            elif is_retired and places[node.cls] and difference.version < version:
-                found[node.cls, name] = Access.ERASED
-    return found
-
-
-def _migrated_fields(served: Served, since: int, version: int) -> list[Field]:
-    """Return the fields that the migrations after the version `since` may have used."""
-    migrations = served.plan.migrations
-    if since >= version:
-        return []
-    if not any(each <= since + 1 for each in migrations):
-        # They may have been deleted from the code.
-        return served.fields
-    functions = [each for at, each in migrations.items() if since < at <= version]
-    names = names_used(served, functions, {"former", *(each.name for each in served.fields)})
-    return [each for each in served.fields if each.name in names or "former" in names]
-
-
-def _is_among(listed: Collection[str], node: Record, name: str) -> bool:
-    return any(f"{each}.{name}" in listed for each in node.head().classes)
 
 
 class DeletedFields:
@@ -108,7 +43,7 @@ class DeletedFields:
     def write(self, argument: Argument, stored: Stored) -> None:
         """Give the caller's values to the stored form of an argument, or of its copy."""
         for name in filter(stored.node.foreign.__contains__, argument.gap.only_caller):
-            if _is_listed(argument, marks.ABSENT + name):
+            if not knows(argument, name):
                 continue
             # A command may copy only those fields of a model that are set.
             if name not in argument.plain and argument.record is not stored.record:
@@ -159,17 +94,37 @@ class DeletedFields:
             ):
                 continue
             value = comparable(_given(argument, name))
-            changes = [
-                value_in(each.node, each.old, name) != value_in(each.node, each.plain, name)
-                for each in (targets or {}).get(argument.number, ())
-                if each.old is not None and name in each.node.foreign
-            ]
+            if access is not Access.REPLACED and argument.plain.get(marks.READ + name) == crc32(
+                value
+            ):
+                continue
+            places = (targets or {}).get(argument.number, ())
+            changes = (_changes(each, name, access, argument.gap) for each in places)
             is_kept = is_default or (
                 access in (Access.NEWER, Access.MIGRATED)
                 and value in known(argument.node.cls, name)
             )
             if any(changes) or not is_kept:
                 raise CommandError(BAD_ARGUMENT, _no_field(argument.node, name, access))
+
+
+def knows(argument: Argument, name: str) -> bool:
+    """Return whether the caller has a field, and cannot have missed its stored value."""
+    return name in argument.gap.only_caller and not _is_listed(argument, marks.ABSENT + name)
+
+
+def _changes(stored: Stored, name: str, access: Access, gap: Gap) -> bool:
+    """Return whether a write may be meant to change the field of the record that it replaces."""
+    node = stored.node
+    if (old := stored.old) is None:
+        return False
+    if name in node.foreign and value_in(node, old, name) != value_in(node, stored.plain, name):
+        return True
+    # The value has moved. Only new fields that all have their defaults show that it is the default.
+    return access is Access.REPLACED and (
+        not gap.only_node
+        or any(value_in(node, old, each) != value_in(node, {}, each) for each in gap.only_node)
+    )
 
 
 def _is_listed(argument: Argument, entry: str) -> bool:
@@ -241,7 +196,8 @@ class Answer(UnknownFields):
                     "lacks that field, and the result is no stored record that has it; deploy the "
                     "same release on the nodes and the caller"
                 )
-            elif (content := content_in(*source, name)) and (
-                name in source[1] or content != default
-            ):
-                plain[name] = _as_stored(unpack(content))
+            else:
+                content = content_in(*source, name)
+                plain[marks.READ + name] = crc32(comparable(content))
+                if content and (name in source[1] or content != default):
+                    plain[name] = _as_stored(unpack(content))

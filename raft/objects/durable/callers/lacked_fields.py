@@ -8,6 +8,8 @@ finds the cause: the command runs with the former value in the arguments. If the
 it is a copy. Otherwise the command resets the field on purpose.
 
 The call is refused if a value would be lost, and it is not certain which argument should have it.
+It is also refused unless each record ends with its own former value, or with that of the first run.
+So no record gets the value of another one, and no command adds a value to itself.
 """
 
 from __future__ import annotations
@@ -62,6 +64,8 @@ class LackedFields:
         self._defaults: dict[int, dict[str, bytes]] = {}
         self._probed: set[tuple[type, str]] = set()
         self._probe: Probe | None = None
+        self._first: dict[Address, Stored] | None = None
+        self._doubtful: set[tuple[Address, str, bytes]] | None = None
 
     def fill(self, maps: list[dict[str, Any]]) -> None:
         """Begin a run: add the values that were found to the maps of the arguments."""
@@ -82,23 +86,57 @@ class LackedFields:
         """Return whether the command must run again; raise `CommandError` to refuse it."""
         if self._probe is not None and self._end_probe(self._probe, stored):
             return True
-        if not self._defaults:
+        if not (self._defaults or self._values):
             return False
         stored = [each for each in stored if each.node.cls in self._names]
         former = _Predecessors(stored, arguments, self._names)
+        if self._first is None:
+            self._first = {each.address: each for each in stored}
+        return self._find_values(arguments, stored, former) or self._check(
+            self._first, stored, former
+        )
+
+    def _check(
+        self, first: Mapping[Address, Stored], stored: list[Stored], former: _Predecessors
+    ) -> bool:
+        """Refuse values that came from the completed arguments; return whether to run again."""
+        names = {name for values in self._values.values() for name in values}
+        found = set()
+        for each in stored:
+            if (before := first.get(each.address)) is None:
+                continue
+            maps = before.plain, former.maps.get(each.address, before.plain)
+            for name in names.intersection(self._names[each.node.cls]):
+                value = value_in(each.node, each.plain, name)
+                if all(value != value_in(each.node, it, name) for it in maps):
+                    found.add((each.address, name, value))
+        if self._doubtful is None:
+            # A time or a random number differs in the next run too.
+            self._doubtful = found
+            return bool(found)
+        for (node, _, _), name, _ in found & self._doubtful:
+            raise _would_reset(node, name)
+        return False
+
+    def _find_values(
+        self, arguments: Mapping[int, Argument], stored: list[Stored], former: _Predecessors
+    ) -> bool:
         replacing = defaultdict(list)
         for each in stored:
             if each.address in former.maps:
-                replacing[id(each.record)].append((each.node, former.maps[each.address]))
+                replacing[id(each.record)].append(each)
         open_fields = defaultdict(list)
         must_repeat = False
         for key, defaults in self._defaults.items():
             argument = arguments[key]
             for name in defaults:
-                contents = [_kept(node, old, name) for node, old in replacing[key]]
+                contents = [_kept(it.node, former.maps[it.address], name) for it in replacing[key]]
+                values = {value_in(it.node, it.plain, name) for it in replacing[key]}
                 if len({*map(comparable, contents)}) != 1:
                     open_fields[argument.node.cls, name].append(argument)
-                elif self._takes(argument, name, contents[0]):
+                elif values != {comparable(contents[0])} and self._takes(
+                    argument, name, contents[0]
+                ):
                     self._values[argument.number][name] = contents[0]
                     must_repeat = True
         return must_repeat or any(
@@ -146,13 +184,17 @@ class LackedFields:
             return True
         wanted = {comparable(each.content) for each in copies}
         if len(arguments) > 1 or len(wanted) > 1 or not all(each.is_certain for each in copies):
-            raise CommandError(
-                "newer-field",
-                f"this call would reset {path_of(arguments[0].node, name)}, which the caller "
-                "lacks; deploy the caller, or let it change in place the record that it has loaded",
-            )
+            raise _would_reset(arguments[0].node, name)
         self._values[arguments[0].number][name] = copies[0].content
         return copies[0].content != content
+
+
+def _would_reset(node: Record, name: str) -> CommandError:
+    return CommandError(
+        "newer-field",
+        f"this call would reset {path_of(node, name)}, which the caller lacks; deploy the caller, "
+        "or let it change in place the record that it has loaded",
+    )
 
 
 class _Predecessors:
@@ -172,15 +214,25 @@ class _Predecessors:
         for each in stored:
             if each.old is None:
                 lists[each.row, each.node].append(each)
+        taken = {*map(id, self.maps.values())}
         for (row, node), items in lists.items():
-            if former := [it for it in row.records if it.node is node and it.old is None]:
-                # The items that have stayed come first, since an added one may look like them.
-                for is_given, how in (False, Dumping()), (False, None), (True, None):
-                    group = [it for it in items if (id(it.record) in arguments) is is_given]
-                    former = self._match(group, former, how or self._as_caller)
-                self._unmatched.append(
-                    ([it for it in items if it.address not in self.maps], former)
-                )
+            former = [it for it in row.records if it.node is node and it.old is None]
+            if former := [it for it in former if id(it.displaced) not in taken]:
+                self._match_list(items, former, arguments)
+
+    def _match_list(
+        self, items: list[Stored], former: list[Stored], arguments: Mapping[int, Argument]
+    ) -> None:
+        # The items that have stayed come first, since an added one may look like them.
+        others = [each for each in items if id(each.record) not in arguments]
+        rest = self._match(others, self._match(others, former, Dumping()), self._as_caller)
+        given = [each for each in items if id(each.record) in arguments]
+        if len(given) == 1 and len(rest) < len(former):
+            # An item that was removed from another position is another one, however it looks.
+            positions = {id(each.displaced) for each in items if each.address not in self.maps}
+            rest = [each for each in rest if id(each.displaced) in positions]
+        rest = self._match(given, rest, self._as_caller)
+        self._unmatched.append(([it for it in items if it.address not in self.maps], rest))
 
     def _match(self, items: list[Stored], former: list[Stored], how: Dumping) -> list[Stored]:
         """Pair the items that have one plain form, in order; return the rest of `former`."""

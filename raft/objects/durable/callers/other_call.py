@@ -11,12 +11,12 @@ from typing import Any
 
 from raft.errors import CommandError
 from raft.isolation.calls import Call
+from raft.objects.durable.callers.access import Accesses, accesses_of
 from raft.objects.durable.callers.deleted_fields import (
-    Accesses,
     Answer,
     DeletedFields,
     Source,
-    accesses_of,
+    knows,
 )
 from raft.objects.durable.callers.lacked_fields import LackedFields
 from raft.objects.durable.callers.registry import MOST_VARIANTS
@@ -80,7 +80,7 @@ class OtherCall:
         changed = unit.changes()
         arguments = run.arguments.values()
         unstored = (each for each in arguments if each.number not in run.targets)
-        if self._lacked.revise(run.arguments, run.stored):
+        if self._lacked.revise(run.arguments, [*map(run.as_inserted, run.stored)]):
             raise Incomplete
         if self._deleted.find_copies(unstored, run.new):
             raise Incomplete
@@ -163,8 +163,19 @@ class _Run(Tracer):
         if (argument := self.arguments.get(id(stored.record), original)) is not None:
             self._deleted.write(argument, stored)
             self.targets[argument.number].append(stored)
+            is_new = self._new and self._new[-1].record is stored.record
+            if is_new and all(knows(argument, each) for each in stored.node.newer):
+                # The caller has given the newer fields, so this record drops none.
+                self._new.pop()
         elif stored.node.foreign and id(stored.record) not in self.origins:
             self.new.append(stored)
+
+    def as_inserted(self, stored: Stored) -> Stored:
+        """Return a record without a predecessor, if the command has first deleted its row."""
+        row = stored.row
+        if id(row.content) not in self.recreated:
+            return stored
+        return stored._replace(old=None, row=FormerRow(row.field, row.content, None))
 
     def source_of(self, record: object) -> dict[str, Any] | None:
         argument = self.arguments.get(id(record))

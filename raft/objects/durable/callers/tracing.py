@@ -59,7 +59,7 @@ class FormerRow:
         """Its records. Those that have no `old` are within a list or set."""
         if self.plain is None:
             return []
-        tracer = Tracer()
+        tracer = _FormerTracer()
         try:
             value = tracer.read(self.field, self.plain)
         except CommandError:
@@ -100,12 +100,11 @@ class Tracer(UnknownFields):
         super().begin_row(field, content, old)
         self._row = FormerRow(field, content, old)
 
-    def item(self, node: Node, value: object, how: Dumping, displaced: object) -> Any:
-        """See `FieldKeeper`."""
+    def _item(self, node: Node, value: object, how: Dumping, displaced: object, old: Any) -> Any:
         before = self._former_item
         self._former_item = displaced
         try:
-            return super().item(node, value, how, displaced)
+            return super()._item(node, value, how, displaced, old)
         finally:
             self._former_item = before
 
@@ -121,6 +120,13 @@ class Tracer(UnknownFields):
     def add(self, stored: Stored) -> None:
         """Take a record whose plain form can still be changed."""
         self.stored.append(stored)
+
+
+class _FormerTracer(Tracer):
+    """Gives no item of a list an `old`."""
+
+    def _equal_items(self, node: Node, values: Any, old: list[Any]) -> dict[int, Any]:
+        return {}
 
 
 def dumping_with(keeper: UnknownFields) -> Dumping:

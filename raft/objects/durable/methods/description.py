@@ -30,11 +30,13 @@ class Column(msgspec.Struct, array_like=True, omit_defaults=True):
         checksum: that of its type, apart from the names and fields of records.
         records: the positions of the records within it.
         default: for a model, which sends no unset field, its encoded default.
+        attribute: the name of a renamed field in the code.
     """
 
     checksum: int
     records: list[int] = []
     default: bytes = b""
+    attribute: str = ""
 
 
 class Description(msgspec.Struct, array_like=True):
@@ -51,6 +53,7 @@ class Gap(NamedTuple):
 
     only_node: list[str]
     only_caller: dict[str, bytes]
+    attributes: dict[str, str]
 
 
 @define(eq=False)
@@ -88,6 +91,9 @@ def describe(roots: Mapping[str, Node], version: int) -> bytes:
     for record in waiting:
         defaults = record.constant_defaults() if isinstance(record, ModelRecord) else {}
         fields = {at: column(it, defaults.get(at, b"")) for at, it in _fields_of(record).items()}
+        for slot in record.slots:
+            if slot.name != slot.stored_name:
+                fields[slot.stored_name].attribute = slot.name
         records.append((record.tag, fields))
     return msgspec.json.encode(
         Description(version, bool(models_in(roots[RESULT])), method, records)
@@ -133,7 +139,8 @@ def _gap(own: Mapping[str, Node], given: Mapping[str, Column]) -> Gap:
     extra = {
         at: it.default and pack(unpack(it.default)) for at, it in given.items() if at not in own
     }
-    return Gap([each for each in own if each not in given], extra)
+    attributes = {at: it.attribute for at, it in given.items() if it.attribute}
+    return Gap([each for each in own if each not in given], extra, attributes)
 
 
 def _fields_of(record: Record) -> dict[str, Node]:

@@ -258,6 +258,8 @@ class Unit(CallSite):
         else:
             row = Row(value, before.stored, True, self._scope, before.assigned_at, before.plain)
             row.is_new = before.is_new
+            if before.value is MISSING and self._unknown is not None:
+                self._unknown.recreated.add(id(before.stored))
         if self._savepoints and self._live_savepoints():
             self._journal.append((place, before))
         # The row comes first, so that `roll_back` knows the key whatever is raised below.

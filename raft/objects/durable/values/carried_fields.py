@@ -13,20 +13,22 @@ LEAST_RECORDS: Final = 1000
 
 
 class Carried(NamedTuple):
-    """Plain values by their stored names, and those among them that are unset.
-
-    `absent` names the class's own fields that were not received, and so have their defaults.
-    """
+    """Plain values by their stored names, and those among them that are unset."""
 
     fields: dict[str, Any]
     unset: list[str]
-    absent: tuple[str, ...] = ()
 
 
 class CarriedFields:
-    """Finds them by the identity of a record. Many records have no `__dict__` or weak reference."""
+    """Finds them by the identity of a record. Many records have no `__dict__` or weak reference.
+
+    Attributes:
+        absent: for each class, its own fields that this process has ever received no value for.
+            Any of its records may be a copy of one that has the default for that reason.
+    """
 
     def __init__(self) -> None:
+        self.absent: dict[type, frozenset[str]] = {}
         self._by_id: dict[int, tuple[object, Carried]] = {}
         self._most = LEAST_RECORDS
 

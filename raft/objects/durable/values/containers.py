@@ -33,13 +33,11 @@ class Items(Node):
             if not issubclass(type(value), self.classes):
                 raise self.misfit(value)
             how.is_doubtful = True
-        (item,), found = self.items, list[Any]()
+        (item,) = self.items
+        found: list[Any] = []
         try:
             if old and type(old) is list and how.unknown is not None:
-                for each in value:
-                    found.append(
-                        how.unknown.item(item, each, how, old[min(len(found), len(old) - 1)])
-                    )
+                found.extend(how.unknown.items(item, value, how, old))
                 return tuple(found)
             for each in value:
                 found.append(each if type(each) is item.exact else item.dump(each, how, None))
@@ -54,7 +52,8 @@ class Items(Node):
         return self._load_all(plain, how, self.cls)
 
     def _load_all(self, plain: Any, how: Loading, make: Callable[[list[Any]], Any]) -> Any:
-        (item,), found = self.items, list[Any]()
+        (item,) = self.items
+        found: list[Any] = []
         try:
             for each in plain:
                 found.append(each if type(each) is item.exact else item.load(each, how))
@@ -122,7 +121,8 @@ class Fixed(Node):
                 raise self.misfit(value)
             how.is_doubtful = True
         self._check_length(value)
-        olds, found = old if type(old) is list and len(old) == len(value) else None, list[Any]()
+        olds = old if type(old) is list and len(old) == len(value) else None
+        found: list[Any] = []
         try:
             for item, each in zip(self.items, value, strict=True):
                 is_plain = type(each) is item.exact
@@ -136,7 +136,7 @@ class Fixed(Node):
         if type(plain) not in ARRAYS:
             return self.load_other(plain, how)
         self._check_length(plain)
-        found = list[Any]()
+        found: list[Any] = []
         try:
             for item, each in zip(self.items, plain, strict=True):
                 found.append(each if type(each) is item.exact else item.load(each, how))

@@ -20,7 +20,12 @@ CONVERTED: Final = "$converted"
 CARRIED: Final = "$carried"
 DEFAULTS: Final = "$defaults"
 ABSENT: Final = "$absent:"
-"""With a name in `DEFAULTS`: that field has its default only because the caller got no value."""
+"""With a name in `DEFAULTS`: that field may have its default because the caller got no value."""
+READ: Final = "$read:"
+"""With a name, a key in a result: the checksum of a stored value for which the node has no field.
+
+The caller sends it back like any field that it lacks.
+"""
 
 MARKS: Final = frozenset({UNSET_FIELDS, ENUM_VALUES, EXTRAS, CONVERTED, CARRIED})
 RESERVED_KEYS: Final = MARKS | {TAG, DEFAULTS}

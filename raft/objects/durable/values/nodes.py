@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from functools import lru_cache
 from typing import Any, Final, Protocol
 
@@ -34,8 +34,8 @@ class FieldKeeper(Protocol):
     def source_of(self, record: object) -> dict[str, Any] | None:
         """Return the map from which a record with unknown fields was read, or None."""
 
-    def item(self, node: Node, value: object, how: Dumping, displaced: object) -> Any:
-        """Return the plain form of a list's item, whose position `displaced` had."""
+    def items(self, node: Node, values: Any, how: Dumping, old: list[Any]) -> Iterable[Any]:
+        """Yield the plain forms of a list's items, which replace those in `old`."""
 
 
 class Loading:

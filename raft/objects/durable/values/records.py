@@ -161,7 +161,8 @@ class Record(Node):
             return {name: plain[at] for name, at in self._present_names.items() if at in plain}
         elif how.is_job and (carried := self.carried_by(value)) is not None:
             how.has_carried = True
-            return plain | {at: each for at, each in carried.fields.items() if at not in plain}
+            names = (at for at in carried.fields if not str(at).startswith(marks.READ))
+            return plain | {at: carried.fields[at] for at in names if at not in plain}
         return plain
 
     def _is_own(self, plain: dict[str, Any]) -> bool:
@@ -200,10 +201,10 @@ class Record(Node):
             names = [each for each in carried.fields if each not in self._stored_names]
             plain |= {each: marks.with_ignorable_marks(carried.fields[each]) for each in names}
             marks.put_names(plain, CARRIED, names)
-            listed += [
-                marks.ABSENT + it for it in carried.absent if it in listed or it not in plain
-            ]
             listed += [*names, CARRIED] if names else []
+        if absent := CARRIED_FIELDS.absent.get(self.cls):
+            defaults = (it for it in sorted(absent) if it in listed or it not in plain)
+            listed += [marks.ABSENT + it for it in defaults if marks.READ + it not in plain]
         if how.is_converted and not self._is_dict:
             plain[CONVERTED] = marks.mask_of(1)
         if listed:
@@ -296,12 +297,12 @@ class Record(Node):
         fields = {at: plain[at] for at in names}
         if EXTRAS in plain and not self.allows_extras:
             fields[EXTRAS] = plain[EXTRAS]
-        absent = []
-        if not plain.keys() >= self._stored_names:
-            absent = [at for _, at, _, optional in self.slots if not (optional or at in plain)]
-        if fields or absent:
+        if absent := {at for at in self._stored_names - {*plain} if marks.READ + at not in plain}:
+            known = CARRIED_FIELDS.absent
+            known[self.cls] = known.get(self.cls, frozenset()) | absent
+        if fields:
             unset = [at for at in marks.names_in(plain, UNSET_FIELDS) if at in fields]
-            self._carry(made, Carried(fields, unset, tuple(absent)))
+            self._carry(made, Carried(fields, unset))
 
     def carry_newer(self, record: object, plain: dict[str, Any]) -> None:
         """Let a record that a command has read from `plain` carry the fields of newer releases."""
@@ -366,9 +367,12 @@ class Record(Node):
 
     def _constructed(self, values: dict[str, Any], plain: dict[str, Any], how: Loading) -> Any:
         """Make an argument with its validators, which change no value that has passed them."""
-        values |= self._extras_given(plain, how)
-        is_converted = bool(marks.content_of(plain, CONVERTED))
-        carried = [at for at in marks.names_in(plain, CARRIED) if at in self._stored_names]
+        is_converted = False
+        carried: list[str] = []
+        if not self._stored_names.issuperset(plain):
+            values |= self._extras_given(plain, how)
+            is_converted = bool(marks.content_of(plain, CONVERTED))
+            carried = [at for at in marks.names_in(plain, CARRIED) if at in self._stored_names]
         try:
             made = self._checked(values, plain, is_converted or bool(carried) or how.keeps_given)
         except Exception as error:

@@ -1,8 +1,9 @@
 """Keeps the stored fields that this release lacks, or fails the command that would drop them.
 
 A record that was read gets its own back, wherever it is stored. A new record gets those of the one
-that it replaces under the same key, field or dict key. Elsewhere, as inside a list, a copy cannot
-be told from a new record for certain. So a command fails if it stores a new record, and
+that it replaces under the same key, field or dict key. If all items of a list are new, each gets
+those of an equal former item. Elsewhere, a copy cannot be told from a new record for certain. So a
+command fails if it stores a new record, and
 
 - drops a record of that class that has a value in a newer release's field, unless the new one is a
   list's item and the item that had its position is still stored, or
@@ -14,13 +15,16 @@ Nor does one that this release has deleted, or it could never be used again.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from enum import Enum
 from sys import getrefcount
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from raft.objects.durable.values.marks import EXTRAS, without_marks
-from raft.objects.durable.values.nodes import Dumping, Node, pack, unpack
+from raft.objects.durable.values.models import nodes_in
+from raft.objects.durable.values.nodes import Dumping, Loading, Node, pack, unpack
 from raft.objects.durable.values.shapes import Misfit
 
 if TYPE_CHECKING:
@@ -61,6 +65,7 @@ class UnknownFields:
         origins: those that it has read, by their `id`.
         recent: those that were read since the caller last emptied this list.
         place: the name of the field whose row is being encoded.
+        recreated: the `id` of the former content of each row that was deleted, and assigned again.
     """
 
     needs_old_rows = False
@@ -70,9 +75,12 @@ class UnknownFields:
         self.origins: dict[int, Origin] = {}
         self.recent: list[Origin] = []
         self.place = ""
+        self.recreated: set[int] = set()
+        self._lacks_fields = False
         self._stored: set[int] = set()
         """The `id` of each map whose unknown fields are in an encoded row."""
         self._new: list[New] = []
+        self._replaced: list[Origin] = []
         self._displaced: object = None
         self._uncarried: set[int] = set()
 
@@ -121,10 +129,12 @@ class UnknownFields:
     def begin_encoding(self) -> None:
         """Forget the findings of earlier encodings."""
         self._stored, self._new = set(), []
+        self._replaced = []
 
     def begin_row(self, field: Any, content: object, old: Any) -> None:
         """Begin to encode a row that had the bytes `content`, and that replaces the plain `old`."""
         self.place = field.place
+        self._lacks_fields = field.lacks_fields
 
     def complete(self, node: Record, record: Any, plain: dict[str, Any], old: Any) -> None:
         """Add unknown fields to the `plain` form of `record`, which replaces the map `old`."""
@@ -147,18 +157,49 @@ class UnknownFields:
         origin = self.origins.get(id(record))
         return None if origin is None else origin.plain
 
-    def item(self, node: Node, value: object, how: Dumping, displaced: object) -> Any:
+    def items(self, node: Node, values: Any, how: Dumping, old: list[Any]) -> Iterator[Any]:
         """See `FieldKeeper`."""
+        equal = self._equal_items(node, values, old)
+        for at, each in enumerate(values):
+            yield self._item(node, each, how, old[min(at, len(old) - 1)], equal.get(at))
+
+    def _equal_items(self, node: Node, values: Any, old: list[Any]) -> dict[int, Any]:
+        """Return the former item for the positions of a list whose items are all new."""
+        if not self._lacks_fields or any(id(each) in self.origins for each in values):
+            return {}
+        if not any(getattr(each, "foreign", None) for each in nodes_in(node)):
+            return {}
+        how = Loading()
+        how.unknown = former = UnknownFields()
+        items = defaultdict(list)
+        positions = defaultdict(list)
+        for each in old:
+            with suppress(Misfit):
+                items[_known_part(node, node.load(each, how))].append(each)
+        for at, each in enumerate(values):
+            with suppress(Misfit):
+                positions[_known_part(node, each)].append(at)
+        # The command may have replaced the row without reading it.
+        self._replaced += [each for each in former.origins.values() if each.newer]
+        found: dict[int, Any] = {}
+        for part, same in items.items():
+            # Otherwise it is unknown which of them was removed.
+            if len(positions[part]) >= len(same) or same.count(same[0]) == len(same):
+                found.update(zip(positions[part], same, strict=False))
+        return found
+
+    def _item(self, node: Node, value: object, how: Dumping, displaced: object, old: Any) -> Any:
         before = self._displaced
-        self._displaced = None if id(value) in self.origins else displaced
+        self._displaced = None if id(value) in self.origins else old or displaced
         try:
-            return node.dump(value, how, None)
+            return node.dump(value, how, old)
         finally:
             self._displaced = before
 
     def check(self) -> None:
         """Raise `Misfit`, with the field's name as its path, if a newer field would be dropped."""
         precious = [each for each in self.origins.values() if each.newer] if self._new else []
+        precious += self._replaced
         dropped = {it.node.cls: it for it in precious if id(it.plain) not in self._stored}
         sources = {id(it): each for each in precious for it in _values(each) if _is_unique(it)}
         for new in self._new if precious else ():
@@ -172,6 +213,10 @@ class UnknownFields:
                     "run that release, or change the record in place instead of copying it. If the "
                     f"field is not needed again, write retired=['{name}'] in the class statement",
                 ).within(new.place)
+
+
+def _known_part(node: Node, value: object) -> bytes:
+    return pack(without_marks(node.dump(value, Dumping(), None))[0])
 
 
 def _foreign_in(node: Record, plain: dict[str, Any]) -> dict[str, Any]:
