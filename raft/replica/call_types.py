@@ -23,6 +23,12 @@ _SHORT_MAP: Final = 0x80
 _MAP_16: Final = 0xDE
 _LENGTH_BYTES: Final = {0xC4: 1, 0xC5: 2, 0xC6: 4}
 """The size of the length, for each first byte of a binary value."""
+_SHORT_STRING: Final = 0xA0
+_MOST_METHODS: Final = 512
+_CACHED_BYTES: Final = 16 << 10
+
+_last_described: Final[dict[str, tuple[bytes, dict[str, Any]]]] = {}
+"""For each method, the bytes of its last described call up to the first value, and their terms."""
 
 
 class _SecondKey(Enum):
@@ -58,9 +64,13 @@ def with_terms(words: Any, payload: bytes) -> Any:
         return words
     if type(name := words[0]) is not str or not arguments:
         return words
-    at = 1 + len(_pack(name))
+    # A short string has its length in its first byte.
+    length = payload[1] - _SHORT_STRING
+    at = 2 + length if 0 <= length < 32 else 1 + len(_pack(name))
     if payload[at] == _SHORT_MAP + len(arguments) < _SHORT_MAP + 16:
         return words
+    if (last := _last_described.get(name)) is not None and payload[: len(last[0])] == last[0]:
+        return [name, arguments, last[1]]
     key = _pack(next(iter(arguments)))
     at += len(key) + (3 if payload[at] == _MAP_16 else 1)
     if at >= len(payload) or (size := _LENGTH_BYTES.get(payload[at])) is None:
@@ -69,4 +79,9 @@ def with_terms(words: Any, payload: bytes) -> Any:
     end = start + int.from_bytes(payload[at + 1 : start])
     if payload[end : end + len(key)] != key:
         return words
-    return [name, arguments, {"if": [], "then": [], TYPES: bytes(payload[start:end])}]
+    terms = {"if": [], "then": [], TYPES: bytes(payload[start:end])}
+    if end <= _CACHED_BYTES:
+        if len(_last_described) >= _MOST_METHODS:
+            _last_described.clear()
+        _last_described[name] = bytes(payload[: end + len(key)]), terms
+    return [name, arguments, terms]
