@@ -17,7 +17,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import suppress
 from itertools import takewhile
 from types import FrameType
-from typing import Final, Literal, NoReturn, TypeVar, TypeVarTuple
+from typing import Final, Literal, NoReturn, TypeVar
 
 import msgspec
 from twisted.logger import Logger
@@ -41,7 +41,7 @@ _NO_LINE: Final = "its end"
 _LIBRARIES: Final = (*map(sysconfig.get_path, ("stdlib", "purelib", "platlib")), "<")
 
 T = TypeVar("T")
-Arguments = TypeVarTuple("Arguments")
+Argument = TypeVar("Argument")
 Kind = Literal["command", "timer", "query", "migration", "index"]
 Line = tuple[FrameType, int]
 
@@ -78,7 +78,7 @@ class Call(msgspec.Struct, eq=False, gc=False):
     reason: str = ""
     line: str = ""
     has_returned: bool = False
-    check_at: float = math.inf
+    check_at: int = sys.maxsize
     touched: set[int] | None = None
     pace: Callable[[Call], None] | None = None
     paced_from: float | None = None
@@ -162,14 +162,14 @@ class CallSite:
         self.call = NO_CALL
         self.progress = 0
 
-    def run(self, call: Call, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+    def run(self, call: Call, function: Callable[[Argument], T], argument: Argument) -> T:
         """Return what `function` returns, or raise `CallAborted` [RULES A1]."""
         if call.pace is not None:
             call.check_at = self.progress + PACED_ROWS
         call.has_returned = False
         self.call = call
         try:
-            result = function(*arguments)
+            result = function(argument)
             if not call.line:
                 return result
         except MemoryError as error:
@@ -188,9 +188,13 @@ class CallSite:
         """Count a row, and raise `Interrupt` if the call must end."""
         self.progress += 1
         if self.progress >= self.call.check_at:
-            # A timer may add rows without end, and a finite one is retried [RULES A3].
-            is_progress = self.call.kind != "timer" or not self.is_added(table, key)
-            self.call.check(self.progress, (table, key, is_write) if is_progress else None)
+            self.check_row(table, key, is_write)
+
+    def check_row(self, table: Hashable, key: bytes, is_write: bool) -> None:
+        """Do the rare part of `touch`. Hot paths do its other part themselves, to save a call."""
+        # A timer may add rows without end, and a finite one is retried [RULES A3].
+        is_progress = self.call.kind != "timer" or not self.is_added(table, key)
+        self.call.check(self.progress, (table, key, is_write) if is_progress else None)
 
     def is_added(self, table: Hashable, key: bytes) -> bool:
         """Return whether a row did not exist before the running call."""

@@ -363,9 +363,9 @@ class DeferredProxy(_Proxy, ReturnsDeferreds):
             sent = self._send_call(operation, operation.call(args, named, False))
         except BadCommand as error:
             sent = fail(error)
-        return (
-            sent.addBoth(self._finishing_ended, sent) if self._begin_finishing(operation) else sent
-        )
+        if self._raft_finishing is None or not self._begin_finishing(operation):
+            return sent
+        return sent.addBoth(self._finishing_ended, sent)
 
     def _finishing_ended(self, result: Any, sent: Deferred[Any]) -> Any:
         if isinstance(result, Failure):

@@ -256,10 +256,10 @@ class Chain:
 
 def _outcomes(results: list[bytes | int | Result], writes: list[Write]) -> list[Result]:
     return [
-        ("", writes[it][2] or b"")
+        ("", it)
+        if isinstance(it, bytes)
+        else ("", writes[it][2] or b"")
         if isinstance(it, int)
         else it
-        if isinstance(it, tuple)
-        else ("", it)
         for it in results
     ]

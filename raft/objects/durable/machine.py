@@ -105,6 +105,8 @@ class DurableMachine:
         self.commands = Commands(served, self.coordination, self.quota, version_in(self.schema))
         self.queries = Queries(self.commands)
         self.timers, self.changes = self.commands.timers, _Changes(served.fields)
+        self._table_names = {it.table for it in served.fields if not is_own(it.table, b"_raft_")}
+        """Those of the application. Looking one up is quicker than `is_own`."""
         self.date_guard = DateGuard(self.timers)
         self._role_of_call = role_hook(instance, served.operations) or (lambda _: "writer")
         self._applied_time: Callable[[], float] = float
@@ -165,7 +167,7 @@ class DurableMachine:
         """Tell timers, types and observers of stored writes; return whether all are visible."""
         visible = []
         for name, key, row in writes:
-            if not is_own(name, key):
+            if name in self._table_names or not is_own(name, key):
                 visible.append((name, key))
             elif name == AGENDA and row is not None:
                 self.timers.planned(keys.decode(key))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from itertools import islice
 from typing import Final
 
@@ -127,7 +128,7 @@ class Builder:
             indexes = self._indexes_of(field)
             call = Call("/".join(indexes.contents), "index", self._module)
             try:
-                self._unit.run(call, self._work, field, indexes, must_stop)
+                self._unit.run(call, partial(self._work, field, indexes), must_stop)
             except CallAborted as aborted:
                 aborted.log()
                 if self._running is not None and not call.lacks_memory:

@@ -131,6 +131,7 @@ class Operation:
         self.signature = inspect.Signature(parameters := parameters[1:])
         self.hints = {it.name: _hint_for(it, written.get(it.name, Any)) for it in parameters}
         self.arguments = {at: _node(at, it, kind._renamed, True) for at, it in self.hints.items()}
+        self._exact_types = [(at, it.exact) for at, it in self.arguments.items()]
         self.result_type = written.get("return", Any)
         self.result = _node("its result", self.result_type, kind._renamed)
         self.has_models = bool(models_in(self.result))
@@ -181,7 +182,7 @@ class Operation:
         For those of a timer, `timer_version` is the version of the state machine.
         """
         if self._is_positional and not named and len(args) == len(self.arguments):
-            given = dict(zip(self.arguments, args, strict=True))
+            given = dict(zip(self.arguments, args))  # noqa: B905
         elif self._is_by_name and not args and named.keys() == self.arguments.keys():
             given = {name: named[name] for name in self.arguments}
         else:
@@ -237,6 +238,12 @@ class Operation:
     def invoke(self, instance: Any, given: Any, how: Loading = INPUT) -> Any:
         """Call the method with plain arguments, and return its result."""
         if self._is_by_name:
+            if type(given) is dict and len(given) == len(self._exact_types):
+                for name, exact in self._exact_types:
+                    if name not in given or type(given[name]) is not exact:
+                        break
+                else:
+                    return self.function(instance, **given)
             return self.function(instance, **self.typed(given, how))
         bound = self.signature.bind_partial()
         bound.arguments.update(self.typed(given, how))
@@ -332,9 +339,10 @@ def _plain_object(node: Node, value: object, timer_version: int) -> Any:
     if timer_version:
         how.machine_version = timer_version
         how.input = TIMER_INPUT
-    with suppress(Misfit):
+    try:
         return check.plain_of(node, value, how)
-    how.is_converted = True
+    except Misfit:
+        how.is_converted = True
     plain = check.plain_of(node, value, how)
     how.require_version_2(f"a {type(value).__name__} that its validators would change again")
     return plain

@@ -19,7 +19,7 @@ from raft.errors import CommandError
 from raft.isolation.calls import CallSite
 from raft.objects.durable.rows.fields import LARGE_ROW_BYTES, Field, bad_value
 from raft.objects.durable.rows.local_state import LocalState
-from raft.objects.durable.state.store import FIELDS, ROW_OVERHEAD_BYTES, Store, Write
+from raft.objects.durable.state.store import FIELDS, ROW_OVERHEAD_BYTES, Store, Write, size_of
 from raft.objects.durable.values import check, unpack
 from raft.objects.durable.values.in_place import Images, is_shared
 from raft.objects.durable.values.marks import MARKS
@@ -134,7 +134,9 @@ class Unit(CallSite):
 
     def read(self, field: Field, key: bytes, content: bytes) -> Any:
         """Return the object of a row that exists. `content` is what the store has for it."""
-        self.touch(field, key)
+        self.progress += 1
+        if self.progress >= self.call.check_at:
+            self.check_row(field, key, False)
         if (rows := self.rows) is None:
             return field.decode(content)
         if self.watchers and field.is_tracked:
@@ -247,14 +249,17 @@ class Unit(CallSite):
             raise CommandError("read-only", f"only a command can change {field.name}")
         if field.problem:
             field.check_usable()
-        self.touch(field, key, True)
+        self.progress += 1
+        if self.progress >= self.call.check_at:
+            self.check_row(field, key, True)
         if self.watchers:
             self._announce(field, key)
         table, place = self.store[field.table], (field, key)
         before, present = rows.get(place), table.get(key)
         if before is None:
             row = Row(value, present, True, self._scope, self.progress)
-            row.is_new = value is MISSING
+            if value is MISSING:
+                row.is_new = True
         else:
             row = Row(value, before.stored, True, self._scope, before.assigned_at, before.plain)
             row.is_new = before.is_new
@@ -280,11 +285,14 @@ class Unit(CallSite):
         if self._unknown is not None:
             self._unknown.begin_encoding()
         for (field, key), row in (self.rows or {}).items():
-            self.touch(field, key, True)
-            if row.stored is not MISSING:
-                growth_bytes -= len(key) + len(row.stored) + ROW_OVERHEAD_BYTES
+            self.progress += 1
+            if self.progress >= self.call.check_at:
+                self.check_row(field, key, True)
+            stored = row.stored
             if row.value is MISSING:
-                found += [(field, key, MISSING, None)] if row.stored is not MISSING else []
+                if stored is not MISSING:
+                    growth_bytes -= size_of(key, stored)
+                    found.append((field, key, MISSING, None))
                 continue
             try:
                 content = self._checked_content(field, key, row)
@@ -292,11 +300,14 @@ class Unit(CallSite):
                 raise
             except Exception as error:
                 raise bad_value(field.place, error) from error
-            growth_bytes += len(key) + len(content) + ROW_OVERHEAD_BYTES
-            if content != row.stored:
+            if stored is MISSING:
+                growth_bytes += len(key) + len(content) + ROW_OVERHEAD_BYTES
+                found.append((field, key, row.value, content))
+            elif content != stored:
+                growth_bytes += len(content) - len(stored)
                 found.append((field, key, row.value, content))
             elif row.is_assigned:
-                self.store[field.table].exchange(key, row.stored)
+                self.store[field.table].exchange(key, stored)
         self.growth_bytes = growth_bytes
         if self.guard is not None:
             self.guard.end(each[0].name for each in found)
@@ -317,7 +328,7 @@ class Unit(CallSite):
             content = field.encode(value, how)
         else:
             content = self._content(field, row, how := storing(self.machine_version))
-        if not row.is_assigned and _is_unchanged(field, row, content):
+        if not row.is_assigned and (content == row.stored or _is_unchanged(field, row, content)):
             if field.has_private:
                 _report_private(field, row)
             return row.stored  # type: ignore[no-any-return]
@@ -377,7 +388,8 @@ class Unit(CallSite):
 
     def _end(self) -> None:
         self.rows = self._unknown = None
-        self.cached.clear()
+        if self.cached:
+            self.cached.clear()
         if self._scope:
             self._scope, self._savepoints, self._journal = 0, [], []
 

@@ -6,6 +6,7 @@ import signal
 from collections.abc import Callable
 from functools import partial
 from time import perf_counter
+from types import NoneType
 from typing import Any, TypeVar
 
 from twisted.logger import Logger
@@ -338,6 +339,8 @@ class Commands:
             if method.name in self.pauses.failures:
                 with self.pauses.guard(call, given):
                     ran = self._run_call(method, given, call)
+            elif method.difference is None and self._indexes is None:
+                ran = self._attempt(self._run_method, (method, given, ""), call)
             else:
                 ran = self._run_call(method, given, call)
         except BaseException as error:
@@ -417,6 +420,8 @@ class Commands:
         result = method.invoke(self.served.instance, given, how)
         self._unit.call.has_returned = True
         changed = self._unit.changes()
+        if result is None and method.result.exact is NoneType:
+            return NOTHING, changed
         content = method.encoded_result(result, changed)
         return NOTHING if result is None else ("", content), changed
 

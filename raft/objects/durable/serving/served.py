@@ -6,6 +6,7 @@ import copy
 import inspect
 import threading
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from typing import Any, TypeVar
 
 from raft.errors import BadConfiguration, CommandError
@@ -145,11 +146,17 @@ class Served:
         bindings, kind, assign = self.bindings, self.kind, self.kind.__setattr__
         descriptors = inspect.getmembers_static(kind, inspect.isdatadescriptor)
         allowed = {*members, *(at for at, it in descriptors if not inspect.ismemberdescriptor(it))}
+        # Without a hook of the class, `assign` would only call the setter of the field.
+        fields = self.fields if assign is object.__setattr__ else []
+        setters = {each.name: members[each.name].fset for each in fields}
 
         def set_attribute(instance: Any, name: str, value: Any) -> None:
-            if name not in allowed and bindings.current().unit.is_in_call:
+            if name in setters:
+                setters[name](instance, value)
+            elif name not in allowed and bindings.current().unit.is_in_call:
                 raise no_field(kind, name)
-            assign(instance, name, value)
+            else:
+                assign(instance, name, value)
 
         return set_attribute
 
@@ -247,7 +254,7 @@ class Served:
         unit = self.unit
         unit.copies = {}
         try:
-            return unit.run(call, work, self.instance, given, self.call_input)
+            return unit.run(call, partial(work, self.instance, given), self.call_input)
         finally:
             unit.copies = None
             unit.cached.clear()
@@ -257,11 +264,11 @@ def _single_value(bindings: Bindings, position: int) -> property:
     """Return the property of a field that is no table."""
 
     def get(_: object) -> object:
-        binding = bindings.current()
+        binding = bindings.current() if bindings.others else bindings.main
         return binding.unit.get(binding.fields[position])
 
     def assign(_: object, value: object) -> None:
-        binding = bindings.current()
+        binding = bindings.current() if bindings.others else bindings.main
         field = binding.fields[position]
         binding.unit.write(field, field.key, value)
 

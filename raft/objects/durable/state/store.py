@@ -101,11 +101,12 @@ class Opened(NamedTuple):
 class Store(dict[str, SortedRows]):
     """The tables by their stored names. One that was never written is empty."""
 
-    size_bytes = 0
-    """The size as the quota counts it. `apply` and `measuring` keep it, and `put` does not."""
+    __slots__ = ("indexes", "size_bytes", "table_bytes")
 
     def __init__(self, tables: dict[str, SortedRows] | None = None) -> None:
         super().__init__(tables or {})
+        self.size_bytes = 0
+        """The size as the quota counts it. `apply` and `measuring` keep it, and `put` does not."""
         self.indexes: dict[str, TableIndexes] = {}
         """What this node has derived from the tables. Any of it may be dropped."""
         self.table_bytes: defaultdict[str, int] = defaultdict(int)
@@ -153,10 +154,13 @@ class Store(dict[str, SortedRows]):
         for name, key, row in writes:
             if name in indexes:
                 indexes[name].note(key)
-            growth = 0 if row is None else len(key) + len(row) + ROW_OVERHEAD_BYTES
             before = self[name].exchange(key, MISSING if row is None else row)[1]
-            if before is not MISSING:
-                growth -= len(key) + len(before) + ROW_OVERHEAD_BYTES
+            if row is None:
+                growth = -size_of(key, before)
+            elif before is MISSING:
+                growth = len(key) + len(row) + ROW_OVERHEAD_BYTES
+            else:
+                growth = len(row) - len(before)
             if growth:
                 size_bytes += growth
                 table_bytes[name] += growth

@@ -32,6 +32,7 @@ DEPTH_LIMIT: Final = 128
 """The deepest nesting. A value must stay readable in a command that has used much of the stack."""
 
 _SEQUENCES: Final = (list, tuple, deque)
+_SIMPLE: Final = (str, int, bool, float, bytes, type(None))
 _TOO_DEEP: Final = f"it contains itself, or nests deeper than {DEPTH_LIMIT} levels"
 
 
@@ -130,7 +131,10 @@ def compare(given: Any, found: Any) -> None:
         if not isinstance(found, type(given)):
             raise _differs(given, found)
         for name in described.attributes:
-            _compare_at(f".{name}", getattr(given, name, None), getattr(found, name, None))
+            one = getattr(given, name, None)
+            other = getattr(found, name, None)
+            if not (type(one) is type(other) in _SIMPLE and one == other):
+                _compare_at(f".{name}", one, other)
         if described.style == "model":
             _compare_hidden(given, found)
     elif isinstance(given, _SEQUENCES) and isinstance(found, _SEQUENCES):

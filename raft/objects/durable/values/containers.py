@@ -40,7 +40,8 @@ class Items(Node):
                 found.extend(how.unknown.items(item, value, how, old))
                 return tuple(found)
             for each in value:
-                found.append(each if type(each) is item.exact else item.dump(each, how, None))
+                part = each if type(each) is item.exact else item.dump(each, how, None)
+                found.append(part)
         except Misfit as error:
             raise error.within(f"[{len(found)}]") from None
         return tuple(found)
@@ -56,7 +57,8 @@ class Items(Node):
         found: list[Any] = []
         try:
             for each in plain:
-                found.append(each if type(each) is item.exact else item.load(each, how))
+                part = each if type(each) is item.exact else item.load(each, how)
+                found.append(part)
         except Misfit as error:
             raise error.within(f"[{len(found)}]") from None
         return found if make is list else make(found)

@@ -181,8 +181,13 @@ def encoder(shape: Shape) -> Callable[[Any], bytes]:
             return (key + offset).to_bytes(10)
         return of_scalar(key)
 
+    def of_str(key: Any) -> bytes:
+        if type(key) is str and key.isascii() and "\0" not in key:
+            return f"s{key}\0\1".encode()
+        return of_scalar(key)
+
     offset = int.from_bytes(_int(0))
-    return of_int if encode is _int else of_scalar
+    return of_int if encode is _int else of_str if accepted is str else of_scalar
 
 
 def _tuple_encoder(shape: Shape) -> Callable[[Any], bytes]:
@@ -196,7 +201,12 @@ def _tuple_encoder(shape: Shape) -> Callable[[Any], bytes]:
         each = items if len(key) <= len(items) else chain(items, repeat(further))
         return b"(%b\1" % b"".join(map(call, each, key))
 
-    return of_tuple
+    def of_pair(key: Any) -> bytes:
+        if type(key) is tuple and len(key) == 2:
+            return b"(" + items[0](key[0]) + items[1](key[1]) + _CLOSE
+        return of_tuple(key)
+
+    return of_pair if len(items) == 2 else of_tuple
 
 
 def prefix_of(content: bytes) -> bytes:

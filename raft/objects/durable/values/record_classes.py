@@ -168,16 +168,20 @@ def _of_class(cls: Any) -> RecordClass:
         if each.init:
             parameters[each.name] = each.alias if is_attrs else (*attribute.aliases, each.name)[0]
     caches_hash = "_attrs_cached_hash" in (outer_names(cls.__hash__) or ())
+    assign: Any = setattr if cls.__setattr__ is _set else _set
+    has_own_names = all(parameters.get(name) == name for name in found)
 
     def restore(values: dict[str, Any]) -> Any:
         made = object.__new__(cls)
         for name, value in values.items():
-            _set(made, name, value)
+            assign(made, name, value)
         if caches_hash:
             _set(made, "_attrs_cached_hash", None)
         return made
 
     def construct(values: dict[str, Any]) -> Any:
+        if has_own_names:
+            return cls(**values)
         made = cls(**{parameters[name]: it for name, it in values.items() if name in parameters})
         for name in values.keys() - parameters.keys():
             _set(made, name, values[name])
