@@ -33,6 +33,7 @@ from raft.node.requests.batches import Batch, groups_of
 from raft.node.requests.core_requests import CoreRequests
 from raft.node.requests.evaluation.migration_wait import MigrationSupport, MigrationWait
 from raft.node.requests.evaluation.queue import Evaluation
+from raft.node.requests.group_commit import GroupCommit
 from raft.node.requests.long_queries import LongQueries
 from raft.node.requests.reads import ReadBatch, Reads
 from raft.node.requests.refusals import refusal
@@ -64,6 +65,7 @@ class PendingRequests:
     long_queries: LongQueries = field(init=False)
     order: SessionOrder = field(init=False)
     backlog: Backlog = field(init=False)
+    group_commit: GroupCommit = field(init=False)
     evaluation: Evaluation | None = field(default=None, init=False)
     """The queue in front of the log, if the state machine is a `Durable` class."""
     _schema_term: int = field(default=0, init=False)
@@ -85,6 +87,7 @@ class PendingRequests:
             migration = MigrationWait(context, chain, self.migration_support, self.date)
             self.evaluation = Evaluation(*parts, self.now_us, self.date, migration)
         self.backlog = Backlog(context, self.writes, self.evaluation)
+        self.group_commit = GroupCommit(context, self.writes, self.evaluation)
 
     @property
     def is_migrating(self) -> bool:
@@ -118,7 +121,7 @@ class PendingRequests:
         else:
             self.order.write(batch.sequence_range, batch)
             if not batch.lingers:
-                self.context.turns.schedule()
+                self.group_commit.schedule()
             elif self._lingering is None:
                 self._lingering = self.context.reactor.callLater(LINGER_SECONDS, self._end_linger)
 
@@ -388,6 +391,7 @@ class PendingRequests:
 
     def stop(self) -> None:
         """Fail all pending requests, because the node is stopping."""
+        self.group_commit.end_wait()
         if self._lingering is not None:
             self._lingering.cancel()
             self._lingering = None

@@ -214,6 +214,8 @@ class Turn:
             self._fail_in_turn(error)
         finally:
             turns.is_held = turns.is_taking = False
+        if self.pending.evaluation is not None:
+            self.pending.group_commit.turn_seconds += self.context.clock() - now
         if turns.is_due:
             # At most one turn follows immediately, or callers could starve the reactor's reads.
             turns.release(at_once=offered is not None and not turns.events)
@@ -253,10 +255,11 @@ class Turn:
         context, pending = self.context, self.pending
         turns, server = context.turns, context.server
         if offered is None:
-            if pending.writes.queued and self.log.encoding.needs_no_op(now):
+            takes_writes = bool(pending.writes.queued) and not pending.group_commit.is_waiting
+            if takes_writes and self.log.encoding.needs_no_op(now):
                 pending.correct_date()
             evaluation = pending.evaluation
-            if evaluation is not None and (pending.writes.queued or evaluation.is_due):
+            if evaluation is not None and (takes_writes or evaluation.is_due):
                 if (later := self._evaluate(now)) is None:
                     return
                 now = later
@@ -307,6 +310,8 @@ class Turn:
             pending.answers.give(pending.writes.is_worth_a_turn)
         for change in changes:
             self.changed(change)
+        if pending.group_commit.timer is not None and not pending.group_commit.is_waiting:
+            pending.group_commit.end_wait()
         if pending.evaluation is not None and pending.evaluation.is_due:
             turns.schedule()
         self.turned()

@@ -90,6 +90,10 @@ class DurableReleases(Releases):
         evaluation = service.components.pending.evaluation
         self.world.fired["stale entry"] += evaluation.stale_count
         evaluation.stale_count = 0
+        # Simulated turns take no time, so a node counts as busy in two of three seconds.
+        group_commit = service.components.pending.group_commit
+        group_commit.busy_share = 0 if int(service.reactor.seconds()) % 3 else 1
+        self.world.fired["group commit"] += group_commit.is_waiting
         if evaluation._fork is not None and service.reactor.rng.random() < WRONG_GUESS_SHARE:
             self._guess_wrongly(evaluation._fork, evaluation.chain.basis)
 
