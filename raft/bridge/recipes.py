@@ -151,10 +151,15 @@ def ending(kind: ErrorType) -> ErrorType:
 
 
 def exit_call(held: Bound[Hold] | Bound[Lease] | Bound[Item], kind: ErrorType) -> Call[None] | None:
-    """Return the call that exits a `with` block, or None in a forked child, which owns nothing."""
+    """Return the call that exits a `with` block, or None if there is nothing to release.
+
+    That is so for a settled item, and in a forked child, which owns nothing.
+    """
     if held.is_inherited:
         return None
     value = held.value
+    if isinstance(value, Item) and value.is_settled:
+        return None
     return Call(held.thread(), lambda: value.__aexit__(ending(kind), None, None), is_release=True)
 
 

@@ -3,6 +3,7 @@
 import msgspec
 import pytest
 
+from raft.bridge.recipes import exit_call
 from raft.errors import LeaseLost
 from raft.machines.coordination.rows import NoteRow
 from tests.worker.app import App, Blocking
@@ -55,6 +56,14 @@ def test_async_with_takes_and_finishes_an_item(raft_cluster):
         return await queue.counts()
 
     assert not any(raft_cluster.run(work(raft_cluster.coordination().queue("mail"))).values())
+
+
+def test_the_block_of_a_finished_job_ends_without_the_background_thread(raft_cluster):
+    (app := Blocking(raft_cluster)).put("dict")
+    with raft_cluster.blocking_coordination().queue("work").get() as job:
+        assert exit_call(job._item, None) is not None
+        app.using(finishing=job).note("done")
+        assert exit_call(job._item, None) is None
 
 
 def test_a_purge_spares_running_jobs_later_jobs_and_other_queues(raft_cluster):
