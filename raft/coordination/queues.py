@@ -342,6 +342,8 @@ async def _confirmed(place: WaitingRequest, seconds: float) -> Any:
     """Take an item from the queue, and return its delivery, or None if the request is gone.
 
     An item that arrives during the wait is only reserved, so the request is repeated to confirm it.
+    The work must wait for that commit: a worker that began, and whose confirmation was lost, would
+    look like one that died while it waited, and the item could run more often than its attempts.
     """
     try:
         given = await place.take(seconds, True)
