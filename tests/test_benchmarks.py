@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -11,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+import raft
 from raft.machines.coordination.machine import COMMANDS, QUERIES
 
 ROOT = Path(__file__).parents[1]
@@ -148,7 +150,22 @@ def test_the_order_service_gives_the_answers_of_postgresql() -> None:
     with tempfile.TemporaryDirectory() as directory:
         os.chmod(directory, 0o711)
         words = [str(ROOT / "benchmarks/peers/orders.py"), "--rounds=1", "--orders=100"]
-        assert output_of(words, Path(directory)).count("ratio") == 6
+        assert output_of(words, Path(directory)).count("ratio") == 7
+
+
+@pytest.mark.slow
+@pytest.mark.integration
+def test_workers_are_compared_with_those_of_another_checkout(tmp_path: Path) -> None:
+    (other := tmp_path / "other").mkdir()
+    package = Path(raft.__file__).parent
+    shutil.copytree(package, other / "raft")
+    with (other / "raft/__init__.py").open("a") as module:
+        module.write(f"import os; os.mkdir({str(tmp_path)!r} + f'/process-{{os.getpid()}}')")
+    script = str(ROOT / "benchmarks/peers/workers.py")
+    output = output_of([script, "--rounds=1", "--jobs=10", f"--against={other}"], tmp_path)
+    assert output.count("ratio") == 3
+    # These are three nodes, the worker and four producers.
+    assert len(list(tmp_path.glob("process-*"))) == 8
 
 
 def test_no_benchmark_is_without_a_test() -> None:

@@ -1,6 +1,6 @@
 """Compares an order service as a `Durable` class and on PostgreSQL, called by eight processes.
 
-    python benchmarks/peers/orders.py [--rounds 9] [--orders 100000] [ROW ...]
+    python benchmarks/peers/orders.py [--rounds 9] [--orders 100000] [--against CHECKOUT] [ROW ...]
 
 Both get the same calls in alternating turns. All answers and the final sums must agree. README.md
 describes the workload, and says what to install.
@@ -10,25 +10,24 @@ from __future__ import annotations
 
 import argparse
 import multiprocessing
-import os
 import random
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
 from contextlib import ExitStack, suppress
 from decimal import Decimal
+from itertools import count, islice
 from pathlib import Path
 from typing import Any
 
+from checkouts import THIS_CHECKOUT, add_option, code_of, start_service
 from orders_class import CUSTOMERS, ITEMS, RemoteShop, UnknownItem
 from orders_sql import SqlShop
 from postgresql import PostgreSQL
-from systems import HERE, CannotRun
+from systems import CannotRun
 
 from raft.blocking import BlockingClient, BlockingCoordination
-from raft.testing.processes import ProcessCluster
 
 CLIENTS, MIX_CALLS, JOBS, BACKLOG = 8, 60, 30, 2000
 """The two in the middle are for each client, in one turn."""
@@ -96,6 +95,9 @@ class Turn:
             answers.append(self.shop.call(name, buyer=buyer, **given))
         return answers
 
+    def alone(self) -> object:
+        return None if self.client else self.mix()
+
     def jobs(self) -> None:
         for number in range(JOBS):
             self.shop.job(self.id * BACKLOG + number)
@@ -131,6 +133,7 @@ class Turn:
 ROWS = {
     "transactions": (Turn.mix, CLIENTS * MIX_CALLS),
     "functions": (Turn.mix, CLIENTS * MIX_CALLS),
+    "alone": (Turn.alone, MIX_CALLS),
     "jobs": (Turn.jobs, CLIENTS * JOBS),
     "backlog": (Turn.backlog, BACKLOG),
     "report": (Turn.report, 0),
@@ -139,62 +142,74 @@ ROWS = {
 """The work of each row, and its number of calls, or 0 if its figure is a duration."""
 
 
-def serve(client: int, addresses: list[str], database: PostgreSQL, pipe: Any, event: Any) -> None:
+_turn_numbers = count(1)
+
+
+def connect(stack: ExitStack, servers: list[str] | PostgreSQL) -> ClassShop | SqlShop:
+    if isinstance(servers, PostgreSQL):
+        return SqlShop(stack.enter_context(servers.connect())())
+    return ClassShop(stack, servers)
+
+
+def serve(client: int, servers: list[str] | PostgreSQL, pipe: Any, event: Any) -> None:
     with ExitStack() as stack:
-        ours, connection = ClassShop(stack, addresses), stack.enter_context(database.connect())()
-        for row, is_ours, number in iter(pipe.recv, None):
-            shop = ours if is_ours else SqlShop(connection, row == "functions")
+        shop = connect(stack, servers)
+        for row, number in iter(pipe.recv, None):
+            if isinstance(shop, SqlShop):
+                shop.has_functions = row == "functions"
             turn = Turn(shop, client, number, event)
             pipe.send((ROWS[row][0](turn), turn.seconds))
 
 
 class Clients:
-    """The processes that call both systems."""
+    """The processes that call one system, and a connection of this process to it."""
 
-    def __init__(self, stack: ExitStack, addresses: list[str], database: PostgreSQL) -> None:
+    def __init__(self, stack: ExitStack, servers: list[str] | PostgreSQL) -> None:
         spawn = multiprocessing.get_context("spawn")
-        self.pipes, self.event, self.number = [], spawn.Event(), 0
+        self.shop = connect(stack, servers)
+        self.pipes = []
+        self.event = spawn.Event()
         for client in range(CLIENTS):
             near, far = spawn.Pipe()
-            process = spawn.Process(
-                target=serve, args=(client, addresses, database, far, self.event)
-            )
+            process = spawn.Process(target=serve, args=(client, servers, far, self.event))
             process.start()
             stack.callback(process.kill)
             self.pipes.append(near)
             far.close()
 
-    def turn(self, row: str, is_ours: bool) -> tuple[object, float]:
+    def turn(self, row: str, number: int) -> tuple[object, float]:
         self.event.clear()
         began = time.monotonic()
         for pipe in self.pipes:
-            pipe.send((row, is_ours, self.number))
+            pipe.send((row, number))
         answers, seconds = zip(*[pipe.recv() for pipe in self.pipes], strict=True)
         return answers, max(seconds) or time.monotonic() - began
 
-    def compare(self, row: str, rounds: int) -> str:
-        pairs, calls = [], ROWS[row][1]
-        for _ in range(rounds + 1):
-            self.number += 1
-            (answers, ours), (expected, theirs) = self.turn(row, True), self.turn(row, False)
-            assert answers == expected, f"the answers of {row} differ"
-            pairs.append((ours, theirs, theirs / ours))
-        # The first pair opens sessions and prepares statements.
-        *seconds, ratio = map(statistics.median, zip(*pairs[1:], strict=True))
-        shown = [f"{calls / it:,.0f}/s" if calls else f"{it * 1000:,.1f} ms" for it in seconds]
-        return f"{row:14} txraft {shown[0]:>9}, PostgreSQL {shown[1]:>9}, ratio {ratio:.3f}"
+
+def compare(row: str, systems: list[Clients], given: argparse.Namespace) -> str:
+    pairs = []
+    for number in islice(_turn_numbers, given.rounds + 1):
+        (answers, ours), (expected, theirs) = (each.turn(row, number) for each in systems)
+        assert answers == expected, f"the answers of {row} differ"
+        pairs.append((ours, theirs, theirs / ours))
+    # The first pair opens sessions and prepares statements.
+    *seconds, ratio = map(statistics.median, zip(*pairs[1:], strict=True))
+    calls = ROWS[row][1]
+    shown = [f"{calls / it:,.0f}/s" if calls else f"{it * 1000:,.1f} ms" for it in seconds]
+    other = given.against or "PostgreSQL"
+    return f"{row:14} txraft {shown[0]:>9}, {other} {shown[1]:>9}, ratio {ratio:.3f}"
 
 
-def start_txraft(stack: ExitStack, place: Path) -> list[str]:
-    os.environ["PYTHONPATH"] = str(HERE)
-    cluster = ProcessCluster(place / "txraft", machine="orders_class:Shop")
-    stack.callback(cluster.destroy)
-    cluster.start_processes()
-    program = [sys.executable, "-c", "from raft.cli.main import main; main()"]
-    words = ["worker", "orders_class:worker", *(f"--endpoint={it}" for it in cluster.addresses)]
-    worker = stack.enter_context(subprocess.Popen([*program, *words], stderr=subprocess.DEVNULL))
-    stack.callback(worker.kill)
-    return cluster.addresses
+def start_txraft(stack: ExitStack, place: Path, checkout: Path) -> Clients:
+    with code_of(checkout):
+        return Clients(stack, start_service(stack, place, "orders_class"))
+
+
+def start_postgresql(stack: ExitStack, place: Path) -> Clients:
+    try:
+        return Clients(stack, PostgreSQL.start(stack, place))
+    except CannotRun as error:
+        sys.exit(f"this needs PostgreSQL: {error}")
 
 
 def main() -> None:
@@ -203,24 +218,23 @@ def main() -> None:
     parser.add_argument("rows", nargs="*", help="some of " + " ".join(ROWS))
     parser.add_argument("--rounds", type=int, default=9)
     parser.add_argument("--orders", type=int, default=100_000)
+    add_option(parser)
     given = parser.parse_args()
     if unknown := set(given.rows) - set(ROWS):
         parser.error(f"no row {', '.join(sorted(unknown))}")
     with ExitStack() as stack:
         place = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        try:
-            database = PostgreSQL.start(stack, place)
-        except CannotRun as error:
-            sys.exit(f"this needs PostgreSQL: {error}")
-        addresses = start_txraft(stack, place)
-        shops = ClassShop(stack, addresses), SqlShop(stack.enter_context(database.connect())())
-        for each in shops:
-            each.fill(given.orders)
-            each.mark_mailed(0)
-        clients = Clients(stack, addresses, database)
+        systems = [start_txraft(stack, place / "txraft", THIS_CHECKOUT)]
+        if given.against:
+            systems.append(start_txraft(stack, place / "other", given.against))
+        else:
+            systems.append(start_postgresql(stack, place))
+        for each in systems:
+            each.shop.fill(given.orders)
+            each.shop.mark_mailed(0)
         for row in given.rows or ROWS:
-            print(clients.compare(row, given.rounds), flush=True)
-        assert shops[0].sums() == shops[1].sums(), "the final sums differ"
+            print(compare(row, systems, given), flush=True)
+        assert systems[0].shop.sums() == systems[1].shop.sums(), "the final sums differ"
 
 
 if __name__ == "__main__":

@@ -98,6 +98,8 @@ class PostgreSQL:
     @classmethod
     def start(cls, stack: ExitStack, place: Path) -> PostgreSQL:
         programs = max(Path("/usr/lib/postgresql").glob("*/bin"), default=None)
+        if chosen := os.environ.get("POSTGRES_BIN"):
+            programs = Path(chosen).resolve()
         if programs is None or not find_spec("psycopg"):
             raise CannotRun('install the package postgresql, and pip install "psycopg[binary]"')
         (home := place / "postgresql").mkdir()

@@ -19,6 +19,7 @@ from contextlib import ExitStack
 from itertools import product
 from pathlib import Path
 
+from checkouts import add_option
 from systems import OTHERS, CannotRun, Measurements, Ours, Shape, Span, System
 
 from raft.tools.bench import facts
@@ -55,6 +56,7 @@ def main() -> None:
     parser.add_argument("--directory", help="where logs go; a temporary one by default")
     parser.add_argument("--beside", action="append", help="only this system; may be repeated")
     parser.add_argument("--json", action="store_true", help="one object for each line")
+    add_option(parser)
     given = parser.parse_args()
     if unknown := set(given.workloads) - names():
         parser.error(f"no workload {', '.join(sorted(unknown))}")
@@ -66,7 +68,7 @@ def main() -> None:
         machine = facts.machine(Path(place))
         print("; ".join(f"{key} {value}" for key, value in machine.items()), file=sys.stderr)
         others = []
-        for system in OTHERS:
+        for system in [Ours(given.against, str(given.against))] if given.against else OTHERS:
             if given.beside and system.name not in given.beside:
                 continue
             if why := system.missing():
@@ -75,7 +77,7 @@ def main() -> None:
                 others.append(system)
         span = Span(given.warm_up, given.seconds)
         for shape, other in product(SHAPES, others):
-            if shape.workload in other.workloads & set(given.workloads or names()):
+            if shape.workload in (other.workloads or names()) & set(given.workloads or names()):
                 try:
                     pairs = in_turns(other, shape, span, given.rounds, Path(place))
                 except CannotRun as error:

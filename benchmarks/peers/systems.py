@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Any, ClassVar, Protocol
 
 from attrs import frozen
+from checkouts import THIS_CHECKOUT, code_of
 
 from raft.testing.processes import ProcessCluster
 
@@ -139,10 +140,12 @@ def free_ports(count: int) -> list[int]:
         return [each.getsockname()[1] for each in sockets]
 
 
+@frozen
 class Ours:
-    """This library, by `raft bench`."""
+    """A checkout of this library, by `raft bench`."""
 
-    name = "txraft"
+    checkout: Path = THIS_CHECKOUT
+    name: str = "txraft"
     durable = True
     workloads: ClassVar[frozenset[str]] = frozenset()
 
@@ -152,8 +155,11 @@ class Ours:
 
     def start(self, stack: ExitStack, shape: Shape, span: Span, place: Path) -> Turn:
         """See `System.start`."""
-        if shape.workload == "class":
-            return self._start_class(stack, shape, span, place)
+        start = self._start_class if shape.workload == "class" else self._start_store
+        with code_of(self.checkout):
+            return start(stack, shape, span, place)
+
+    def _start_store(self, stack: ExitStack, shape: Shape, span: Span, place: Path) -> Turn:
         words = [shape.workload, shape.outstanding, shape.value_bytes, span.warm_up, span.seconds]
         command = [sys.executable, str(HERE / "txraft_load.py"), *map(str, words), str(place)]
         load = stack.enter_context(started(command, place))
