@@ -138,6 +138,10 @@ class History:
             row = copy.copy(loaded) if way == "copied" else loaded
             (object.__setattr__ if record.style == "frozen" else setattr)(row, field.name, value)
         extra = columns(program) - columns(self.program)
+        default = release.value(field.place.code(field.default, None))
+        if field.number in extra and getattr(row, field.name) == default and way != "in place":
+            # Unlike in PostgreSQL, only a loaded object can reset a field that the node lacks.
+            return
         fixed = extra if self.is_migrated(program) else extra - self.deleted
         is_lost = any(values[each] != before[each] for each in fixed)
         try:

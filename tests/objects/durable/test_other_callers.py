@@ -71,6 +71,11 @@ def shown(proxy):
     ("code", "names", "expected"),
     [
         ("self.users[1] = user", "x", "x1 b0 c3 s7 t0"),
+        (
+            "self.team[1].rank += user.rank; user.rank = 0; self.users[1] = user",
+            "a",
+            "a0 b0 c3 s7 t0",
+        ),
         ("self.users[4] = user", "x", "a1 b0 c3 x0 s7 t0"),
         ("user.rank += 1; self.users[3] = user", "x", None),
         ("user.rank += self.users[3].rank; self.users[3] = user", "x", "a1 b0 x3 s7 t0"),
@@ -152,7 +157,7 @@ def test_a_deleted_field_is_read_and_written(narrow, migrates, monkeypatch):
     assert old.use("self.users[2] = result = copy.copy(user)", user(name="y", rank=2)).rank == 2
     old.use("self.users[3] = copy.copy(self.users[3])", user(name="z", rank=9))
     old.use("self.team += given", user(name="u", rank=8))
-    assert shown(old) == "x0 y2 c3 s7 t0 u8"
+    assert shown(old) == "x1 y2 c3 s7 t0 u8"
     assert node.read(["find", {"code": "[self.users[2]]"}]) == [{"name": "y"}]
 
 
@@ -168,8 +173,8 @@ def test_a_query_in_a_thread_reads_a_deleted_field(narrow):
 def test_a_deleted_field_gets_the_callers_own_default(narrow):
     second = Release(widened(narrow)).do(FILL).then(widened(narrow, "rank: int = 5"))
     old, user = caller(second.module, second.then(narrow).do("self.users[4] = User(name='d')"))
-    old.save(1, user(name="x"))
-    assert shown(old) == "x5 b0 c3 d0 s7 t0"
+    old.save(5, user(name="x"))
+    assert shown(old) == "a1 b0 c3 d0 x5 s7 t0"
 
 
 def test_a_copy_has_the_default_which_is_reported_once_and_not_stored(narrow, caplog):
@@ -180,12 +185,13 @@ def test_a_copy_has_the_default_which_is_reported_once_and_not_stored(narrow, ca
         (found,) = old.find("[copy.copy(self.users[1])]")
         assert found == user(name="a")
     assert caplog.text.count("gets the default of User.rank") == 1
-    for each in found, copy.copy(found), user(name="a"):
+    for each in found, copy.copy(found), user(name="a"), old.use("result = user", found):
         old.save(1, each)
     assert shown(old) == UNCHANGED
-    found.rank = 4
-    old.save(1, found)
-    assert shown(old) == "a4 b0 c3 s7 t0"
+    assert caplog.text.count("stored value of User.rank is kept") == 1
+    found.rank += 4
+    with pytest.raises(CommandError, match=r"would overwrite User\.rank"):
+        old.save(1, found)
     (loaded := old.find()[0]).rank = 0
     old.save(1, loaded)
     assert shown(old) == "a0 b0 c3 s7 t0"
@@ -253,7 +259,9 @@ def test_a_field_that_a_migration_has_moved_to_another_table_is_refused(value):
             call()
 
 
-@pytest.mark.parametrize("body", [UNRELATED, "[*self.former('notes')]", "[*self.former('users')]"])
+@pytest.mark.parametrize(
+    "body", [UNRELATED, "[*self.former('notes')]", "[*self.former('users')] or self.rank"]
+)
 def test_a_field_that_is_deleted_beside_a_migration_and_a_new_field_is_read(narrow, body):
     first = Release(widened(narrow)).do(FILL)
     node = migrated(first, widened(narrow, "title: str = ''"), body)

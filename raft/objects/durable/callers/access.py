@@ -70,12 +70,12 @@ def accesses_of(served: Served, difference: Difference, version: int) -> Accesse
 def _migrated_fields(served: Served, since: int, now: int) -> tuple[list[Field], set[str]]:
     """Return the fields whose former rows a migration after the version `since` may have read.
 
-    Only those rows show it a deleted field. The second result has the names in its code.
+    Only those rows show it a deleted field. The second result has the keys that its code names.
     """
     migrations = served.plan.migrations
     functions = [each for at, each in migrations.items() if since < at <= now]
-    mentioned = reachable_names(functions, served.kind)
+    mentioned, keys = reachable_names(functions, served.kind)
     if mentioned.isdisjoint(("former", "convert_rows")):
-        return [], mentioned
+        return [], keys
     used = mentioned | names_used(served, functions, {each.name for each in served.fields})
-    return [it for it in served.fields if it.name in used or it.stored_name in used], mentioned
+    return [it for it in served.fields if it.name in used or it.stored_name in used], keys

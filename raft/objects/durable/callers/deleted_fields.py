@@ -1,6 +1,10 @@
 """A field that only the caller has is read and written for it, as long as it is stored.
 
 Where a written value would have no effect, the call is refused instead; see `Access`.
+
+A job or a copied result gives the caller a default in place of the stored value. That must erase
+nothing. So only an object that was loaded with the stored value can reset it. And a process that
+has received such a default needs that object to replace a value, too.
 """
 
 from __future__ import annotations
@@ -37,13 +41,14 @@ class DeletedFields:
 
     def __init__(self, accesses: Accesses) -> None:
         self._accesses = accesses
+        self.refusal = ""
         self.copies: dict[Address, int] = {}
         """The number of the argument of which a stored record is a copy."""
 
     def write(self, argument: Argument, stored: Stored) -> None:
         """Give the caller's values to the stored form of an argument, or of its copy."""
         for name in filter(stored.node.foreign.__contains__, argument.gap.only_caller):
-            if not knows(argument, name):
+            if marks.READ + name not in argument.plain and self._keeps(argument, stored, name):
                 continue
             # A command may copy only those fields of a model that are set.
             if name not in argument.plain and argument.record is not stored.record:
@@ -52,6 +57,29 @@ class DeletedFields:
                 stored.plain[name] = unpack(content)
             elif stored.node.foreign[name].optional:
                 stored.plain.pop(name, None)
+
+    def _keeps(self, argument: Argument, stored: Stored, name: str) -> bool:
+        """Return whether the former value stays, for an argument that was not loaded with it."""
+        node = stored.node
+        if stored.old is None or self._accesses.get((node.cls, name)) is Access.REPLACED:
+            return False
+        former = value_in(node, stored.old, name)
+        if former == comparable(_given(argument, name)):
+            return False
+        path = path_of(node, name)
+        if _has_default(argument, name):
+            report_once(
+                f"The stored value of {path} is kept, although a caller has sent its default, "
+                "because this release lacks that field; deploy the same release on the nodes and "
+                "the caller, or reset it in the object that the caller has loaded"
+            )
+            return True
+        if not knows(argument, name) and former != value_in(node, {}, name):
+            self.refusal = (
+                f"this call would overwrite {path}, which this release lacks, and whose value the "
+                "caller may not have received; deploy the same release on the nodes and the caller"
+            )
+        return False
 
     def find_copies(self, arguments: Iterable[Argument], new: list[Stored]) -> bool:
         """Return whether the command must run again, because it has stored a copy.
@@ -88,7 +116,7 @@ class DeletedFields:
 
         for argument, name in ((it, at) for it in arguments for at in it.gap.only_caller):
             access = self._accesses.get((argument.node.cls, name), Access.STORED)
-            is_default = name not in argument.plain or _is_listed(argument, name)
+            is_default = _has_default(argument, name)
             if access is Access.STORED or (
                 is_default if access is Access.NEWER else targets is None
             ):
@@ -106,6 +134,8 @@ class DeletedFields:
             )
             if any(changes) or not is_kept:
                 raise CommandError(BAD_ARGUMENT, _no_field(argument.node, name, access))
+        if self.refusal:
+            raise CommandError(BAD_ARGUMENT, self.refusal)
 
 
 def knows(argument: Argument, name: str) -> bool:
@@ -125,6 +155,10 @@ def _changes(stored: Stored, name: str, access: Access, gap: Gap) -> bool:
         not gap.only_node
         or any(value_in(node, old, each) != value_in(node, {}, each) for each in gap.only_node)
     )
+
+
+def _has_default(argument: Argument, name: str) -> bool:
+    return name not in argument.plain or _is_listed(argument, name)
 
 
 def _is_listed(argument: Argument, entry: str) -> bool:
@@ -198,6 +232,10 @@ class Answer(UnknownFields):
                 )
             else:
                 content = content_in(*source, name)
-                plain[marks.READ + name] = crc32(comparable(content))
+                if name in source[0].foreign:
+                    plain[marks.READ + name] = crc32(comparable(content))
+                elif marks.READ + name in source[1]:
+                    # The result is an argument, which knows no more than it did.
+                    plain[marks.READ + name] = source[1][marks.READ + name]
                 if content and (name in source[1] or content != default):
                     plain[name] = _as_stored(unpack(content))

@@ -8,8 +8,10 @@ finds the cause: the command runs with the former value in the arguments. If the
 it is a copy. Otherwise the command resets the field on purpose.
 
 The call is refused if a value would be lost, and it is not certain which argument should have it.
-It is also refused unless each record ends with its own former value, or with that of the first run.
-So no record gets the value of another one, and no command adds a value to itself.
+
+A repeated run counts only if it gives the record its former value back. Otherwise the command runs
+with the argument as it was sent. The call is refused if another record would get that value too,
+or if the command computes the field from the argument's value.
 """
 
 from __future__ import annotations
@@ -65,7 +67,8 @@ class LackedFields:
         self._probed: set[tuple[type, str]] = set()
         self._probe: Probe | None = None
         self._first: dict[Address, Stored] | None = None
-        self._doubtful: set[tuple[Address, str, bytes]] | None = None
+        self._withdrawn: set[tuple[int, str]] = set()
+        self._computed: set[tuple[Address, str]] = set()
 
     def fill(self, maps: list[dict[str, Any]]) -> None:
         """Begin a run: add the values that were found to the maps of the arguments."""
@@ -99,24 +102,37 @@ class LackedFields:
     def _check(
         self, first: Mapping[Address, Stored], stored: list[Stored], former: _Predecessors
     ) -> bool:
-        """Refuse values that came from the completed arguments; return whether to run again."""
-        names = {name for values in self._values.values() for name in values}
-        found = set()
+        """Judge the run with the completed arguments; return whether to run again."""
+        given = {(at, comparable(it)) for each in self._values.values() for at, it in each.items()}
+        names = {name for name, _ in given} | {name for _, name in self._withdrawn}
+        restored = set()
+        spread = []
         for each in stored:
-            if (before := first.get(each.address)) is None:
-                continue
-            maps = before.plain, former.maps.get(each.address, before.plain)
+            before = first.get(each.address)
+            old = former.maps.get(each.address)
             for name in names.intersection(self._names[each.node.cls]):
                 value = value_in(each.node, each.plain, name)
-                if all(value != value_in(each.node, it, name) for it in maps):
-                    found.add((each.address, name, value))
-        if self._doubtful is None:
-            # A time or a random number differs in the next run too.
-            self._doubtful = found
-            return bool(found)
-        for (node, _, _), name, _ in found & self._doubtful:
-            raise _would_reset(node, name)
-        return False
+                if before is None or value == value_in(each.node, before.plain, name):
+                    # Unlike a time or a random number, it has followed the argument.
+                    if (each.address, name) in self._computed:
+                        raise _would_reset(each.node, name)
+                elif old is not None and value == value_in(each.node, old, name):
+                    restored.add((name, value))
+                elif (name, value) in given:
+                    spread.append((each.node, name))
+                elif old is not None:
+                    self._computed.add((each.address, name))
+        if useless := given - restored:
+            self._withdraw(useless)
+        elif spread:
+            raise _would_reset(*spread[0])
+        return bool(useless)
+
+    def _withdraw(self, useless: set[tuple[str, bytes]]) -> None:
+        for number, values in self._values.items():
+            for name in [at for at, it in values.items() if (at, comparable(it)) in useless]:
+                del values[name]
+                self._withdrawn.add((number, name))
 
     def _find_values(
         self, arguments: Mapping[int, Argument], stored: list[Stored], former: _Predecessors
@@ -148,6 +164,8 @@ class LackedFields:
     def _takes(self, argument: Argument, name: str, content: bytes) -> bool:
         """Return whether a value changes an argument. It does not if the class derives it."""
         default = self._defaults[id(argument.record)][name]
+        if (argument.number, name) in self._withdrawn:
+            return False
         if not content or comparable(content) == default:
             return False
         with suppress(Misfit):

@@ -69,14 +69,16 @@ def mentioned_names(members: Iterable[Any], package: str) -> set[str]:
     return found
 
 
-def reachable_names(methods: Iterable[Any], kind: type) -> set[str]:
+def reachable_names(methods: Iterable[Any], kind: type) -> tuple[set[str], set[str]]:
     """Return the names that methods of `kind` mention, and those in everything that they name.
 
     That is each function, class, module and constant of the application that has such a name.
+    The second result has only the strings and parameters, which can name the keys of a dict.
     """
     package = kind.__module__.partition(".")[0]
     spaces: dict[int, Any] = {id(each): vars(each) for each in kind.__mro__}
     found = set[str]()
+    keys = set[str]()
     seen: dict[int, object] = {id(kind): kind}
     waiting = list(methods)
     while new := {id(each): each for each in waiting if id(each) not in seen}:
@@ -85,14 +87,15 @@ def reachable_names(methods: Iterable[Any], kind: type) -> set[str]:
         for each in new.values():
             if _is_own(each, package):
                 spaces[id(each.__globals__)] = each.__globals__
-                found |= {*mentioned_names([each], package), *each.__code__.co_varnames}
+                found |= mentioned_names([each], package)
             elif type(each) is ModuleType and _is_own_module(each.__name__, package):
                 spaces[id(each)] = vars(each)
             elif type(each) is str:
                 found.add(each)
+                keys.add(each)
             waiting += _parts(each, package)
         waiting += (space[name] for space in spaces.values() for name in found if name in space)
-    return found
+    return found, keys
 
 
 def _parts(value: Any, package: str) -> list[Any]:
@@ -102,8 +105,11 @@ def _parts(value: Any, package: str) -> list[Any]:
     if issubclass(kind, type):
         is_own = _is_own_module(value.__module__, package)
         return [dict(vars(value)), value.__bases__] if is_own else []
+    if kind is CodeType:
+        return [value.co_consts, value.co_varnames[: value.co_argcount + value.co_kwonlyargcount]]
     if kind in (FunctionType, staticmethod, classmethod):
-        return [getattr(value, each, None) for each in ("__name__", "__wrapped__")]
+        code = value.__code__ if _is_own(value, package) else None
+        return [code, *(getattr(value, each, None) for each in ("__name__", "__wrapped__"))]
     return [kind, inspect.getattr_static(value, "__wrapped__", None)]
 
 

@@ -23,8 +23,8 @@ class CarriedFields:
     """Finds them by the identity of a record. Many records have no `__dict__` or weak reference.
 
     Attributes:
-        absent: for each class, its own fields that this process has ever received no value for.
-            Any of its records may be a copy of one that has the default for that reason.
+        absent: for each class, its own fields that were missing in a record that this process got.
+            Any value of such a field may have been computed from the default in that record.
     """
 
     def __init__(self) -> None:

@@ -20,7 +20,7 @@ CONVERTED: Final = "$converted"
 CARRIED: Final = "$carried"
 DEFAULTS: Final = "$defaults"
 ABSENT: Final = "$absent:"
-"""With a name in `DEFAULTS`: that field may have its default because the caller got no value."""
+"""With a name in `DEFAULTS`: the caller has received a record that had no value for that field."""
 READ: Final = "$read:"
 """With a name, a key in a result: the checksum of a stored value for which the node has no field.
 

@@ -203,8 +203,7 @@ class Record(Node):
             marks.put_names(plain, CARRIED, names)
             listed += [*names, CARRIED] if names else []
         if absent := CARRIED_FIELDS.absent.get(self.cls):
-            defaults = (it for it in sorted(absent) if it in listed or it not in plain)
-            listed += [marks.ABSENT + it for it in defaults if marks.READ + it not in plain]
+            listed += [marks.ABSENT + it for it in sorted(absent) if marks.READ + it not in plain]
         if how.is_converted and not self._is_dict:
             plain[CONVERTED] = marks.mask_of(1)
         if listed:

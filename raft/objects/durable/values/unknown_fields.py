@@ -1,9 +1,9 @@
 """Keeps the stored fields that this release lacks, or fails the command that would drop them.
 
 A record that was read gets its own back, wherever it is stored. A new record gets those of the one
-that it replaces under the same key, field or dict key. If all items of a list are new, each gets
-those of an equal former item. Elsewhere, a copy cannot be told from a new record for certain. So a
-command fails if it stores a new record, and
+that it replaces under the same key, field or dict key. If a command replaces a list, and has read
+no record of its classes, each item gets those of an equal former one. Elsewhere, a copy cannot be
+told from a new record for certain. So a command fails if it stores a new record, and
 
 - drops a record of that class that has a value in a newer release's field, unless the new one is a
   list's item and the item that had its position is still stored, or
@@ -20,15 +20,13 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from enum import Enum
 from sys import getrefcount
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from raft.objects.durable.values.marks import EXTRAS, without_marks
 from raft.objects.durable.values.models import nodes_in
 from raft.objects.durable.values.nodes import Dumping, Loading, Node, pack, unpack
+from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.shapes import Misfit
-
-if TYPE_CHECKING:
-    from raft.objects.durable.values.records import Record
 
 
 class Origin(NamedTuple):
@@ -77,6 +75,7 @@ class UnknownFields:
         self.place = ""
         self.recreated: set[int] = set()
         self._lacks_fields = False
+        self._read_classes: set[type] = set()
         self._stored: set[int] = set()
         """The `id` of each map whose unknown fields are in an encoded row."""
         self._new: list[New] = []
@@ -93,6 +92,7 @@ class UnknownFields:
         )
         origin = self.origins[id(record)] = Origin(node, record, fields, name, plain)
         self.recent.append(origin)
+        self._read_classes.add(node.cls)
         if name and node.described.model is not None:
             # Its copies then have them too.
             node.carry_newer(record, plain)
@@ -164,10 +164,10 @@ class UnknownFields:
             yield self._item(node, each, how, old[min(at, len(old) - 1)], equal.get(at))
 
     def _equal_items(self, node: Node, values: Any, old: list[Any]) -> dict[int, Any]:
-        """Return the former item for the positions of a list whose items are all new."""
-        if not self._lacks_fields or any(id(each) in self.origins for each in values):
-            return {}
-        if not any(getattr(each, "foreign", None) for each in nodes_in(node)):
+        """Return the former item for the positions of a list that was replaced unread."""
+        nodes = nodes_in(node) if self._lacks_fields else ()
+        classes = {each.cls for each in nodes if isinstance(each, Record) and each.foreign}
+        if not classes or classes & self._read_classes:
             return {}
         how = Loading()
         how.unknown = former = UnknownFields()
@@ -179,13 +179,14 @@ class UnknownFields:
         for at, each in enumerate(values):
             with suppress(Misfit):
                 positions[_known_part(node, each)].append(at)
-        # The command may have replaced the row without reading it.
-        self._replaced += [each for each in former.origins.values() if each.newer]
         found: dict[int, Any] = {}
         for part, same in items.items():
             # Otherwise it is unknown which of them was removed.
             if len(positions[part]) >= len(same) or same.count(same[0]) == len(same):
                 found.update(zip(positions[part], same, strict=False))
+        if len(found) < len(values):
+            # One of the other items may be an edited one.
+            self._replaced += [each for each in former.origins.values() if each.newer]
         return found
 
     def _item(self, node: Node, value: object, how: Dumping, displaced: object, old: Any) -> Any:
@@ -210,8 +211,9 @@ class UnknownFields:
                 name = f"{lost.node.cls.__name__}.{lost.node.foreign[lost.newer].names[-1]}"
                 raise Misfit(
                     f"this command would drop {name}, which a newer release has stored",
-                    "run that release, or change the record in place instead of copying it. If the "
-                    f"field is not needed again, write retired=['{name}'] in the class statement",
+                    "run that release, or let the command change the stored record in place. If "
+                    f"the field is not needed again, write retired=['{name}'] in the class "
+                    "statement",
                 ).within(new.place)
 
 
