@@ -268,7 +268,7 @@ class WorkQueue(Generic[V]):
                 item.value = await self._typed(item.id, item.value)
             except ValueError as error:
                 # A worker of a newer release may know its type. If none does, it ends as failed.
-                text = "Item %s of the queue %r has another type, and is put back: %s"
+                text = "Item %s of the queue %r has another type, which uses up an attempt: %s"
                 # Unlike Twisted's log, this reaches standard error without any configuration.
                 logger(__name__).warning(text, item.id, self.name, error)
                 await item.back(backoff_seconds(item.attempt))
