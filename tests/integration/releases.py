@@ -90,6 +90,6 @@ MACHINES: dict[str, tuple[list[Any], Callable[[int], Any], Any, Callable[[Any], 
 FORMER_COMMIT = "3c1410d"
 FROZEN_COMMIT = "928899e"
 """txraft 0.2, the last release without `Durable`."""
-LAST_COMMIT = "d983034"
-"""txraft 0.3."""
+COMMIT_0_3 = "d983034"
 COMMIT_0_4 = "944635ff"
+LAST_COMMIT = COMMIT_0_4

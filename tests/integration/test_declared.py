@@ -6,7 +6,7 @@ import pytest
 import pytest_twisted
 
 from raft.testing.processes import ProcessCluster, twistd
-from tests.integration.releases import LAST_COMMIT, restarted, unpacked
+from tests.integration.releases import COMMIT_0_3, restarted, unpacked
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(120)]
 
@@ -58,7 +58,7 @@ def cluster(tmp_path):
 
 @pytest_twisted.ensureDeferred
 async def test_the_last_release_leaves_them_alone(cluster, connect, tmp_path, releases):
-    env, path = unpacked(LAST_COMMIT, releases)
+    env, path = unpacked(COMMIT_0_3, releases)
     (node,) = cluster.nodes.values()
     node.program = released = [env, f"{path}{os.pathsep}{tmp_path}", *twistd()]
     (source := tmp_path / "app.py").write_text(FORMER)

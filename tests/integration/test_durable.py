@@ -13,7 +13,7 @@ import pytest_twisted
 
 from raft.errors import RaftError
 from raft.testing.processes import ProcessCluster, twistd
-from tests.integration.releases import LAST_COMMIT, restarted, unpacked
+from tests.integration.releases import COMMIT_0_3, restarted, unpacked
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(120)]
 
@@ -177,7 +177,7 @@ async def test_the_tools_show_the_version_and_try_a_migration(cluster, tmp_path)
 async def test_dated_timers_run_beside_the_last_release_and_after_a_rollback(
     cluster, connect, tmp_path, releases
 ):
-    env, path = unpacked(LAST_COMMIT, releases)
+    env, path = unpacked(COMMIT_0_3, releases)
     released = [env, f"{path}{os.pathsep}{tmp_path}", *twistd()]
     old, new, _ = cluster.nodes.values()
     old.program = released

@@ -9,7 +9,7 @@ import pytest_twisted
 from twisted.internet.threads import deferToThread
 
 from raft.testing.processes import ProcessCluster, twistd
-from tests.integration.releases import LAST_COMMIT, restarted, unpacked
+from tests.integration.releases import COMMIT_0_3, restarted, unpacked
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(180)]
 
@@ -79,7 +79,7 @@ def cluster(tmp_path):
 
 @pytest_twisted.ensureDeferred
 async def test_a_rolling_upgrade_a_rollback_and_the_switch(cluster, connect, tmp_path, releases):
-    env, path = unpacked(LAST_COMMIT, releases)
+    env, path = unpacked(COMMIT_0_3, releases)
     released = [env, f"{path}{os.pathsep}{tmp_path}"]
     first, *others = cluster.nodes.values()
     for node in cluster.nodes.values():

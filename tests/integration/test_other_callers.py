@@ -10,7 +10,7 @@ import pytest_twisted
 from twisted.internet.threads import deferToThread
 
 from raft.testing.processes import twistd
-from tests.integration.releases import COMMIT_0_4, LAST_COMMIT, restarted, unpacked
+from tests.integration.releases import COMMIT_0_3, COMMIT_0_4, restarted, unpacked
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(400)]
 
@@ -91,7 +91,7 @@ def write_app(directory, field):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("commit", [COMMIT_0_4, LAST_COMMIT])
+@pytest.mark.parametrize("commit", [COMMIT_0_4, COMMIT_0_3])
 @pytest_twisted.ensureDeferred
 async def test_a_mixed_cluster_and_back(
     commit, make_cluster, connect, tmp_path, releases, processes

@@ -22,6 +22,7 @@ from raft.testing.processes import ProcessCluster, twistd
 from tests.integration.load import pause
 from tests.integration.releases import (
     COMMIT,
+    COMMIT_0_3,
     FROZEN_COMMIT,
     LAST_COMMIT,
     MACHINES,
@@ -41,7 +42,7 @@ COMPARED_SECONDS = 2.5
 
 @pytest.mark.parametrize("machine", MACHINES)
 @pytest.mark.parametrize(
-    "release", ci_and_deep([LAST_COMMIT, FROZEN_COMMIT, COMMIT], 1), indirect=True
+    "release", ci_and_deep([LAST_COMMIT, COMMIT_0_3, FROZEN_COMMIT, COMMIT], 1), indirect=True
 )
 @pytest_twisted.ensureDeferred
 async def test_a_released_cluster_is_upgraded_under_writes(
