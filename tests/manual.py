@@ -514,15 +514,16 @@ def headline() -> str:
         for it in compared()
         if it["beside"] == "etcd" and it["workload"] in HEADLINE
     ]
-    mix = measured()["orders"][0]
-    theirs = f"PostgreSQL 15: {mix['theirs']}"
-    rows.append(("a `Durable` class", mix["what"], mix["ours"], theirs, mix["rate"]))
+    for group, other in ("orders", "PostgreSQL 18"), ("workers", "Celery on one Redis server"):
+        it = measured()[group][0]
+        theirs = f"{other}: {it['theirs']}"
+        rows.append(("a `Durable` class", it["what"], it["ours"], theirs, it["rate"]))
     return table(("State machine", "Workload", "txraft", "The other system", "Ratio"), rows)
 
 
-def orders() -> str:
-    heads = {"what": "workload", "ours": "txraft", "theirs": "PostgreSQL", "rate": "ratio"}
-    return columns(heads, measured()["orders"])
+def class_beside(other: str, group: str) -> str:
+    heads = {"what": "workload", "ours": "txraft", "theirs": other, "rate": "ratio"}
+    return columns(heads, measured()[group])
 
 
 COMPARED = {
@@ -535,7 +536,8 @@ COMPARED = {
 
 
 def side_by_side() -> str:
-    return columns({**COMPARED, "time": "latency"}, compared())
+    heads = {"beside": "beside", "what": "workload", "rate": "throughput", "time": "latency"}
+    return columns(heads, compared())
 
 
 def python_clients() -> str:
@@ -588,7 +590,8 @@ PARTS: Mapping[str, Callable[[], str]] = {
     "bench-keys": lambda: helped(BENCH_KEYS),
     "figures": figures,
     "headline": headline,
-    "orders": orders,
+    "orders": lambda: class_beside("PostgreSQL", "orders"),
+    "workers": lambda: class_beside("Celery", "workers"),
     "durable-figures": lambda: figures("durable"),
     "side-by-side": side_by_side,
     "python-clients": python_clients,
