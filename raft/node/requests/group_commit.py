@@ -41,6 +41,7 @@ class GroupCommit:
     timer: Any = None
     turn_seconds: float = 0.0
     busy_share: float = BUSY_SHARE
+    _is_released: bool = False
     _share: float = 0.0
     _sampled_at: float = 0.0
 
@@ -49,12 +50,17 @@ class GroupCommit:
         """Whether a turn must leave the queued writes for a later one."""
         return self.timer is not None and self._may_wait()
 
+    def begin_turn(self) -> bool:
+        """Return whether this turn takes queued writes. Later ones may wait again."""
+        self._is_released = False
+        return bool(self.writes.queued) and not self.is_waiting
+
     def schedule(self) -> None:
         """Schedule the turn for a write that has just been queued, or let the write wait."""
         if self.evaluation is not None:
             self._sample()
         # A write that was refused, or that is a duplicate, gets its answer in a turn too.
-        if self.writes.answers.due or not self._may_wait():
+        if self.writes.answers.due or self._is_released or not self._may_wait():
             self.context.turns.schedule()
         elif self.timer is None:
             self.timer = self.context.reactor.callLater(WAIT_SECONDS, self.end_wait)
@@ -65,6 +71,7 @@ class GroupCommit:
             self.timer.cancel()
         self.timer = None
         if self.writes.queued:
+            self._is_released = True
             self.context.turns.schedule()
 
     def _sample(self) -> None:

@@ -255,7 +255,7 @@ class Turn:
         context, pending = self.context, self.pending
         turns, server = context.turns, context.server
         if offered is None:
-            takes_writes = bool(pending.writes.queued) and not pending.group_commit.is_waiting
+            takes_writes = pending.group_commit.begin_turn()
             if takes_writes and self.log.encoding.needs_no_op(now):
                 pending.correct_date()
             evaluation = pending.evaluation

@@ -93,6 +93,18 @@ def test_a_slow_commit_delays_commands_only_briefly(leader):
     assert leader.entries == 2
 
 
+def test_a_write_between_the_end_of_a_wait_and_its_turn_does_not_renew_the_wait(leader, long_wait):
+    for id in leader.followers:
+        leader.cluster.pause(id)
+    leader.add(2)
+    leader.group.end_wait()
+    leader.group.schedule()
+    leader.cluster.advance(STEP_SECONDS)
+    assert leader.entries == 2
+    leader.add(1)
+    assert leader.group.is_waiting
+
+
 def test_large_commands_stay_pipelined(leader):
     leader.add(3, bytes(group_commit.GROUP_BYTES))
     assert leader.entries == 3
