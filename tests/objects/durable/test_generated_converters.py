@@ -3,7 +3,7 @@
 import random
 import sys
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from functools import lru_cache
 from itertools import product
 from typing import TypedDict
@@ -11,7 +11,7 @@ from typing import TypedDict
 import pytest
 
 from raft.isolation.calls import may_raise_in
-from raft.objects.durable.values import check, unpack
+from raft.objects.durable.values import check, function_source, unpack
 from raft.objects.durable.values.annotations import node_of
 from raft.objects.durable.values.generated_reader import UNFIT, reader_for
 from raft.objects.durable.values.generated_writer import writer_for
@@ -176,6 +176,67 @@ def test_a_type_may_nest_deeper_than_the_loops_of_a_function():
         hint, value = tuple[hint, ...], (value,)
     node = node_of(hint, {})
     assert compared(node, check.encoded(node, value)) == "fast"
+
+
+@pytest.fixture
+def compiled_lines(monkeypatch):
+    """The number of lines of each source that is compiled."""
+    counts = []
+
+    def counting(source, *args):
+        counts.append(len(source.splitlines()))
+        return compile(source, *args)
+
+    function_source._compiled.cache_clear()
+    monkeypatch.setattr(function_source, "compile", counting, raising=False)
+    return counts
+
+
+def tree_of(widths):
+    """Return the converter and a value of new nested classes with so many fields at each level."""
+    hint, value = int, 1
+    for width in widths:
+        hint = make_dataclass(f"Of{width}", [(f"a{at}", hint | None) for at in range(width)])
+        value = hint(None, *[value] * (width - 1))
+    return node_of(hint, {}), value
+
+
+@pytest.mark.parametrize("widths", [(6, 5, 4, 7), (2, 300), (300, 2)])
+def test_a_large_class_compiles_only_small_functions_and_each_source_once(widths, compiled_lines):
+    node, value = tree_of(widths)
+    assert compared(node, check.encoded(node, value)) == "fast"
+    assert max(compiled_lines) < 600
+    compiled_lines.clear()
+    other, other_value = tree_of(widths)
+    assert compared(other, check.encoded(other, other_value)) == "fast"
+    assert cached_reader(other)(check.encoded(node, value)) == other_value != value
+    assert cached_reader(other).__code__ is not cached_reader(node).__code__
+    assert compiled_lines == []
+
+
+def test_no_function_is_generated_for_records_that_no_row_contains(compiled_lines):
+    node, _ = tree_of((6, 5, 4, 7))
+    empty = node.cls(*[None] * 7)
+    assert reader_for(node)(check.encoded(node, empty)) == empty
+    assert len(compiled_lines) == 1
+
+
+@pytest.mark.parametrize(
+    ("head", "path_after_deletion"),
+    [
+        ("@dataclass(frozen=True)\nclass Wide:", "fast"),
+        ("@dataclass(slots=True)\nclass Wide:", "fast"),
+        ("class Wide(pydantic.BaseModel):", "general"),
+    ],
+)
+def test_a_record_with_more_fields_than_a_function_takes_is_read_alike(head, path_after_deletion):
+    fields = [f"    a{at}: tuple[int, ...] = ()\n" for at in range(function_source.MOST_FIELDS + 2)]
+    source = f"{head}\n{''.join(fields)}class App(Durable):\n    rows: Table[int, Wide]\n"
+    first = Release(source).do("self.rows[1] = Wide(a3=(1, 2))")
+    content = first.last_writes[0][2]
+    assert compared(first.machine.served.fields[0].node, content) == "fast"
+    last = first.then(source.replace(fields[0], ""))
+    assert compared(last.machine.served.fields[0].node, content) == path_after_deletion
 
 
 def test_a_regular_record_is_written_by_generated_code_in_which_no_interrupt_is_raised():

@@ -3,6 +3,8 @@
 Each converter becomes an annotation for msgspec, and code that finishes what that decodes.
 A part that msgspec would read differently is left to its converter. A row that does not fit raises
 one of `UNFIT`, and the general path then reads it or names its fault.
+
+A record for which the function has no room gets a function of its own, once a row contains it.
 """
 
 from __future__ import annotations
@@ -12,9 +14,11 @@ from functools import partial
 from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
+from msgspec.structs import asdict
 
 from raft.objects.durable.values.containers import Items, Set
 from raft.objects.durable.values.function_source import (
+    MOST_FIELDS,
     MOST_LEVELS,
     FunctionSource,
     dict_display,
@@ -107,7 +111,8 @@ def _of_optional(node: Node, level: int) -> _Step | None:
 def _of_record(node: Record, level: int) -> _Step | None:
     """A model's mask depends on the fields of its row, so that must have exactly its own."""
     is_model = isinstance(node, ModelRecord)
-    is_odd = not all(it.stored_name.isidentifier() for it in node.slots)
+    names = [name for it in node.slots for name in (it.name, it.stored_name)]
+    is_odd = any(name.startswith("__") or not name.isidentifier() for name in names)
     if node.is_recursive or is_odd or any(it.may_be_absent for it in node.slots):
         return None
     fields: list[Any] = []
@@ -118,7 +123,7 @@ def _of_record(node: Record, level: int) -> _Step | None:
         if not is_model and (content := node.first_defaults.get(stored_name)):
             default = partial(msgspec.msgpack.Decoder(hint).decode, content)
             field = msgspec.field(name=stored_name, default_factory=default)
-        fields.append((f"f{len(fields)}", hint, field))
+        fields.append((name, hint, field))
         finishes[name] = finish
     foreign = [] if is_model else sorted(node.foreign.keys() - RESERVED_KEYS)
     ignored = {f"_raft_{at}": name for at, name in enumerate(foreign) if name.isidentifier()}
@@ -126,18 +131,56 @@ def _of_record(node: Record, level: int) -> _Step | None:
     if is_model:
         fields.append((_MASK, bytes, msgspec.field(name=UNSET_FIELDS, default=b"")))
     hint = msgspec.defstruct("Row", fields, gc=False, kw_only=True, forbid_unknown_fields=True)
-    return _Step(hint, partial(_finish_record, node, finishes))
+    return _Step(hint, partial(_finish_record, node, finishes, [*ignored]))
+
+
+def _function_of(finish: Finish, most_fields: int = MOST_FIELDS) -> Callable[[Any], Any]:
+    source = FunctionSource("decoded", most_fields)
+    return source.function(finish(source, "decoded"))
+
+
+def _record_function(
+    node: Record, finishes: dict[str, Finish | None], ignored: list[str]
+) -> Callable[[Any], Any]:
+    """Return a function that finishes one record. It loops over the fields of a wide one."""
+    if len(finishes) <= MOST_FIELDS:
+        return _function_of(partial(_finish_record, node, finishes, ignored))
+    functions = [(name, _function_of(finish, 0)) for name, finish in finishes.items() if finish]
+    make = node.maker(_MASK) if isinstance(node, ModelRecord) else node.described.restore
+    is_in_dict = node.described.is_in_dict
+    assign: Any = setattr if node.cls.__setattr__ is object.__setattr__ else object.__setattr__
+
+    def finish_wide(row: msgspec.Struct) -> Any:
+        values = asdict(row)
+        for name, function in functions:
+            values[name] = function(values[name])
+        for name in ignored:
+            del values[name]
+        if not is_in_dict:
+            return make(values)
+        made = object.__new__(node.cls)
+        assign(made, "__dict__", values)
+        return made
+
+    return finish_wide
 
 
 def _finish_record(
-    node: Record, finishes: dict[str, Finish | None], source: FunctionSource, decoded: str
+    node: Record,
+    finishes: dict[str, Finish | None],
+    ignored: list[str],
+    source: FunctionSource,
+    decoded: str,
 ) -> str:
-    """See `Finish`. The decoded Struct has the fields f0, f1 and so on."""
+    """See `Finish`. The decoded Struct also has the `ignored` fields, which the class lacks."""
+    if not source.reserve(len(finishes)):
+        generate = partial(_record_function, node, finishes, ignored)
+        return f"{source.lazy_function(generate)}({decoded})"
     row = source.variable(decoded)
-    values = {
-        name: finish(source, f"{row}.f{at}") if finish else f"{row}.f{at}"
-        for at, (name, finish) in enumerate(finishes.items())
-    }
+    values = {}
+    for name, finish in finishes.items():
+        part = source.attribute(row, name)
+        values[name] = finish(source, part) if finish else part
     if isinstance(node, ModelRecord):
         values[_MASK] = f"{row}.{_MASK}"
         return source.variable(f"{source.constant(node.maker(_MASK))}({dict_display(values)})")

@@ -2,6 +2,7 @@
 
 It converts the parts that have exactly their annotated types, and leaves each other part to its
 converter. After an exception the general path converts the whole value, and names the place.
+A record for which the function has no room is left to its converter too.
 """
 
 from __future__ import annotations
@@ -51,6 +52,8 @@ def _write(source: FunctionSource, node: Node, name: str, level: int) -> str:
     """Add the code that replaces the variable `name` with its plain form, and return `name`."""
     keyword = "if"
     for each in _inlined(node) if level < MOST_LEVELS else ():
+        if isinstance(each, Record) and not source.reserve(len(each.slots)):
+            continue
         with source.block(f"{keyword} {_condition(source, each, name)}"):
             plain = _plain(source, each, name, level + 1)
             source.add("pass" if plain == name else f"{name} = {plain}")
