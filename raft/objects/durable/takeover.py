@@ -16,7 +16,7 @@ from zope.interface import implementer
 from raft import interfaces
 from raft.errors import BadConfiguration
 from raft.interfaces import Context
-from raft.internal_interfaces import IOutcomeMachine, LogFacts, NewerState
+from raft.internal_interfaces import JOB_CLASSES, TIMERS, IOutcomeMachine, LogFacts, NewerState
 from raft.isolation.pauses import Pauses
 from raft.isolation.placement import Placement
 from raft.isolation.threads import CallThreads
@@ -243,7 +243,16 @@ class Takeover:
         if opened.is_durable and head.schema:
             self.new.served.check_migrations(version_in(head.schema).version)
         if (recorded := store[TYPES].get(b"")) is not MISSING:
-            self.new.check_types(recorded, head.schema, None)
+            version = version_in(head.schema or self.new.schema).version
+            timers = store[TIMERS].forwards(MISSING)
+            self.new.served.check_types(recorded, version, timers, lambda: None)
+        # After the restore, no node could start with a job that this code cannot read.
+        classes = self.new.commands.job_classes
+        if edited := classes.edited(store[JOB_CLASSES].forwards(MISSING)):
+            other = self.stand_in(has_snapshot=False)
+            yield from other._installing(head, store, opened.rest)
+            if problem := classes.problem(edited, other.new.coordination):
+                raise BadConfiguration(problem)
 
     def schema_in(self, chunks: Iterator[bytes]) -> bytes:
         """See `IClassMachine`."""

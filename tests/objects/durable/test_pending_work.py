@@ -1,8 +1,10 @@
 """The records in timers and jobs outlast the time and the release in which they were stored."""
 
+import sys
+
 import pytest
 
-from raft.errors import BadConfiguration
+from raft.errors import BadConfiguration, RaftError
 from raft.objects.durable.queues.job_values import JobType, plain_job
 from raft.testing import InProcessCluster
 from tests.objects.durable.releases import Release, module_of, with_keywords
@@ -107,3 +109,26 @@ def test_a_rollback_starts_whatever_timers_the_newer_release_has_left(cluster):
     cluster.advance(1)
     cluster.deploy(module_of(TIMED).App)
     assert cluster.nodes[cluster.leader].status()["timer_count"] == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("code", "edit", "text"),
+    [
+        ("self.enqueue('q', Reminder(5))", ("due: int", "due: int; to: str"), "a pending job"),
+        ("self.start_timer('a', 3600, self.send, Reminder(5))", ("send", "mail"), "timer"),
+    ],
+    ids=["job", "timer"],
+)
+def test_a_backup_is_refused_with_which_no_node_could_start(tmp_path, code, edit, text):
+    path = tmp_path / "backup"
+    first = module_of(SOURCE)
+    with InProcessCluster(first.App, nodes=1) as cluster:
+        cluster.run(cluster.client().write(["do", {"code": code}]))
+        cluster.run(cluster.client().backup(path))
+    del sys.modules[first.__name__]
+    with InProcessCluster(module_of(SOURCE.replace(*edit)).App, nodes=1) as cluster:
+        with pytest.raises(RaftError, match=text):
+            cluster.run(cluster.client().restore(path, replace=True))
+        cluster.deploy(module_of(WITH_COUNT).App)
+        cluster.run(cluster.client().restore(path, replace=True))
