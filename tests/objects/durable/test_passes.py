@@ -240,8 +240,9 @@ def test_a_migration_may_change_the_rows_of_a_pass_but_not_its_keys():
         self.owed.update((KEY(key), "") for key, _ in self.former("owed"))
     """.replace("Table[int, list[int]]", "Table[KEY, str]")
     first.then(source.replace("KEY", "int")).migrate()
-    with pytest.raises(MigrationFailed, match="the pass 'billing' would miss its rows"):
-        first.then(source.replace("KEY", "str")).migrate()
+    for each in source.replace("KEY", "str"), source.replace("KEY(", "-(").replace("KEY", "int"):
+        with pytest.raises(MigrationFailed, match="the pass 'billing' would miss its rows"):
+            first.then(each).migrate()
 
 
 def test_a_pass_can_make_room_in_a_state_that_is_far_above_its_quota():

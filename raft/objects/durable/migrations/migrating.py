@@ -182,21 +182,28 @@ class Migration:
             raise CommandError("stored-types", text)
 
     def _check_passes(self) -> None:
-        """Raise `CommandError` if the cursor of a pass is a key of a type that has changed."""
+        """Raise `CommandError` if the cursor of a pass is in a table whose keys have changed."""
         shapes = {it: self._first.fields[it.stored_name].shape for it in self._unfit if it.is_table}
         tables = {
             field.table
             for field, shape in shapes.items()
             if shape.kind == "table" and shape.items[0].outline() != field.key_shape.outline()
         }
-        for key, row in self._first.store[TIMERS].forwards(MISSING) if tables else ():
+        copied = {it.table for it in self._served.fields if it.name in self._named_in_former}
+        for key, row in self._first.store[TIMERS].forwards(MISSING) if tables or copied else ():
             cursor = unpack(unpack(row)[1])[1].get(PASS, {})
-            if cursor.get("table") in tables and self._fork[TIMERS].get(key) == row:
+            table = cursor.get("table")
+            has_changed = table in tables or (table in copied and self._has_new_keys(table))
+            if has_changed and self._fork[TIMERS].get(key) == row:
                 raise CommandError(
                     "stored-types",
-                    f"the keys of {cursor['table']} change their type, so the pass "
+                    f"the keys of {table} change, so the pass "
                     f"{keys.decode(key)!r} would miss its rows; let it end first, or cancel it",
                 )
+
+    def _has_new_keys(self, table: str) -> bool:
+        before = self._first.store[table]
+        return any(before.get(key) is MISSING for key, _ in self._fork[table].forwards(MISSING))
 
     def end(self, has_written: bool) -> list[Write]:
         """Raise `CommandError` if rows or timers would be lost; return the last writes."""
