@@ -52,6 +52,7 @@ def old():
         ("[*self.items.values()]; self.items[4] = Item('four')", {4: ""}),
         ("self.items[4] = replace(self.items.pop(3))", {3: None, 4: ""}),
         ("self.orders[1] = evolve(self.orders[1])", {}),
+        ("self.orders[1] = copy.deepcopy(self.orders[1])", {}),
         ("self.orders[1] = Order([Item('ink'), Item('tea')], {})", {"order": ["E", "", "C"]}),
         ("self.orders[1] = Order([], {}); self.items[4] = Item('x')", {"order": ["E"], 4: ""}),
         (
@@ -74,7 +75,7 @@ COPIES = [
     "items = self.orders[1].items; items[0] = replace(items[0], count=2)",
     "items = self.orders[1].items; items[0] = Item('all', 9)",
     "self.orders[1] = Order([Item('tea', 2)], {})",
-    "self.orders[1] = copy.deepcopy(self.orders[1])",
+    "self.orders[2] = self.orders[1]; self.orders[1] = Order([Item('tea'), Item('ink')], {})",
     "self.items[4] = replace(self.items.pop(1), count=5)",
     "self.items[2] = replace(self.items.pop(1))",
     "self.items[4] = copy.copy(self.items[1])",

@@ -230,6 +230,17 @@ def test_a_list_that_is_saved_whole_after_a_rollback_keeps_its_newer_fields(narr
     assert shown(newer) == "a1 b0 c3 t0 y7 u0"
 
 
+def test_a_row_that_was_loaded_before_a_migration_does_not_undo_it(narrow):
+    first = Release(narrow).do("self.users[1] = User(name='a')")
+    fill = "    @migration(2)\n    def second(self) -> None: self.users[1].rank = 5\n"
+    node = first.then(with_keywords(widened(narrow), version=2) + fill)
+    old = caller(first.module, node)[0]
+    (loaded := old.find()[0]).name = "x"
+    node.migrate()
+    old.save(1, loaded)
+    assert shown(node.proxy) == "x5"
+
+
 def test_a_command_may_give_a_lacked_field_a_random_value(narrow):
     node = Release(widened(narrow)).do(FILL)
     old, user = caller(module_of(narrow), node)

@@ -202,6 +202,8 @@ class Answer(UnknownFields):
 
     Attributes:
         refusal: why the caller must not get the result, or an empty string.
+        hidden: the defaults that the caller does not get for the fields that it lacks. It would
+            send them back, and so undo a migration that has filled such a field in between.
     """
 
     def __init__(
@@ -211,6 +213,7 @@ class Answer(UnknownFields):
         self._gaps = gaps
         self._accesses = accesses
         self._sources = sources
+        self.hidden: Mapping[Record, Mapping[str, bytes]] = {}
         self.refusal = ""
 
     def source_of(self, record: object) -> dict[str, Any] | None:
@@ -219,6 +222,9 @@ class Answer(UnknownFields):
 
     def complete(self, node: Record, record: Any, plain: dict[str, Any], old: Any) -> None:
         """See `FieldKeeper`."""
+        for name in self._gaps[node].only_node if node in self.hidden else ():
+            if name in plain and pack(plain[name]) == self.hidden[node][name]:
+                del plain[name]
         source = self._sources.get(id(record))
         for name, default in self._gaps[node].only_caller.items() if node in self._gaps else ():
             access = self._accesses.get((node.cls, name))

@@ -48,7 +48,9 @@ class OtherCalls:
         """Return a call on data of that `version`."""
         recorded = self._served.unit.store[TYPES].get(b"")
         accesses = self._accesses(difference, version, recorded) if difference.extra else {}
-        return OtherCall(self._served, method, difference, accesses)
+        call = OtherCall(self._served, method, difference, accesses)
+        call.awaits_migration = any(each > version for each in self._served.plan.migrations)
+        return call
 
     def _find_accesses(self, difference: Difference, version: int, _recorded: object) -> Accesses:
         # The converters follow the recorded types, so these are part of the cache's key.
@@ -57,6 +59,8 @@ class OtherCalls:
 
 class OtherCall:
     """What lasts through all runs of the call."""
+
+    awaits_migration = False
 
     def __init__(
         self, served: Served, method: Operation, difference: Difference, accesses: Accesses
@@ -131,6 +135,8 @@ class OtherCall:
         sources |= run.read_records()
         sources |= {id(it.record): (it.node, it.plain) for it in run.stored if it.node.foreign}
         answer = Answer(self._gaps, self._accesses, sources)
+        if self.awaits_migration:
+            answer.hidden = {each: each.constant_defaults() for each in self._gaps}
         plain = self._method.plain_result(result, answer)
         if answer.refusal:
             raise CommandError(

@@ -2,8 +2,9 @@
 
 A record that was read gets its own back, wherever it is stored. A new record gets those of the one
 that it replaces under the same key, field or dict key. If a command replaces a list, and has read
-no record of its classes, each item gets those of an equal former one. Elsewhere, a copy cannot be
-told from a new record for certain. So a command fails if it stores a new record, and
+no record of its classes, each item gets those of an equal former one. If it has read some, that
+needs an equal list whose former items are stored nowhere else. Elsewhere, a copy cannot be told
+from a new record for certain. So a command fails if it stores a new record, and
 
 - drops a record of that class that has a value in a newer release's field, unless the new one is a
   list's item and the item that had its position is still stored, or
@@ -80,6 +81,9 @@ class UnknownFields:
         """The `id` of each map whose unknown fields are in an encoded row."""
         self._new: list[New] = []
         self._replaced: list[Origin] = []
+        self._equalled: dict[int, Origin] = {}
+        """The records of each list that was read and replaced by an equal one, by their maps."""
+        self._stored_origins: set[int] = set()
         self._displaced: object = None
         self._uncarried: set[int] = set()
 
@@ -130,6 +134,8 @@ class UnknownFields:
         """Forget the findings of earlier encodings."""
         self._stored, self._new = set(), []
         self._replaced = []
+        self._equalled = {}
+        self._stored_origins = set()
 
     def begin_row(self, field: Any, content: object, old: Any) -> None:
         """Begin to encode a row that had the bytes `content`, and that replaces the plain `old`."""
@@ -143,6 +149,7 @@ class UnknownFields:
             source, fields = origin.node, origin.fields
             plain |= {at: fields[at] for at in fields if _has_field(node, source, at)}
             self._stored.add(id(origin.plain))
+            self._stored_origins.add(id(origin.plain))
         elif node.foreign:
             kept = sum(old.get(name) == each for name, each in plain.items()) if old else 0
             self._new.append(New(node, record, old, kept, self.place, self._displaced))
@@ -164,11 +171,26 @@ class UnknownFields:
             yield self._item(node, each, how, old[min(at, len(old) - 1)], equal.get(at))
 
     def _equal_items(self, node: Node, values: Any, old: list[Any]) -> dict[int, Any]:
-        """Return the former item for the positions of a list that was replaced unread."""
+        """Return the former item for the positions of a list that the command has replaced."""
         nodes = nodes_in(node) if self._lacks_fields else ()
-        classes = {each.cls for each in nodes if isinstance(each, Record) and each.foreign}
-        if not classes or classes & self._read_classes:
+        if not (records := [each for each in nodes if isinstance(each, Record) and each.foreign]):
             return {}
+        if not any(each.cls in self._read_classes for each in records):
+            return self._paired_items(node, values, old)
+        is_new = not any(id(each) in self.origins for each in values)
+        if not (is_new and len(values) == len(old) and any(each.newer for each in records)):
+            return {}
+        how = Loading()
+        how.unknown = former = UnknownFields()
+        with suppress(Misfit):
+            pairs = ((it, node.load(at, how)) for it, at in zip(values, old, strict=True))
+            if all(_known_part(node, it) == _known_part(node, at) for it, at in pairs):
+                self._equalled |= {id(it.plain): it for it in former.origins.values() if it.newer}
+                return dict(enumerate(old))
+        return {}
+
+    def _paired_items(self, node: Node, values: Any, old: list[Any]) -> dict[int, Any]:
+        """Pair equal items at any positions. The command has read none of the former ones."""
         how = Loading()
         how.unknown = former = UnknownFields()
         items = defaultdict(list)
@@ -207,6 +229,9 @@ class UnknownFields:
             found = (sources[id(each)] for each in _values(new) if id(each) in sources)
             replaced = None if id(new.displaced) in self._stored else dropped.get(new.node.cls)
             lost = replaced or next((it for it in found if _is_copy(new, it)), None)
+            if lost is None and id(new.old) in self._stored_origins:
+                # It may be the same item, or a new one after the former was archived.
+                lost = self._equalled.get(id(new.old))
             if lost is not None:
                 name = f"{lost.node.cls.__name__}.{lost.node.foreign[lost.newer].names[-1]}"
                 raise Misfit(
