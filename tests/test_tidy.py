@@ -285,7 +285,7 @@ def no_code_from_outside(source: Source) -> Iterator[str]:
                 continue
             # It runs the converters that txraft generates from the application's classes.
             generator = "raft.objects.durable.values.function_source"
-            if (source.module, called(node)) == (generator, "exec"):
+            if source.module == generator and called(node) in ("compile", "exec"):
                 continue
             yield f"{source.module}:{node.lineno}: calls {called(node)}"
 
