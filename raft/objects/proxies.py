@@ -110,7 +110,7 @@ def _client_of(via: Any, is_async: bool) -> Any:
 
 def _runs_former_engine(node: Any) -> bool:
     """Return whether the switch to `Durable` is still ahead of an embedded node."""
-    replica = getattr(getattr(node, "service", node), "replica", None)
+    replica = getattr(node, "replica", None)
     return not getattr(getattr(replica, "machine", None), "logs_outcomes", False)
 
 
