@@ -24,6 +24,7 @@ from raft.machines.coordination import checks
 from raft.machines.slices import packed
 from raft.objects.base import ClusterObject
 from raft.objects.durable.machine import FORMAT, DurableMachine, schema_of, version_in
+from raft.objects.durable.queues.jobs import Jobs
 from raft.objects.durable.schema.conversion import converting
 from raft.objects.durable.state.store import END, TYPES, Head, Opened, Store
 from raft.objects.durable.status import class_status
@@ -249,9 +250,10 @@ class Takeover:
         # After the restore, no node could start with a job that this code cannot read.
         classes = self.new.commands.job_classes
         if edited := classes.edited(store[JOB_CLASSES].forwards(MISSING)):
-            other = self.stand_in(has_snapshot=False)
-            yield from other._installing(head, store, opened.rest)
-            if problem := classes.problem(edited, other.new.coordination):
+            jobs = Jobs()
+            jobs.active_version = jobs.version
+            yield from jobs.restoring(opened.rest)
+            if problem := classes.problem(edited, jobs):
                 raise BadConfiguration(problem)
 
     def schema_in(self, chunks: Iterator[bytes]) -> bytes:
