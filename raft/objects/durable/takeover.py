@@ -21,6 +21,7 @@ from raft.isolation.pauses import Pauses
 from raft.isolation.placement import Placement
 from raft.isolation.threads import CallThreads
 from raft.machines.coordination import checks
+from raft.machines.coordination.snapshots import FORMATS
 from raft.machines.slices import packed
 from raft.objects.base import ClusterObject
 from raft.objects.durable.machine import FORMAT, DurableMachine, schema_of, version_in
@@ -251,7 +252,7 @@ class Takeover:
         classes = self.new.commands.job_classes
         if edited := classes.edited(store[JOB_CLASSES].forwards(MISSING)):
             jobs = Jobs()
-            jobs.active_version = jobs.version
+            jobs.active_version = max(FORMATS)
             yield from jobs.restoring(opened.rest)
             if problem := classes.problem(edited, jobs):
                 raise BadConfiguration(problem)
