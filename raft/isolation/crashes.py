@@ -15,6 +15,8 @@ from typing import Final
 
 STACK_FILE: Final = "crash-stack"
 CALLS_FILE: Final = "crash-calls"
+TIMERS_MODULE: Final = "timer_runs.py"
+"""The file that calls the commands of timers, schedules and passes."""
 
 _FRAME: Final = re.compile(r'File "(?:.*/)?(.*)", line \d+ in (.*)')
 

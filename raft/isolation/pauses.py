@@ -26,7 +26,7 @@ from twisted.logger import Logger
 
 from raft.errors import CommandError
 from raft.isolation.calls import TOO_LONG, Call, is_application
-from raft.isolation.crashes import CrashFiles, frames_in
+from raft.isolation.crashes import TIMERS_MODULE, CrashFiles, frames_in
 
 _log = Logger()
 
@@ -142,7 +142,8 @@ class Pauses:
             for method, call in saved.returned.items():
                 self._returned[method].append(call)
             self._has_crashed = bool(name or saved.failures)
-            if name:
+            # A timer has its own backoff, and its unknown arguments would match every call.
+            if name and TIMERS_MODULE not in dict(frames_in(stack)):
                 self._count(name, arguments, math.inf, CRASH_SECONDS)
             self._save()
 

@@ -9,8 +9,9 @@ import pytest
 
 from raft.errors import CommandError
 from raft.isolation.calls import TOO_LONG, Call, may_raise_in
-from raft.isolation.crashes import CALLS_FILE, CrashFiles
+from raft.isolation.crashes import CALLS_FILE, STACK_FILE, CrashFiles
 from raft.isolation.pauses import Pauses
+from raft.objects.durable.timers import timer_runs
 from raft.objects.durable.timers.dated_timers import DatedTimers
 from raft.objects.durable.timers.timer_claims import HiddenFields
 
@@ -149,3 +150,16 @@ def test_no_interrupt_is_raised_while_logging_holds_the_lock_of_its_queue(is_ove
     finally:
         sys.setprofile(None)
     assert verdicts == {False}
+
+
+@pytest.mark.parametrize("is_timer", [False, True])
+def test_the_crash_of_a_timer_does_not_count_against_the_callers_of_its_command(tmp_path, is_timer):
+    caller = timer_runs.__file__ if is_timer else "other.py"
+    stack = f'File "{__file__}", line 1 in runs\nFile "{caller}", line 1 in run\n'
+    (tmp_path / STACK_FILE).write_text(stack)
+    pauses = Pauses(CrashFiles(tmp_path, False))
+    pauses.learn_methods(__name__, {"pay": Node.runs})
+    pauses.start()
+    counted = [*pauses.failures]
+    pauses.stop()
+    assert counted == ([] if is_timer else ["pay"])
