@@ -1286,7 +1286,7 @@ SENTINELS = (
         "raft.objects.durable.values.carried_fields",
         "self._by_id[id(record)] = record, carried",
         "pass",
-        "tests/objects/durable/test_models.py::test_an_older_caller_sends_newer_fields_back_as_they_were",
+        "tests/objects/durable/test_other_callers.py::test_a_loaded_record_takes_its_lacked_fields_to_a_new_key",
     ),
     Sentinel(
         "a start does not read the pending jobs",

@@ -241,6 +241,13 @@ def test_a_row_that_was_loaded_before_a_migration_does_not_undo_it(narrow):
     assert shown(node.proxy) == "x5"
 
 
+def test_a_loaded_record_takes_its_lacked_fields_to_a_new_key(narrow):
+    node = Release(widened(narrow)).do(FILL)
+    old = caller(module_of(narrow), node)[0]
+    old.save(4, old.find()[0])
+    assert shown(node.proxy) == "a1 b0 c3 a1 s7 t0"
+
+
 def test_a_command_may_give_a_lacked_field_a_random_value(narrow):
     node = Release(widened(narrow)).do(FILL)
     old, user = caller(module_of(narrow), node)
