@@ -139,10 +139,10 @@ class History:
             (object.__setattr__ if record.style == "frozen" else setattr)(row, field.name, value)
         extra = columns(program) - columns(self.program)
         default = release.value(field.place.code(field.default, None))
-        if field.number in extra and getattr(row, field.name) == default and way != "in place":
-            # Unlike in PostgreSQL, only a loaded object can reset a field that the node lacks.
-            return
         fixed = extra if self.is_migrated(program) else extra - self.deleted
+        if field.number in fixed and getattr(row, field.name) == default and way != "in place":
+            # Unlike in PostgreSQL, only a loaded object can reset a newer or migrated field.
+            return
         is_lost = any(values[each] != before[each] for each in fixed)
         try:
             getattr(self.proxy(release), rng.choice(["save", "save_copy"]))(key, row)

@@ -157,7 +157,7 @@ def test_a_deleted_field_is_read_and_written(narrow, migrates, monkeypatch):
     assert old.use("self.users[2] = result = copy.copy(user)", user(name="y", rank=2)).rank == 2
     old.use("self.users[3] = copy.copy(self.users[3])", user(name="z", rank=9))
     old.use("self.team += given", user(name="u", rank=8))
-    assert shown(old) == "x1 y2 c3 s7 t0 u8"
+    assert shown(old) == "x0 y2 c3 s7 t0 u8"
     assert node.read(["find", {"code": "[self.users[2]]"}]) == [{"name": "y"}]
 
 
@@ -180,13 +180,15 @@ def test_a_deleted_field_gets_the_callers_own_default(narrow):
 def test_a_copy_has_the_default_which_is_reported_once_and_not_stored(narrow, caplog):
     report_once.cache_clear()
     first = Release(widened(narrow)).do(FILL)
-    old, user = caller(first.module, first.then(narrow))
+    old, user = caller(first.module, node := first.then(narrow))
     for _ in range(2):
         (found,) = old.find("[copy.copy(self.users[1])]")
         assert found == user(name="a")
     assert caplog.text.count("gets the default of User.rank") == 1
     for each in found, copy.copy(found), user(name="a"), old.use("result = user", found):
         old.save(1, each)
+    second_process, second_user = caller(module_of(widened(narrow)), node)
+    second_process.save(1, second_user(name="a"))
     assert shown(old) == UNCHANGED
     assert caplog.text.count("stored value of User.rank is kept") == 1
     found.rank += 4

@@ -3,8 +3,8 @@
 Where a written value would have no effect, the call is refused instead; see `Access`.
 
 A job or a copied result gives the caller a default in place of the stored value. That must erase
-nothing. So only an object that was loaded with the stored value can reset it. And a process that
-has received such a default needs that object to replace a value, too.
+nothing. So once the caller has received such a default, or this node has sent one, only an object
+that was loaded with the stored value can reset it. That caller needs the object to replace it, too.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from functools import cache
-from typing import Any
+from typing import Any, Final
 from zlib import crc32
 
 from raft.errors import CommandError
@@ -34,6 +34,9 @@ from raft.objects.durable.values.unknown_fields import UnknownFields
 
 Source = tuple[Record, dict[str, Any]]
 """A map with the fields that this code lacks, and the converter that knows their defaults."""
+
+_sent_defaults: Final[set[tuple[type, str]]] = set()
+"""The fields that a result of this process has lacked. Any caller may save such a result."""
 
 
 class DeletedFields:
@@ -61,13 +64,17 @@ class DeletedFields:
     def _keeps(self, argument: Argument, stored: Stored, name: str) -> bool:
         """Return whether the former value stays, for an argument that was not loaded with it."""
         node = stored.node
-        if stored.old is None or self._accesses.get((node.cls, name)) is Access.REPLACED:
+        access = self._accesses.get((node.cls, name))
+        if stored.old is None or access is Access.REPLACED:
             return False
         former = value_in(node, stored.old, name)
         if former == comparable(_given(argument, name)):
             return False
         path = path_of(node, name)
         if _has_default(argument, name):
+            is_informed = knows(argument, name) and (node.cls, name) not in _sent_defaults
+            if is_informed and access is Access.STORED:
+                return False
             report_once(
                 f"The stored value of {path} is kept, although a caller has sent its default, "
                 "because this release lacks that field; deploy the same release on the nodes and "
@@ -231,6 +238,8 @@ class Answer(UnknownFields):
             if access is Access.REPLACED:
                 self.refusal = _no_field(node, name, access)
             elif source is None or access in (None, Access.ERASED):
+                if access is Access.STORED:
+                    _sent_defaults.add((node.cls, name))
                 report_once(
                     f"A caller gets the default of {path_of(node, name)}, because this release "
                     "lacks that field, and the result is no stored record that has it; deploy the "
