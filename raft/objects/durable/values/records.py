@@ -60,6 +60,7 @@ class Record(Node):
         cls: its class, and `tag` the first name of that class.
         foreign: the recorded fields that this code lacks.
         newer: the names of those that a later release has added.
+        deleted: the names of the others, unless they are `retired`.
         allowed_attributes: the names that its `__dict__` may have, if it has one.
         first_defaults: the encoded values of the fields that a stored row lacks.
     """
@@ -78,6 +79,7 @@ class Record(Node):
         """The same as plain tuples, which CPython unpacks faster."""
         self.foreign: dict[str, Part] = {}
         self.newer: set[str] = set()
+        self.deleted: list[str] = []
         self.first_defaults: dict[str, bytes] = {}
         self._stored_names: set[str] = set()
         self._present_names: dict[str, str] = {}
@@ -481,6 +483,11 @@ class Record(Node):
         self.newer = {
             at for at, it in self.foreign.items() if not release.has_deleted(it, at, classes)
         }
+        self.deleted = [
+            at
+            for at, it in self.foreign.items()
+            if at not in self.newer and not it.is_among(release.retired, at, classes)
+        ]
         deleted = (it for at in self.foreign.keys() - self.newer for it in (at, *fields[at].names))
         release.deleted |= {f"{classes[0]}.{each}" for each in deleted}
         if recorded.extras and not self.allows_extras:

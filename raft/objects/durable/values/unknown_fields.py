@@ -1,8 +1,8 @@
 """Keeps the stored fields that this release lacks, or fails the command that would drop them.
 
 A record that was read gets its own back, wherever it is stored. A new record gets those of the one
-that it replaces under the same key, field or dict key. If a command replaces a list, and has read
-no record of its classes, each item gets those of an equal former one. If it has read some, that
+that it replaces under the same key, field or dict key. If a command replaces all items of a list,
+each gets those of an equal former one. If it has read records of a class with newer fields, that
 needs an equal list whose former items are stored nowhere else. Elsewhere, a copy cannot be told
 from a new record for certain. So a command fails if it stores a new record, and
 
@@ -11,7 +11,8 @@ from a new record for certain. So a command fails if it stores a new record, and
 - took at least half of the new record's values from such a record.
 
 A field that has its first default needs no protection, because a row without it reads the same.
-Nor does one that this release has deleted, or it could never be used again.
+Nor does one that this release has deleted, or it could never be used again. If such a value goes
+with a replaced item of a list, that is reported once.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from typing import Any, NamedTuple
 
 from raft.objects.durable.values.marks import EXTRAS, without_marks
 from raft.objects.durable.values.models import nodes_in
-from raft.objects.durable.values.nodes import Dumping, Loading, Node, pack, unpack
+from raft.objects.durable.values.nodes import Dumping, Loading, Node, pack, report_once, unpack
 from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.shapes import Misfit
 
@@ -167,18 +168,26 @@ class UnknownFields:
     def items(self, node: Node, values: Any, how: Dumping, old: list[Any]) -> Iterator[Any]:
         """See `FieldKeeper`."""
         equal = self._equal_items(node, values, old)
+        count = len(self._new)
+        found = []
         for at, each in enumerate(values):
-            yield self._item(node, each, how, old[min(at, len(old) - 1)], equal.get(at))
+            found.append(self._item(node, each, how, old[min(at, len(old) - 1)], equal.get(at)))
+            yield found[-1]
+        for record in {each.node for each in self._new[count:] if each.old is None}:
+            _report_lost_values(record, old, found, self.place)
 
     def _equal_items(self, node: Node, values: Any, old: list[Any]) -> dict[int, Any]:
         """Return the former item for the positions of a list that the command has replaced."""
         nodes = nodes_in(node) if self._lacks_fields else ()
         if not (records := [each for each in nodes if isinstance(each, Record) and each.foreign]):
             return {}
+        if not any(each.newer for each in records):
+            if self._has_origin(node, values) or not _has_values(records, pack(old)):
+                return {}
+            return self._paired_items(node, values, old)
         if not any(each.cls in self._read_classes for each in records):
             return self._paired_items(node, values, old)
-        is_new = not any(id(each) in self.origins for each in values)
-        if not (is_new and len(values) == len(old) and any(each.newer for each in records)):
+        if len(values) != len(old) or any(id(each) in self.origins for each in values):
             return {}
         how = Loading()
         how.unknown = former = UnknownFields()
@@ -189,8 +198,22 @@ class UnknownFields:
                 return dict(enumerate(old))
         return {}
 
+    def _has_origin(self, node: Node, values: Any) -> bool:
+        """Return whether an item is, or contains, a record that the command has read."""
+        if not self.origins or (isinstance(node, Record) and node.foreign):
+            return any(id(each) in self.origins for each in values)
+        how = Dumping()
+        how.unknown = probe = UnknownFields()
+        probe.origins = self.origins
+        with suppress(Misfit):
+            for each in values:
+                node.dump(each, how, None)
+                if probe._stored_origins:
+                    return True
+        return False
+
     def _paired_items(self, node: Node, values: Any, old: list[Any]) -> dict[int, Any]:
-        """Pair equal items at any positions. The command has read none of the former ones."""
+        """Pair equal items at any positions. The list has none of its former objects."""
         how = Loading()
         how.unknown = former = UnknownFields()
         items = defaultdict(list)
@@ -243,7 +266,30 @@ class UnknownFields:
 
 
 def _known_part(node: Node, value: object) -> bytes:
-    return pack(without_marks(node.dump(value, Dumping(), None))[0])
+    content = pack(plain := node.dump(value, Dumping(), None))
+    return pack(without_marks(plain)[0]) if b"$" in content else content
+
+
+def _has_values(records: list[Record], content: bytes) -> bool:
+    return any(_count_values(each, name, content) for each in records for name in each.foreign)
+
+
+def _count_values(node: Record, name: str, content: bytes) -> int:
+    """Return an upper bound of the encoded records in which a field does not have its default."""
+    default = node.foreign[name].default
+    return content.count(pack(name)) - (content.count(pack(name) + default) if default else 0)
+
+
+def _report_lost_values(node: Record, old: list[Any], new: list[Any], place: str) -> None:
+    for name in node.deleted:
+        if _count_values(node, name, pack(new)) < _count_values(node, name, pack(old)):
+            path = f"{node.cls.__name__}.{node.foreign[name].names[-1]}"
+            report_once(
+                f"A command has replaced a list's item in {place} that had a value in the deleted "
+                f"field {path}. Code that still has this field reads its default in the new item. "
+                "To keep the value, let the command change the stored item in place. If the field "
+                f"is not needed again, write retired=['{path}'] in the class statement"
+            )
 
 
 def _foreign_in(node: Record, plain: dict[str, Any]) -> dict[str, Any]:
