@@ -9,7 +9,7 @@ it is a copy. Otherwise the command resets the field on purpose.
 
 The call is refused if a value would be lost, and it is not certain which argument should have it.
 
-A repeated run counts only if it gives the record its former value back. Otherwise the command runs
+A repeated run counts only if the record has its former value afterwards. Otherwise the command runs
 with the argument as it was sent. The call is refused if another record would get that value too,
 or if the command computes the field from the argument's value.
 """
@@ -105,7 +105,14 @@ class LackedFields:
         """Judge the run with the completed arguments; return whether to run again."""
         given = {(at, comparable(it)) for each in self._values.values() for at, it in each.items()}
         names = {name for name, _ in given} | {name for _, name in self._withdrawn}
-        restored = set()
+        # With the former value, the command may decide to leave the record alone.
+        present = {each.address for each in stored}
+        restored = {
+            (name, value_in(each.node, each.old, name))
+            for each in first.values()
+            if each.address not in present and each.old is not None
+            for name in names.intersection(self._names[each.node.cls])
+        }
         spread = []
         for each in stored:
             before = first.get(each.address)

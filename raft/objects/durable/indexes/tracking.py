@@ -35,7 +35,7 @@ SLOW_EXAMINATIONS: Final = 100_000
 
 
 class StaleLookup(Exception):
-    """A look-up may have missed a change in place, so the command must run again."""
+    """A look-up or a check may have missed something, so the command must run again."""
 
 
 class _Edit:
@@ -101,6 +101,8 @@ class Indexes:
     Attributes:
         definitions: by the `Index` objects of the class.
         is_exact: whether look-ups trust no row to which the command refers.
+        defers_duplicates: whether the arguments of the next run may be incomplete. An inner command
+            then raises no `Duplicate`, so that the run can complete them, and the run is repeated.
     """
 
     def __init__(
@@ -109,6 +111,7 @@ class Indexes:
         self.definitions = {at: Definition(each, fields) for at, each in declared.items()}
         self.builder = Builder(unit, self.definitions.values(), module)
         self.is_exact = False
+        self.defers_duplicates = False
         self._unit = unit
         self._unique = [each for each in self.definitions.values() if each.is_unique]
         self._edits: dict[Definition, _Edit] = {}
@@ -213,7 +216,12 @@ class Indexes:
 
         def check() -> None:
             for each in unique:
-                self._examined(each).check_unique(starts[each])
+                try:
+                    self._examined(each).check_unique(starts[each])
+                except Duplicate:
+                    if not self.defers_duplicates:
+                        raise
+                    self._is_stale = True
 
         return undo, check
 
@@ -276,5 +284,6 @@ class Indexes:
         finally:
             self._edits = {}
             self._unit.watchers.clear()
+            self.defers_duplicates = False
             self._is_stale = False
             self._examinations = 0
