@@ -51,6 +51,9 @@ from raft.objects.methods import Refusal, Remote, ReturnsCoroutines, ReturnsDefe
 PAUSE_SECONDS: Final = 0.1
 """The backoff of `next_change` while the cluster has no leader."""
 
+_DESCRIBED_QUERIES: Final = 1000
+"""How many queries a proxy sends with their whole description, after a hash was refused."""
+
 _UNCHANGED: Final[Any] = UNSET
 
 
@@ -153,6 +156,8 @@ class _Proxy(Remote):
         self._via, self._timeout = via, timeout
         self._may_be_taking_over = hasattr(via, "write_once") and issubclass(kinds[0], Durable)
         self._raft_retry = migration_retry.MigrationRetry.of(via, timeout)
+        # A proxy that is made for one query does not risk a second round trip.
+        self._raft_queries_to_describe = 1
         self._options = () if timeout is None else (timeout,)
         if hasattr(via, "write_once"):
             self._write = via.write_once
@@ -249,6 +254,11 @@ class _Proxy(Remote):
             self._raft_conditions() if self._is_conditional and operation.is_command else None
         )
         if type(call) is Call and call.asking:
+            if not operation.is_command:
+                call.is_hashed = self._raft_queries_to_describe <= 0
+                if call.is_hashed:
+                    return self._read([call.asking.hashed_name, call.request[1]], *self._options)
+                self._raft_queries_to_describe -= 1
             words = call.described(call.asking, conditions)
         else:
             words = call.request if conditions is None else [*call.request, conditions]
@@ -270,6 +280,9 @@ class _Proxy(Remote):
 
     def _rewrite_call(self, error: CommandError, call: PlannedCall) -> None:
         """Prepare a refused call to be sent in another form, or raise its typed error."""
+        if type(call) is Call and call.is_hashed and error.reason == "unknown-query":
+            self._raft_queries_to_describe = _DESCRIBED_QUERIES
+            return
         if call.try_another_form(error):
             return
         if self._is_conditional and (error.reason, error.detail) == ("bad-command", NO_CALL):

@@ -1,4 +1,4 @@
-"""The description of a caller's types, in a command that cannot have terms.
+"""The forms of a call that has the description of a caller's types, but no terms.
 
 A proxy normally sends it as the term "types", in the third element of a call. `Replicated` refuses
 a third element and any unknown argument. A proxy that pipelines its commands cannot know whether
@@ -6,12 +6,17 @@ the cluster has switched to `Durable`, and cannot repeat a refused command witho
 
 Such a proxy gives its first argument twice: first with the description, and then with its value.
 The decoder of every release keeps the last value of a key, so only `with_terms` sees the other one.
+
+A query can be repeated, so a proxy usually sends only a hash of the description, within the name.
+A node with other types, or with an earlier txraft, refuses that name as an unknown query.
 """
 
 from __future__ import annotations
 
+from base64 import b64encode
 from enum import Enum
 from functools import cache
+from hashlib import sha256
 from typing import Any, Final
 
 import msgspec
@@ -35,6 +40,16 @@ class _SecondKey(Enum):
     """Its members are encoded as their values, but are other keys in a dict."""
 
     __hash__ = object.__hash__
+
+
+def with_hash(name: str, description: bytes) -> str:
+    """Return the name of a query that only a node with this description knows."""
+    return f"{name}:{b64encode(sha256(description).digest()[:6]).decode()}"
+
+
+def without_hash(name: str) -> str:
+    """Return the name of a query, with or without a hash, as the class has it."""
+    return name.partition(":")[0]
 
 
 def with_description(arguments: dict[str, Any], description: bytes) -> dict[Any, Any]:

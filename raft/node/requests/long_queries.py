@@ -21,6 +21,7 @@ from raft.isolation.placement import NeedsReactor
 from raft.node.context import NodeContext
 from raft.node.requests.answers import Answered, Outcome
 from raft.node.requests.reads import ReadBatch, Reads
+from raft.replica.call_types import without_hash
 from raft.replica.error_facts import encoded_error
 from raft.replica.replica import ANSWERS_BYTES, LATER, LONG
 
@@ -126,7 +127,7 @@ class LongQueries:
             batch.answer = partial(self._answered, batch, batch.answer)
             if replica.chain is not None:
                 words: Any = replica.codec.decode(batch.queries[results.index(LONG)])
-                self._methods[batch] = words[0]
+                self._methods[batch] = without_hash(words[0])
             # While a thread is free, only the batches of a method that has its share are waiting.
             if not self._has_free_thread or self._methods.get(batch) in self._full_methods():
                 self._waiting[batch] = None

@@ -77,6 +77,7 @@ def shown(proxy):
             "a0 b0 c3 s7 t0",
         ),
         ("self.users[4] = user", "x", "a1 b0 c3 x0 s7 t0"),
+        ("if not user.rank: self.users[1] = user", "x", UNCHANGED),
         ("user.rank += 1; self.users[3] = user", "x", None),
         ("user.rank += self.users[3].rank; self.users[3] = user", "x", "a1 b0 x3 s7 t0"),
         ("user.rank = user.rank or 9; self.users[3] = user", "x", "a1 b0 x3 s7 t0"),
@@ -375,7 +376,7 @@ class App(Durable):
         for call in [later.add(user(each)) for each in "ab"]:
             cluster.run(call)
         caller(new, cluster)[0].add(user("c"))
-        assert cluster.run(later.find()) == user("abc")
+        assert [cluster.run(each) for each in [later.find(), later.find()]] == [user("abc")] * 2
 
 
 @pytest.mark.slow
@@ -402,3 +403,67 @@ def test_each_status_shows_other_callers_while_they_are_active():
         )
         assert effects(5) == [text] * 3
         assert effects(ACTIVE_SECONDS + 5) == []
+
+
+@pytest.mark.parametrize("is_same", [True, False])
+def test_a_query_sends_a_hash_of_its_types_unless_that_was_refused(narrow, is_same, monkeypatch):
+    monkeypatch.setattr("raft.objects.proxies._DESCRIBED_QUERIES", 2)
+    first = Release(widened(narrow)).do(FILL)
+    node = first if is_same else first.then(narrow)
+    sent = []
+    via = SimpleNamespace(write=None, read=lambda words: sent.append(words) or node.read(words))
+    proxy = caller(module_of(widened(narrow)), via)[0]
+    assert [shown(proxy) for _ in range(4)] == [UNCHANGED] * 4
+    assert [*map(len, sent)] == ([3, 2, 2, 2] if is_same else [3, 2, 3, 3, 2, 3])
+    assert getattr(proxy.find()[1], "model_fields_set", {"name"}) == {"name"}
+
+
+def test_a_query_that_the_node_lacks_is_refused_by_its_own_name(narrow):
+    proxy = caller(module_of(narrow), Release(narrow.replace("def find", "def other")))[0]
+    for _ in range(3):
+        with pytest.raises(CommandError, match=r"has no query find\)"):
+            proxy.find()
+
+
+@pytest.mark.parametrize(
+    ("code", "names", "expected", "warnings"),
+    [
+        ("self.team = [*given]", "tsx", "t0 s7 x0", 0),
+        ("self.team[:] = given", "xs", "x0 s7", 0),
+        ("self.team = [*map(copy.copy, self.team)]", "x", "s7 t0", 0),
+        ("self.team.insert(0, user)", "s", "s0 s7 t0", 0),
+        ("self.team[0].name = user.name", "x", "x7 t0", 0),
+        ("self.team[:] = given", "t", "t0", 0),
+        ("self.team[:] = given", "xt", "x0 t0", 1),
+        ("self.team[0] = user", "x", "x0 t0", 1),
+    ],
+)
+def test_unchanged_items_keep_a_deleted_field(narrow, code, names, expected, warnings, caplog):
+    report_once.cache_clear()
+    first = Release(widened(narrow)).do(FILL)
+    same, user = caller((node := first.then(narrow)).module, node)
+    same.use(code, *(user(name=each) for each in names))
+    assert shown(caller(first.module, node)[0]) == f"a1 b0 c3 {expected}"
+    assert caplog.text.count("deleted field User.rank") == warnings
+
+
+def test_an_added_item_gets_no_deleted_field_from_within_an_equal_one(narrow):
+    source = narrow.replace("notes: Table[int, int]", "pairs: list[tuple[int, User]] = []")
+    first = Release(widened(source)).do("self.pairs = [(1, User(name='s', rank=7))]")
+    node = first.then(source).do("self.pairs.insert(0, (1, User(name='s')))")
+    found = caller(first.module, node)[0].find("[user for _, user in self.pairs]")
+    assert [each.rank for each in found] == [0, 7]
+
+
+@pytest.mark.parametrize(
+    ("key", "name", "expected"),
+    [(1, "b", "b1 b0 c3 d3"), (4, "c", "a1 b0 c3 d3"), (5, "b", "a1 b0 c3 d3")],
+)
+def test_an_inner_command_checks_a_unique_index_with_the_kept_value(narrow, key, name, expected):
+    index = 'Index[str, int, User]("users", lambda _, it: f"{it.name}{it.rank}", unique=True)'
+    node = Release(f"{widened(narrow)}    by_both = {index}\n").do(FILL)
+    node.do("self.users[4] = User(name='d', rank=3)")
+    old, user = caller(module_of(narrow), node)
+    code = f"try: self.save({key}, user)\nexcept Duplicate: result = user"
+    is_refused = old.use(code, user(name=name)) is not None
+    assert (is_refused, shown(node.proxy)) == (key != 1, f"{expected} s7 t0")

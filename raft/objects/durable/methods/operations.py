@@ -41,7 +41,7 @@ from raft.objects.durable.values.nodes import (
 )
 from raft.objects.durable.values.shapes import Misfit
 from raft.objects.methods import Method
-from raft.replica.call_types import TYPES, with_description
+from raft.replica.call_types import TYPES, with_description, with_hash
 
 _FORMER_REFUSAL: Final = "does not fit the schema"
 """What `Replicated` and `Coordinated` say of an argument with `DEFAULTS`."""
@@ -63,6 +63,8 @@ class Call:
     _may_repeat: bool
     asking: Operation | None = None
     """Its method, if it sends that method's `terms`."""
+    is_hashed: bool = False
+    """Whether it was last sent under the `hashed_name`, without the terms."""
 
     def described(self, method: Operation, conditions: dict[str, Any] | None) -> list[Any]:
         """Return the request with the types of `method`, and with a command's "if" and "then"."""
@@ -159,6 +161,11 @@ class Operation:
         return describe(self.roots, self._version)
 
     # What a proxy does.
+
+    @cached_property
+    def hashed_name(self) -> str:
+        """The name of a query that stands for its `terms` too."""
+        return with_hash(self.stored_name, self.description)
 
     @cached_property
     def terms(self) -> dict[str, Any]:

@@ -54,7 +54,7 @@ from raft.objects.methods import Refusal
 from raft.objects.migration_retry import IS_WAITING
 from raft.objects.roles import by_request_name
 from raft.objects.timers import CANCEL, RESUME, TIMER
-from raft.replica.call_types import TYPES
+from raft.replica.call_types import TYPES, with_hash, without_hash
 from raft.replica.error_facts import class_name, encoded_error
 from raft.replica.outcomes import NOTHING, Result
 
@@ -306,7 +306,7 @@ class Commands:
 
     def operation(self, name: Any, is_command: bool, terms: Any = None) -> Operation:
         """Return the command or query that a request names, or raise `CommandError`."""
-        found = self._calls.get(name) if type(name) is str else None
+        found = self._calls.get(name) or self._hashed_query(name) if type(name) is str else None
         if found is None or found.is_command != is_command:
             what = "command" if is_command else "query"
             raise CommandError(f"unknown-{what}", f"this release has no {what} {str(name)[:100]}")
@@ -315,6 +315,13 @@ class Commands:
         if TYPES in terms and terms[TYPES] != found.description:
             return self.callers.method_for(found, terms[TYPES])
         return found.marked if found.has_models and "marks" in terms else found
+
+    def _hashed_query(self, name: str) -> Operation | None:
+        """Return the query that a name with a hash selects, if the caller has the same types."""
+        found = self._calls.get(short := without_hash(name))
+        if found is None or found.is_command or name != with_hash(short, found.description):
+            return None
+        return self._calls.setdefault(name, found.marked if found.has_models else found)
 
     def run_own(
         self, function: Callable[..., object], *arguments: object, call: Call | None = None
@@ -359,6 +366,8 @@ class Commands:
         other = self._other_calls.new(method, method.difference, self.active.version)
         count = len(self._guard.operations)
         while True:
+            if self._indexes is not None:
+                self._indexes.defers_duplicates = bool(method.difference.lacked)
             try:
                 return self._atomically(other.run_command, given, call)
             except Incomplete:

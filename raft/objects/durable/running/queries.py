@@ -23,6 +23,7 @@ from raft.objects.durable.serving.served import Served
 from raft.objects.durable.sharing.queries import Searches
 from raft.objects.durable.state.store import Store
 from raft.objects.roles import by_request_name
+from raft.replica.call_types import without_hash
 
 _log = Logger()
 
@@ -60,7 +61,9 @@ class Queries:
 
     def is_prepared(self, name: str, may_work: bool) -> bool:
         """Return whether a query need not wait for indexes. If it does need one, it builds it."""
-        if name not in self._indexed or (builder := self._commands.served.indexes.builder).is_warm:
+        if not self._indexed or without_hash(name) not in self._indexed:
+            return True
+        if (builder := self._commands.served.indexes.builder).is_warm:
             return True
         if may_work:
             end = self._commands.clock() + PREPARE_SECONDS
