@@ -16,13 +16,14 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 
 from raft.bridge.remote import Bound
-from raft.client import RaftClient
 from raft.coordination import Coordination, Item
+from raft.errors import Timeout
 from raft.machines.coordination.checks import LONGEST_SECONDS
 from raft.machines.coordination.queues import ERROR_BYTES
 from raft.runtime.application_log import logger
 from raft.worker.database_errors import shows_broken_connection
 from raft.worker.handlers import Handler
+from raft.worker.shared_session import SharedSession
 
 POLL_SECONDS: Final = 0.01
 """The interval for checking on a `finishing` call that a handler has left in flight."""
@@ -47,7 +48,7 @@ class Attempt:
 
     handler: Handler
     item: Item
-    client: Bound[RaftClient]
+    session: Bound[SharedSession]
     report: Callable[[Item, BaseException], None]
     error: str | None = None
     has_broken_connection: bool = False
@@ -56,7 +57,7 @@ class Attempt:
     def run_blocking(self) -> None:
         """Run a handler that takes a `BlockingItem`."""
         try:
-            self.handler.call(self.item, self.client)
+            self.handler.call(self.item, self.session)
             for seconds in self._waits():
                 time.sleep(seconds)
         except BaseException as error:
@@ -65,7 +66,7 @@ class Attempt:
     async def run_in_asyncio(self) -> None:
         """Run a handler that takes an `AsyncItem`."""
         try:
-            await self.handler.call(self.item, self.client)
+            await self.handler.call(self.item, self.session)
             if not self.item.is_settled:
                 # This starts a task that the handler has just created for its call.
                 await asyncio.sleep(0)
@@ -78,7 +79,7 @@ class Attempt:
         """Run a handler that takes an `Item`."""
         try:
             # `maybeDeferred` would give a coroutine another context than that of the report.
-            result = self.handler.call(self.item, self.client)
+            result = self.handler.call(self.item, self.session)
             while inspect.isawaitable(result):
                 result = await result
             if isinstance(result, Failure):
@@ -105,6 +106,9 @@ class Attempt:
 
     def _fail(self, error: BaseException) -> None:
         self.error = error_text(error)
+        if issubclass(type(error), Timeout):
+            # Without jitter, it would meet a job that blocks the cluster in each of its attempts.
+            self.item._delay *= self.item._place.access.rng.uniform(1, 1.5)
         # The attributes of an application's exception may raise anything.
         with suppress(Exception):
             self.has_broken_connection = shows_broken_connection(error)

@@ -17,6 +17,7 @@ from raft.coordination import Item
 from raft.worker.attempts import Attempt, error_text, settle, take
 from raft.worker.contexts import job_context
 from raft.worker.dispatch import Dispatcher
+from raft.worker.shared_session import SharedSession
 
 if TYPE_CHECKING:
     from raft.testing import InProcessCluster
@@ -50,8 +51,8 @@ def _attempt(
 
     try:
         handler = in_reactor(lambda inner: dispatcher.prepare(item, inner))
-        client = remote.bound(remote.client.get())
-        attempt = Attempt(handler, item, client, lambda _, raised: errors.append(raised))
+        session = remote.bound(SharedSession(remote.client.get()))
+        attempt = Attempt(handler, item, session, lambda _, raised: errors.append(raised))
         if handler.item_class is Item:
             in_reactor(lambda _: attempt.run_in_reactor())
         elif handler.item_class is AsyncItem:

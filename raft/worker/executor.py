@@ -32,6 +32,7 @@ from raft.worker.django_connections import (
     close_connections,
     run_as_request,
 )
+from raft.worker.shared_session import SharedSession
 
 _numbers = count(1)
 
@@ -96,7 +97,7 @@ class Executor:
 
     def __init__(self, client: RaftClient) -> None:
         self._reactor_thread = _ServiceThread(client.reactor)
-        self.client = Bound(self._reactor_thread, client)
+        self.session = Bound(self._reactor_thread, SharedSession(client))
         self._loop: asyncio.AbstractEventLoop | None = None
         self._idle_threads: list[_JobThread] = []
         self._query_threads = QueryThreads()

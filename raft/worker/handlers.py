@@ -12,11 +12,11 @@ from raft.aio import AsyncItem
 from raft.blocking import BlockingItem
 from raft.bridge.remote import Bound
 from raft.bridge.thread import Call
-from raft.client import RaftClient
 from raft.coordination import Item
 from raft.errors import BadConfiguration
 from raft.objects import AsyncProxy, BlockingProxy, DeferredProxy
 from raft.objects.base import ClusterObject
+from raft.worker.shared_session import JobClient, SharedSession
 
 _PROXIES: Final[dict[Any, type]] = {
     BlockingItem: BlockingProxy,
@@ -29,7 +29,7 @@ _PROXIES: Final[dict[Any, type]] = {
 class _SharedClient:
     """A proxy's client outside the reactor. All jobs use one `RaftClient`, and share batches."""
 
-    _client: Bound[RaftClient]
+    _client: Bound[JobClient]
     _wait: Callable[[Call[Any]], Any]
 
     def write(self, *words: Any) -> Any:
@@ -61,8 +61,9 @@ class Handler:
             raise BadConfiguration(f"the handler {name} {problem}")
         return cls(function, name, get_origin(job), get_args(job)[0], next(iter(proxies), None))
 
-    def call(self, item: Item, client: Bound[RaftClient]) -> Any:
+    def call(self, item: Item, session: Bound[SharedSession]) -> Any:
         """Call the function in the current thread, and return its result."""
+        client = session.sibling(JobClient(session.value, item))
         job, via = item, cast("object", client.value)
         is_blocking = self.item_class is BlockingItem
         if self.item_class is not Item:

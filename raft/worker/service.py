@@ -135,7 +135,7 @@ class _Run:
             preparing = dispatcher.prepare(item, self._coordination)
             handler: Any = await context.run(Deferred.fromCoroutine, preparing)
             report = self._report_from_asyncio if handler.item_class is AsyncItem else self._report
-            attempt = Attempt(handler, item, self._executor.client, report)
+            attempt = Attempt(handler, item, self._executor.session, report)
             await self._executor.run(attempt, context)
             if not attempt.has_succeeded and attempt.error is None:
                 raise CancelledError("the job's task was cancelled before its handler began")
