@@ -8,7 +8,7 @@ from raft.cli.timers import _shortened
 from raft.errors import BadConfiguration
 from raft.internal_interfaces import MigrationFailed
 from raft.objects.durable.rows import added_rows
-from raft.objects.durable.timers import passes
+from raft.objects.durable.timers import passes, timer_runs
 from raft.objects.timers import CANCEL, LIST
 from tests.node.deployment import Deployment
 from tests.objects.durable.releases import Release, module_of, with_keywords
@@ -250,3 +250,42 @@ def test_a_pass_can_make_room_in_a_state_that_is_far_above_its_quota():
     release.machine.quota.quota_bytes = 1
     assert release.proxy.begin(1)
     assert release.failure("self.start_timer('other', 1, self.begin, 1)").startswith("full")
+
+
+def crashes_within(seconds, cluster, monkeypatch, fatal):
+    """Begin a pass, and replace the leader whenever it has reached a `fatal` key."""
+    crashes, pending = [], []
+    run_row = timer_runs.TimerRuns._run_row
+
+    def crashing(runs, rows, method, given):
+        if given["key"] in fatal and not pending:
+            crashes.append(given["key"])
+            pending.append(cluster.leader)
+            cluster.pause(cluster.leader)
+            cluster.cut_off(cluster.leader)
+        return run_row(runs, rows, method, given)
+
+    monkeypatch.setattr(timer_runs.TimerRuns, "_run_row", crashing)
+    cluster.begin()
+    for _ in range(seconds // 5):
+        cluster.advance(5)
+        if pending:
+            cluster.install(pending.pop())
+            cluster.heal()
+    return crashes
+
+
+@pytest.mark.parametrize("key", [0, 6, 19])
+def test_a_row_that_crashes_the_leader_is_set_aside(monkeypatch, key):
+    with Billing(20, nodes=3) as cluster:
+        fatal = {key}
+        assert crashes_within(50, cluster, monkeypatch, fatal) == [key, key]
+        assert (cluster.unbilled(), cluster.timers()) == ([key], {"billing/$row 1": "Interrupted"})
+        fatal.clear()
+        cluster.advance(70)
+        assert (cluster.unbilled(), cluster.timers()) == ([], {})
+
+
+def test_a_pass_whose_rows_all_crash_sets_only_a_few_aside(monkeypatch):
+    with Billing(20, nodes=3) as cluster:
+        assert max(crashes_within(150, cluster, monkeypatch, range(20))) == passes.MOST_CRASHING

@@ -2,6 +2,9 @@
 
 A pass is one timer, whose arguments hold its cursor. Each slice commits with the new cursor, so a
 row takes effect once. A row that fails is *set aside*: it becomes a pass over that one key.
+
+A crash names no row. So the rows of a slice during which the leader was lost get a slice each, and
+a row is set aside if the leader is lost during its own.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ from raft.objects.durable.methods.operations import Operation
 from raft.objects.durable.rows.added_rows import AddedRows, Position, additions
 from raft.objects.durable.rows.fields import Field
 from raft.objects.durable.rows.unit import Unit
-from raft.objects.durable.timers.dated_timers import DatedTimers
+from raft.objects.durable.timers.dated_timers import INTERRUPTED, DatedTimers
 from raft.objects.table import MISSING, Table
 
 SLICE_SECONDS: Final = 0.005
@@ -30,6 +33,8 @@ SLICE_ROWS: Final = 256
 MOST_SET_ASIDE: Final = 100
 MOST_FAILING_TIMERS: Final = 10_000
 """From so many on, the timers of earlier passes of a name count towards `MOST_SET_ASIDE`."""
+MOST_CRASHING: Final = 3
+"""The limit for rows that are set aside after a crash, since each retry may cost another one."""
 _ROW: Final = "/$row "
 """It follows the name of a pass in the names of its rows' timers."""
 _NUMBER_DIGITS: Final = 20
@@ -86,6 +91,7 @@ class Passes:
         names: those of the passes that may be running, for the status.
         running_key: the key for which a command was last called.
         interrupted: for each pass, the key at which this leader has last interrupted it.
+        suspects: for each pass, how many more rows get a slice each.
     """
 
     unit: Unit
@@ -95,6 +101,7 @@ class Passes:
     added: AddedRows
     running_key: bytes = b""
     interrupted: dict[str, bytes] = Factory(dict)
+    suspects: dict[str, int] = Factory(dict)
 
     def start(self, name: str, field: Field, command: list[Any], time: float) -> None:
         """Start a pass over a table that has rows. `command` is the call for its first key."""
@@ -126,6 +133,20 @@ class Passes:
         if run.cursor.failed < MOST_SET_ASIDE and failing_count < MOST_FAILING_TIMERS:
             return True
         return len(list(islice(self._set_aside(run.name), MOST_SET_ASIDE))) < MOST_SET_ASIDE
+
+    def has_crashed(self, name: str) -> bool:
+        """Return whether the leader was lost during the last run of a timer."""
+        return self.timers.failures(name)[1] == INTERRUPTED
+
+    def has_room_after_crash(self, run: Pass) -> bool:
+        """Return whether a pass may set aside a row that seems to crash the process."""
+        crashing_count = sum(map(self.has_crashed, self._set_aside(run.name)))
+        return min(run.cursor.failed, crashing_count) < MOST_CRASHING and self.has_room(run)
+
+    def split_slice(self, run: Pass, time: float) -> None:
+        """Give each row of the next slice a slice of its own."""
+        self.suspects[run.name] = run.cursor.slice
+        self._continue(run, self.next_key(run), run.cursor, time)
 
     def progress(self, most: int) -> dict[str, Cursor]:
         """Return the cursors of the first running passes."""
@@ -220,6 +241,9 @@ class Passes:
         return name
 
     def _continue(self, run: Pass, key: bytes | None, cursor: Cursor, time: float) -> None:
+        if (count := self.suspects.pop(run.name, 0)) and key is not None:
+            self.suspects[run.name] = count - 1
+            cursor = replace(cursor, slice=1)
         if key is None:
             self.timers.cancel(run.name)
             self.names.pop(run.name, None)

@@ -17,7 +17,7 @@ from raft.isolation.watch import limit_factor_after, pause_after
 from raft.objects.durable.indexes.definition import Duplicate, is_deliberate
 from raft.objects.durable.methods.method_counts import MethodCounts
 from raft.objects.durable.methods.operations import Operation
-from raft.objects.durable.timers.dated_timers import DatedTimers
+from raft.objects.durable.timers.dated_timers import INTERRUPTED, DatedTimers
 from raft.objects.durable.timers.passes import Pass, Passes
 from raft.objects.durable.timers.schedules import SCHEDULE, Schedules
 from raft.objects.timer_batches import TimerBatches
@@ -146,6 +146,12 @@ class TimerRuns:
         if key is not None and passes.interrupted.get(run.name) == key and passes.has_room(run):
             del passes.interrupted[run.name]
             return self._set_aside(run, key, CommandError(TOO_LONG, "it was interrupted"))
+        if key is not None and passes.has_crashed(run.name):
+            if run.cursor.slice > 1:
+                return self._runner.run_own(passes.split_slice, run, self._runner.run_context.time)
+            if passes.has_room_after_crash(run):
+                error = CommandError(INTERRUPTED, "the leader was lost while it ran")
+                return self._set_aside(run, key, error)
         if run.cursor.slice > 1:
             with suppress(_SliceFailed):
                 return self._run_slice(run, run.cursor.slice)
