@@ -7,7 +7,8 @@ from enum import Enum, auto
 
 from raft.objects.durable.methods.description import Difference
 from raft.objects.durable.migrations.due_migrations import names_used
-from raft.objects.durable.reader.names import reachable_names
+from raft.objects.durable.reader.former_fields import FORMER_READERS, former_fields
+from raft.objects.durable.reader.names import reachable_from
 from raft.objects.durable.rows.fields import Field
 from raft.objects.durable.serving.served import Served
 from raft.objects.durable.values.models import nodes_in
@@ -74,8 +75,13 @@ def _migrated_fields(served: Served, since: int, now: int) -> tuple[list[Field],
     """
     migrations = served.plan.migrations
     functions = [each for at, each in migrations.items() if since < at <= now]
-    mentioned, keys = reachable_names(functions, served.kind)
-    if mentioned.isdisjoint(("former", "convert_rows")):
+    reachable = reachable_from(functions, served.kind)
+    keys = reachable.keys
+    if reachable.names.isdisjoint(FORMER_READERS):
         return [], keys
-    used = mentioned | names_used(served, functions, {each.name for each in served.fields})
+    names = {each.name for each in served.fields}
+    used = former_fields(reachable, served.kind)
+    # Any other name is an alias, or a deleted table whose rows may have moved to another one.
+    if used is None or not used <= names:
+        used = reachable.names | names_used(served, functions, names)
     return [it for it in served.fields if it.name in used or it.stored_name in used], keys

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from functools import cached_property
 from itertools import pairwise
 from types import CodeType, FunctionType, ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 
 from raft.isolation.calls import is_application
 
@@ -69,17 +69,33 @@ def mentioned_names(members: Iterable[Any], package: str) -> set[str]:
     return found
 
 
-def reachable_names(methods: Iterable[Any], kind: type) -> tuple[set[str], set[str]]:
+class Reachable(NamedTuple):
+    """What some methods can reach by name.
+
+    Attributes:
+        keys: only the strings and parameters, which can name the keys of a dict.
+        variables: the name and value of each variable or member that has one of the `names`.
+        functions: those of the `values` that are functions of the application.
+    """
+
+    names: set[str]
+    keys: set[str]
+    variables: list[tuple[str, Any]]
+    values: list[Any]
+    functions: list[FunctionType]
+
+
+def reachable_from(methods: Iterable[Any], kind: type) -> Reachable:
     """Return the names that methods of `kind` mention, and those in everything that they name.
 
     That is each function, class, module and constant of the application that has such a name.
-    The second result has only the strings and parameters, which can name the keys of a dict.
     """
     package = kind.__module__.partition(".")[0]
     spaces: dict[int, Any] = {id(each): vars(each) for each in kind.__mro__}
     found = set[str]()
     keys = set[str]()
-    seen: dict[int, object] = {id(kind): kind}
+    seen: dict[int, Any] = {id(kind): kind}
+    variables: list[tuple[str, Any]] = []
     waiting = list(methods)
     while new := {id(each): each for each in waiting if id(each) not in seen}:
         seen |= new
@@ -94,8 +110,10 @@ def reachable_names(methods: Iterable[Any], kind: type) -> tuple[set[str], set[s
                 found.add(each)
                 keys.add(each)
             waiting += _parts(each, package)
-        waiting += (space[name] for space in spaces.values() for name in found if name in space)
-    return found, keys
+        variables = [(at, space[at]) for space in spaces.values() for at in found if at in space]
+        waiting += (value for _, value in variables)
+    functions = [each for each in seen.values() if _is_own(each, package)]
+    return Reachable(found, keys, variables, [*seen.values()], functions)
 
 
 def _parts(value: Any, package: str) -> list[Any]:
