@@ -233,7 +233,7 @@ class Takeover:
     def restoring_backup(self, chunks: Iterator[bytes]) -> Iterator[None]:
         """See `IOutcomeMachine`."""
         head, store = yield from self._loading(opened := Opened.of(chunks))
-        self.new.served.evolution.unused = {}
+        self.new.served.evolution.begin_restore(self.new.store)
         head = head._replace(schema=head.schema or self.new.active_schema)
         yield from self._installing(head, store, opened.rest)
 

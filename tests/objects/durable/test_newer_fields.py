@@ -2,6 +2,8 @@
 
 import pytest
 
+from raft.objects.durable.schema.evolution import recorded_in
+from raft.objects.durable.state.store import TYPES
 from tests.objects.durable.releases import Release, advised, with_keywords
 
 OLD = """
@@ -95,6 +97,40 @@ def test_a_copy_that_would_lose_a_newer_field_fails_unless_that_is_retired(old, 
 @pytest.mark.parametrize("code", COPIES)
 def test_a_release_that_has_deleted_the_field_may_copy(code):
     Release(NEW).do(FILL).then(OLD).do(code)
+
+
+OLDEST = OLD.replace("count: int = 1", "")
+
+
+def restored(release, earlier):
+    list(release.machine.restoring_backup(earlier.machine.snapshot()))
+    release._put(release._on_fork(release.machine.commands.record_types))
+    return release
+
+
+@pytest.mark.parametrize("sources", [[NEW], [NEW, NEW], [OLDEST]], ids=["once", "twice", "oldest"])
+def test_a_rollback_to_a_release_that_a_restored_backup_does_not_know_keeps_newer_fields(sources):
+    first = Release(OLDEST)
+    release = first.then(OLD).then(NEW)
+    for each in sources:
+        release = restored(release.then(each), first)
+    release = release.then(NEW).do(FILL).then(OLD)
+    for each in release, release.then(OLD):
+        assert each.failure(COPIES[0]).startswith("newer-field: ")
+
+
+def test_a_field_can_be_deleted_after_a_restore():
+    first = Release(OLDEST)
+    release = restored(first.then(OLD).then(NEW), first).do(FILL)
+    release.then(OLD.replace("# new", "weight: float = 0.0")).do(COPIES[0])
+
+
+def test_the_stored_order_of_the_releases_before_a_restore():
+    first = Release(OLDEST)
+    release = restored(first.then(OLD).then(NEW), first)
+    accepted = recorded_in(release.machine.new.store[TYPES].get(b"")).accepted
+    marks = ["c0de1d57c68a81e3", "b85cc0507ba7b566", "67b127ae8735990d"]
+    assert (accepted["$before:items"], accepted["items"]) == (marks, marks[::2])
 
 
 def test_reading_rewrites_no_row(old):

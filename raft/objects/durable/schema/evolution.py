@@ -17,6 +17,7 @@ from raft.objects.table import MISSING
 
 SIGNATURES: Final = "$commands"
 _ALL_NAMES: Final = ""
+_BEFORE_RESTORE: Final = "$before:"
 _decode: Final = msgspec.msgpack.Decoder(Recorded).decode
 
 
@@ -42,6 +43,21 @@ class Evolution:
         self.renamings: list[str] = []
         self.deleted: set[str] = set()
         self.unused: dict[bytes, list[str]] = {}
+        self._replaced: dict[str, list[str]] = {}
+        """For each field, the fingerprints of the state that the last restore has replaced."""
+
+    def begin_restore(self, store: Store) -> None:
+        """Remember the order of the releases in `store`, which a backup is about to replace.
+
+        A rollback to a release that the backup does not know would otherwise look like a new
+        release that has deleted fields. The next record of the types stores that order.
+        """
+        self.unused = {}
+        accepted = recorded_in(store[TYPES].get(b"")).accepted
+        self._replaced = {
+            name: [*accepted.get(_BEFORE_RESTORE + name, ()), *accepted.get(name, ())]
+            for name in self._own
+        }
 
     def follow(self, store: Store) -> None:
         """Compare again if the recorded types have changed."""
@@ -84,9 +100,10 @@ class Evolution:
             comparison = compatibility.Comparison(field.name, self._retired)
             if problems := [*comparison.problems(shape, field.shape, field.name)]:
                 return ". ".join(dict.fromkeys(problems))
-        release = Release(_position(recorded, name, mark), self._retired)
+        position = _position(recorded, name, mark)
+        release = Release(self._release_number(recorded, name, mark), self._retired)
         if not is_known:
-            shape = compatibility.merged(shape, field.shape, release.number)
+            shape = compatibility.merged(shape, field.shape, position)
         shape = compatibility.as_led_by(shape, field.shape, release)
         if release.problems:
             if not is_known:
@@ -96,6 +113,18 @@ class Evolution:
         field.learn(shape, release)
         self.deleted |= release.deleted
         return ""
+
+    def _release_number(self, recorded: Recorded, name: str, mark: str) -> int:
+        """Return the first position of `mark`, or of a shape that followed it before a restore."""
+        accepted = recorded.accepted[name]
+        before = recorded.accepted.get(_BEFORE_RESTORE + name, [])
+        # A migration blanks the fingerprints of the releases that can no longer start.
+        replaced = [each for each in self._replaced.get(name, ()) if each]
+        if not {*replaced} <= {*accepted, *before}:
+            before = list(dict.fromkeys(before + replaced))
+            recorded.accepted[_BEFORE_RESTORE + name] = before
+        marks = before[before.index(mark) :] if mark in before else [mark]
+        return next(at for at, each in enumerate(accepted) if each in marks)
 
     def forget_empty(self, content: bytes, store: Store) -> None:
         """Let the empty tables begin anew that this code lacks or cannot read, after `compare`.

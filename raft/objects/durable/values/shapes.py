@@ -11,7 +11,8 @@ The row of `$types` is a MessagePack map. Here and within it, a key with an empt
     fields     the first name of each field of the class -> its part
     accepted   that name -> the fingerprints of its shapes, in the order of their releases;
                under the empty name, those of the sets of all names; under "$commands", those of the
-               commands' signatures
+               commands' signatures; under "$before:" and a name, those that the field had before a
+               restore, if the backup lacked any of them
 
 A *part* describes a field of the class or of a record:
 
@@ -204,7 +205,8 @@ class Release:
     """This code, in relation to the recorded shape of one field.
 
     Attributes:
-        number: the position of its own shape among those that the cluster has accepted.
+        number: the position of its own shape among those that the cluster has accepted, or that of
+            a later release's shape if a restore has put that first.
         retired: the names in the class statement.
         lacks_fields: becomes true when a converter learns of stored fields that its class lacks.
         deleted: those among them, as "Class.field", that are not of a later release.
