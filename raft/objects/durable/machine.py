@@ -324,10 +324,7 @@ class DurableMachine:
         classes = self.commands.job_classes
         edited = classes.edited(pending(self.store[JOB_CLASSES], log.rows[JOB_CLASSES]))
         if edited and final() and (problem := classes.problem(edited, final().coordination)):
-            raise BadConfiguration(
-                f"{self.served.plan.name} does not fit: {problem}. If they were done while this "
-                "node was down, first let it catch up with the previous release"
-            )
+            raise BadConfiguration(f"{self.served.plan.name} does not fit: {problem}")
         if previews:
             previews.clear()
             gc.collect()
