@@ -3,6 +3,8 @@
 If one command hangs, the others time out with it, and nothing tells which one is at fault. So each
 `finishing` command that has timed out beside others is sent once more, alone. Its handler does not
 run again, and only the job whose command times out alone loses an attempt.
+
+A call with a timeout of its own must end in time, so it is neither delayed nor repeated.
 """
 
 from __future__ import annotations
@@ -49,9 +51,9 @@ class SharedSession:
             self._turn.give_back()
         return await sent
 
-    def write(self, command: object, timeout: float | None) -> Deferred[Any]:
+    def write(self, command: object) -> Deferred[Any]:
         """Send and count a command."""
-        sent = self.client.write(command, timeout)
+        sent = self.client.write(command)
         self.sent_count += 1
         return sent.addBoth(self._ended)
 
@@ -104,21 +106,22 @@ class JobClient:
 
     def read(self, query: object, timeout: float | None = None) -> Deferred[Any]:
         """See `RaftClient`."""
-        return self._session.in_turn(partial(self._session.client.read, query, timeout))
+        send = partial(self._session.client.read, query, timeout)
+        return self._session.in_turn(send) if timeout is None else send()
 
     def write(self, command: object, timeout: float | None = None) -> Deferred[Any]:
         """See `RaftClient`."""
         self._last_command = command
-        return self._session.in_turn(partial(self._send, command, timeout))
+        if timeout is not None:
+            return self._session.client.write(command, timeout)
+        return self._session.in_turn(partial(self._send, command))
 
-    def _send(self, command: object, timeout: float | None) -> Deferred[Any]:
+    def _send(self, command: object) -> Deferred[Any]:
         ended_count = self._session.ended_count
-        sent = self._session.write(command, timeout)
-        return sent.addErrback(self._failed, command, timeout, ended_count)
+        sent = self._session.write(command)
+        return sent.addErrback(self._failed, command, ended_count)
 
-    def _failed(
-        self, failure: Failure, command: Any, timeout: float | None, ended_count: int
-    ) -> Any:
+    def _failed(self, failure: Failure, command: Any, ended_count: int) -> Any:
         if not (isinstance(failure.value, Timeout) and self._finishes_job(command)):
             return failure
         if self._session.sent_count == ended_count + 1:
@@ -130,7 +133,7 @@ class JobClient:
         if command is not self._last_command:
             # It must not take effect after a later command of its handler.
             return failure
-        send = partial(self._send, command, timeout)
+        send = partial(self._send, command)
         return Deferred.fromCoroutine(self._session.repeat_alone(self._item, send, failure))
 
     def _finishes_job(self, command: object) -> bool:

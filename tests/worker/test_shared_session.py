@@ -40,10 +40,10 @@ class Jobs:
 
         monkeypatch.setattr(type(self.client), "write", blocked_write)
 
-    def start(self, count, attempts):
+    def start(self, count, attempts, timeout=None):
         async def handle(job: Item[Charge], app: Twisted):
             self.runs[text := str(job.value.number)] += 1
-            await app.using(finishing=job).note(text)
+            await app.using(finishing=job, timeout=timeout).note(text)
             self.returned.append(text)
 
         Blocking(self.cluster).put("Charge", count, attempts=attempts)
@@ -79,6 +79,11 @@ def test_a_command_that_timed_out_alone_is_not_repeated(raft_cluster, monkeypatc
 def test_a_command_that_has_taken_effect_is_not_repeated(raft_cluster, monkeypatch):
     (jobs := Jobs(raft_cluster, monkeypatch, ["0"], applied_late=["1"])).start(2, 1)
     assert (jobs.finish(), jobs.sent["1"]) == (["1"], 1)
+
+
+def test_a_command_with_its_own_timeout_is_not_repeated(raft_cluster, monkeypatch):
+    (jobs := Jobs(raft_cluster, monkeypatch, ["0"])).start(2, 1, timeout=15)
+    assert (jobs.finish(), jobs.sent["1"]) == ([], 1)
 
 
 def test_a_stop_ends_the_wait_for_a_repetition(raft_cluster, monkeypatch):
