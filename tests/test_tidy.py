@@ -69,8 +69,7 @@ node.snapshots      node.log node.requests replica transport
 node.upgrades       codec core errors formats node.context node.integrity node.log node.requests
 node.upgrades       internal_interfaces replica transport
 node.turn           core errors formats interfaces internal_interfaces node.context node.log
-node.turn           isolation node.integrity node.requests node.snapshots node.upgrades replica
-node.turn           transport
+node.turn           isolation node.requests node.snapshots node.upgrades replica transport
 node.members        core errors formats node.context node.requests storage transport
 node.recovery       codec core errors formats interfaces node.context node.log node.requests
 node.recovery       node.snapshots node.upgrades replica

@@ -313,7 +313,6 @@ def _build_turn(node: Components, failed: Callable[[BaseException], None]) -> No
         # Without it, `check_unfinished_switch` would refuse new code after an early crash.
         migrated=node.checkpoints.write_now,
         waiting_queries=() if node.parked is None else node.parked.unanswered,
-        pending_work=node.replay.pending_work,
     )
     node.turn = Turn(
         context,

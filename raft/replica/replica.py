@@ -752,14 +752,12 @@ class Replica:
         is_joining: bool = False,
         preview: Callable[[], object | None] = lambda: None,
         is_alone: bool = False,
-        checks_pending: bool = True,
     ) -> None:
         """Raise `BadConfiguration` if the log's schemas show that this code cannot replay it.
 
         `records` are the stored entries after `last_applied`, and `skipped` are the indexes that
         the log skips. The log of a node that `is_joining` may end long before the cluster's, so it
-        does not show from which schema the next switch begins. Without `checks_pending`, the code
-        need not fit the pending jobs and timers. See `LogFacts` for the rest.
+        does not show from which schema the next switch begins. See `LogFacts` for the rest.
         """
         if self.schemas is not None:
             types: list[bytes] = []
@@ -767,8 +765,7 @@ class Replica:
             records = chain.written_rows(records, log.rows)
             last = schemas.check_log(self.schemas, chain.recorded_types(records, types), skipped)
             if self.chain is not None and last and not is_joining:
-                facts = log if checks_pending else None
-                self.chain.machine.check_types(types[-1] if types else None, last, facts)
+                self.chain.machine.check_types(types[-1] if types else None, last, log)
             if self.class_machine is not None:
                 self.class_machine.check_start(b"" if is_joining else last)
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
-from attrs import Factory, define
+from attrs import define
 
-from raft.errors import BadConfiguration, RaftError
+from raft.errors import RaftError
 from raft.formats.checkpoint import Checkpoint
 from raft.formats.records import Record
 from raft.interfaces import Recovered
@@ -21,7 +21,6 @@ from raft.node.integrity.checkpoints import (
     replay_to_checkpoint,
     usable_checkpoint,
 )
-from raft.node.integrity.pending_work import PendingWorkCheck
 from raft.node.integrity.preview import preview
 from raft.node.log.entries import stored_records
 from raft.replica import Replica, schemas
@@ -45,7 +44,6 @@ class StartReplay:
     checkpoint: Checkpoint | None
     _has_run_before: bool
     changed: tuple[int, int] | None = None
-    pending_work: PendingWorkCheck = Factory(PendingWorkCheck)
 
     @classmethod
     def of(
@@ -122,21 +120,11 @@ class StartReplay:
             context.calls.run("check_schema", check, machine, self._unapplied(context), skipped)
 
     def _check_unapplied(self, context: NodeContext) -> None:
+        arguments = self._unapplied(context), self.recovered.skips.values()
         is_alone = context.server.configuration.ids == {context.id}
         final = partial(preview, context, self.recovered)
-        arguments = self.recovered.skips.values(), self._is_joining(context), final, is_alone
-
-        def check(checks_pending: bool) -> None:
-            check_log = partial(context.replica.check_log, checks_pending=checks_pending)
-            context.calls.run("check_schema", check_log, self._unapplied(context), *arguments)
-
-        try:
-            check(checks_pending=True)
-        except BadConfiguration as error:
-            if is_alone or context.replica.chain is None:
-                raise
-            check(checks_pending=False)
-            self.pending_work.postpone(error)
+        check = partial(context.replica.check_log, preview=final, is_alone=is_alone)
+        context.calls.run("check_schema", check, *arguments, self._is_joining(context))
 
     def _unapplied(self, context: NodeContext) -> Iterator[Record]:
         return stored_records(context.storage, self.recovered, context.replica.last_applied + 1)

@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Final
 
-from attrs import Factory, define
+from attrs import define
 
 from raft.core.roles import Follower
 from raft.errors import InvariantViolated
 from raft.interfaces import Stated
 from raft.isolation.placement import UNKNOWN_DEADLINE
 from raft.node.context import NodeContext
-from raft.node.integrity.pending_work import PendingWorkCheck
 from raft.node.log.node_log import NodeLog
 from raft.node.requests.answers import TOO_LARGE, Outcome, pack_outcomes
 from raft.node.requests.pending import PendingRequests
@@ -49,7 +48,6 @@ class Applying:
         checksum_requested: called when the last applied entry requests a checksum of the state.
         migrated: called when the last applied entry has run a migration.
         waiting_queries: the queries that are waiting for the state to change.
-        pending_work: a check that must pass before any query is answered.
     """
 
     context: NodeContext
@@ -61,7 +59,6 @@ class Applying:
     checksum_requested: Callable[[], object]
     migrated: Callable[[], object]
     waiting_queries: Collection[object]
-    pending_work: PendingWorkCheck = Factory(PendingWorkCheck)
     _begun: tuple[int, int, bytes, int] = NOTHING_BEGUN
     """(next index, end index, records, byte offset) of partly applied committed records."""
 
@@ -79,7 +76,6 @@ class Applying:
             type(server.state) is Follower
             and server.apply_end - self.context.replica.last_applied <= POSTPONED_ENTRIES
             and not (reads.confirmed or reads.local or self.waiting_queries)
-            and not self.pending_work.is_due
         )
 
     def turn(self) -> None:
@@ -98,7 +94,6 @@ class Applying:
             or reads.confirmed
             or reads.local
             or installing.has_steps
-            or self.pending_work.is_due
             or skips.named
             or writes.replaced
             or pending.order.early_bytes
@@ -121,14 +116,6 @@ class Applying:
         if replica.is_restoring:
             context.turns.schedule()
             return
-        if self.pending_work.is_due:
-            self.pending_work.run_if_current(context, self.age_seconds())
-        self._after_applying(end)
-
-    def _after_applying(self, end: int) -> None:
-        """Do what depends on the applied state. Entries before `end` may be left to apply."""
-        context, log, pending = self.context, self.log, self.pending
-        replica, reads, writes = context.replica, pending.reads, pending.writes
         last_applied = replica.last_applied
         # A restored backup may have a later cluster time, and new entries must not be earlier.
         if replica.last_time_us > log.encoding.log_time_us:
@@ -152,7 +139,6 @@ class Applying:
             context.server.apply_end > replica.last_applied + 1
             or replica.is_diverged
             or context.settings.hold
-            or self.pending_work.is_due
             or self.snapshots.installing.is_active
         ):
             return None
@@ -206,8 +192,6 @@ class Applying:
 
     def _answer_reads(self, last_applied: int) -> bool:
         """Answer the reads that are ready, and return whether some were postponed."""
-        if self.pending_work.is_due:
-            return False
         context, reads = self.context, self.pending.reads
         is_working, is_late, deadline = False, False, context.clock() + ANSWER_SECONDS
         for batch in reads.ready(last_applied, context.clock, self.age_seconds):

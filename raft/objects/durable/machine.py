@@ -320,11 +320,15 @@ class DurableMachine:
             return final().store if log.is_alone and final() else None
 
         timers = pending(self.store[TIMERS], log.rows[TIMERS])
-        self.served.check_types(recorded, version, timers, final_rows)
+        remedy = (
+            "If that work ended while this node was down, first let it catch up with the previous "
+            "release"
+        )
+        self.served.check_types(recorded, version, timers, final_rows, remedy)
         classes = self.commands.job_classes
         edited = classes.edited(pending(self.store[JOB_CLASSES], log.rows[JOB_CLASSES]))
         if edited and final() and (problem := classes.problem(edited, final().coordination)):
-            raise BadConfiguration(f"{self.served.plan.name} does not fit: {problem}")
+            raise BadConfiguration(f"{self.served.plan.name} does not fit: {problem}. {remedy}")
         if previews:
             previews.clear()
             gc.collect()

@@ -284,23 +284,12 @@ class InProcessCluster:
             self.crash(id)
             try:
                 self.restart(id)
-                self._await_check(id)
             except RaftError as error:
                 self._machine = before
                 self.restart(id)
                 raise BadConfiguration(f"{id} does not start: {cause_of(error)}") from error
             finally:
                 self.until(self._is_settled)
-
-    def _await_check(self, id: str) -> None:
-        """Raise the error of a node that refuses its code only after it has caught up."""
-        node = self.nodes[id]
-        check = node.components.replay.pending_work
-        if check.is_due:
-            self.until(lambda: node.failure or not check.is_due)
-            if node.failure is not None:
-                self.crash(id)
-                raise node.failure
 
     def _is_settled(self) -> bool:
         leader = self._reachable_leader()

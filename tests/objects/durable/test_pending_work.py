@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from raft.errors import BadConfiguration, RaftError, Timeout
+from raft.errors import BadConfiguration, RaftError
 from raft.objects.durable.queues.job_values import JobType, plain_job
 from raft.testing import InProcessCluster
 from tests.node.deployment import Deployment
@@ -122,52 +122,24 @@ for_unreadable_work = pytest.mark.parametrize(
 )
 
 
-def put_work_and_edit(cluster, code, edit):
-    """Run `code`, and return the class of an edited release."""
-    cluster.write(["do", {"code": code}])
-    del sys.modules[cluster.code.__module__]
-    return module_of(SOURCE.replace(*edit)).App
-
-
 @pytest.mark.slow
 @for_unreadable_work
-@pytest.mark.parametrize("has_ended", [False, True])
-def test_a_node_that_was_down_is_checked_against_the_current_work(code, edit, text, has_ended):
-    with Deployment(module_of(SOURCE).App) as cluster:
-        edited = put_work_and_edit(cluster, code, edit)
-        cluster.crash(id := cluster.follower)
-        if has_ended and text == "timer":
-            cluster.write(["do", {"code": "self.cancel_timer('a')"}])
-        elif has_ended:
-            cluster.blocking_coordination().queue("q").get(timeout=3).done()
-        cluster.install(id, edited)
-        cluster.cut_off(id)
-        node, query = cluster.nodes[id], ["see", {"code": "1"}]
-        with pytest.raises(Timeout):
-            cluster.run(node.read(query, consistency="local"))
-        cluster.heal()
-        cluster.until(lambda: node.failure or not node.unready())
-        if has_ended:
-            cluster.run(node.read(query, consistency="local"))
-        else:
-            assert isinstance(node.failure, BadConfiguration)
-            assert text in str(node.failure)
-
-
-@pytest.mark.slow
-@for_unreadable_work
-def test_a_release_that_cannot_read_pending_work_is_not_accepted_by_leading(code, edit, text):
+def test_a_node_that_was_down_starts_by_the_remedy_in_its_error(code, edit, text):
     with Deployment(first := module_of(SOURCE).App) as cluster:
-        edited = put_work_and_edit(cluster, code, edit)
-        for _ in range(2):
-            for id in sorted(cluster.nodes):
-                cluster.install(id, edited)
-            cluster.until(lambda: len(cluster.failures()) >= 2)
-            assert all(text in str(each) for each in cluster.failures().values())
-            assert all(each.unready() for each in cluster.nodes.values())
-        for id in sorted(cluster.nodes):
-            cluster.install(id, first)
-        cluster.write(["do", {"code": "pass"}])
+        cluster.write(["do", {"code": code}])
+        cluster.advance(1)
+        cluster.crash(id := cluster.follower)
+        if text == "timer":
+            cluster.write(["do", {"code": "self.cancel_timer('a')"}])
+        else:
+            cluster.blocking_coordination().queue("q").get(timeout=3).done()
+        del sys.modules[first.__module__]
+        edited = module_of(SOURCE.replace(*edit)).App
+        with pytest.raises(BadConfiguration, match=f"{text}.* catch up with the previous release"):
+            cluster.install(id, edited)
+        for each in first, edited:
+            cluster.install(id, each)
+            cluster.until(lambda: not cluster.nodes[id].unready())
 
 
 @pytest.mark.slow

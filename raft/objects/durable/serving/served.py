@@ -219,6 +219,7 @@ class Served:
         version: int,
         timers: Iterable[pending_timers.Timer],
         final_rows: Callable[[], Store | None],
+        timer_remedy: str = "",
     ) -> None:
         """Raise `BadConfiguration` if this code cannot read the data of that `version`.
 
@@ -237,7 +238,8 @@ class Served:
         if migrates:
             problems = self.evolution.renamings
         elif self._signatures not in recorded_in(recorded).accepted.get(SIGNATURES, ()):
-            problems += self.problems_of(timers)
+            unfit = self.problems_of(timers)
+            problems += [*unfit, timer_remedy] if unfit and timer_remedy else unfit
         self.show(self.unit.store)
         if problems:
             raise BadConfiguration(
