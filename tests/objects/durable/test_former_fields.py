@@ -46,7 +46,15 @@ def rank_after_a_change(statement, keeps_source=True):
     return proxy.find().rank
 
 
-@pytest.mark.parametrize("statement", ["pass", "self.users[1].name = 'b'", "self.former_notes()"])
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "pass",
+        "self.users[1].name = 'b'",
+        "self.former_notes()",
+        "former = self.former('notes'); list(former)",
+    ],
+)
 def test_a_table_that_is_used_only_through_its_typed_rows_does_not_count(statement):
     assert rank_after_a_change(statement) == 2
 
@@ -60,6 +68,7 @@ def test_a_table_that_is_used_only_through_its_typed_rows_does_not_count(stateme
         "[*getattr(self, 'former')('users')]",
         "read = self.former; [*read('users')]",
         "from raft.objects import convert_rows as each; each(self.users, user_of)",
+        "former = self.former; [*map(former, ['users'])]",
         "convert(self.users)",
         "by_default(self.users)",
         "ALIAS(self.users, user_of)",

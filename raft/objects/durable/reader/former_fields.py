@@ -61,5 +61,8 @@ def _arguments(source: Source, is_method: bool) -> Iterator[str]:
                 yield name
             case ast.Call(called, [ast.Attribute(ast.Name("self"), name), *_]) if called is node:
                 yield name if is_method and last_name(node) == "convert_rows" else ""
-            case _:
+            case ast.Call(called) if called is node:
+                yield ""
+            # A variable of that name can get the method only from another use of it.
+            case _ if not (isinstance(node, ast.Name) and node.id == "former"):
                 yield ""
