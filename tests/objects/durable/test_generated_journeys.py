@@ -137,7 +137,9 @@ def travel(rng, versions, counts):
     counts[way.__name__] += 1
 
 
-@pytest.mark.parametrize("seeds", ci_and_deep([range(15), range(15, 300)], 1), ids=str)
+@pytest.mark.parametrize(
+    "seeds", ci_and_deep([range(15), range(15, 150), range(150, 300)], 1), ids=str
+)
 def test_a_value_arrives_whole_or_is_refused_by_name(seeds):
     counts = Counter()
     for seed in seeds:
