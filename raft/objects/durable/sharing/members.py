@@ -78,14 +78,19 @@ def is_frozen(value: object) -> bool:
     return is_frozen_attrs or any(getattr(each, "frozen", False) for each in options)
 
 
+def used_in_calls(kind: type) -> list[tuple[str, Any]]:
+    """Return the members of a class itself, except those that only its definition needs."""
+    return [each for each in vars(kind).items() if not each[0].startswith(_NEVER_IN_CALLS)]
+
+
 def special_methods(kind: type) -> Iterator[tuple[str, Any]]:
     """Yield the methods of a class itself that Python or pydantic call without naming them."""
     decorators = vars(kind).get("__pydantic_decorators__")
     validators = {name for each in _VALIDATORS for name in getattr(decorators, each, ())}
-    for name, each in vars(kind).items():
+    for name, each in used_in_calls(kind):
         is_special = name.startswith("__") or name in (*CONSTRUCTORS, *validators, "_missing_")
         is_method = callable(each) or isinstance(each, classmethod | property)
-        if is_special and is_method and not name.startswith(_NEVER_IN_CALLS):
+        if is_special and is_method:
             yield name, each
 
 
@@ -97,7 +102,8 @@ def field_options(kind: type) -> Iterator[Any]:
         for name in ("default", "default_factory", "converter", "validator"):
             option = getattr(field, name, None)
             option = getattr(option, "factory", option)
-            if type(option).__module__.partition(".")[0] not in ("attr", "dataclasses"):
+            is_of_attrs = type(option).__module__.partition(".")[0] == "attr"
+            if option is not dataclasses.MISSING and not is_of_attrs:
                 yield option
     # pydantic copies its defaults.
     for field in vars(kind).get("__pydantic_fields__", {}).values():

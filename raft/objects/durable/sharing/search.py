@@ -428,7 +428,9 @@ class _Search:
         # A base class such as JSONEncoder may call any method.
         is_plain = all(libraries.is_plain_base(it) or self._is_own(it) for it in kind.__mro__)
         for base in filter(self._is_own, kind.__mro__):
-            for name, each in members.special_methods(base) if is_plain else vars(base).items():
+            for name, each in (members.special_methods if is_plain else members.used_in_calls)(
+                base
+            ):
                 if self._has_own_code(each):
                     self._member(classmethod(each.__func__) if name == "__new__" else each, kind)
             options = [*members.field_options(base), *members.nested_models(base)]
