@@ -173,7 +173,9 @@ def place_of(field, key):
     return f"self.{field.name}" if key is None else f"self.{field.name}[{key}]"
 
 
-@pytest.mark.parametrize("seeds", ci_and_deep([range(12), range(12, 200)], 1), ids=str)
+@pytest.mark.parametrize(
+    "seeds", ci_and_deep([range(12), range(12, 75), range(75, 140), range(140, 200)], 1), ids=str
+)
 def test_a_release_starts_and_keeps_every_value_or_is_refused(seeds):
     counts = Counter()
     for seed in seeds:
