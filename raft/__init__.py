@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from raft.batching.iterators import BlockingBulkWrite, BulkWrite
     from raft.client import RaftClient, SavedSession
     from raft.core.configuration import Configuration, Member
-    from raft.core.outputs import ConfigurationCommitted, RoleChanged
+    from raft.core.outputs import ConfigurationCommitted, Role, RoleChanged
     from raft.errors import CommandError, RaftError
     from raft.interfaces import (
         Context,
@@ -98,6 +98,7 @@ __all__ = [
     "RaftClient",
     "RaftError",
     "RaftService",
+    "Role",
     "RoleChanged",
     "SavedSession",
     "ServingEnded",
@@ -122,7 +123,7 @@ _MODULES = {
     "raft.batching.iterators": ("BlockingBulkWrite", "BulkWrite"),
     "raft.client": ("RaftClient", "SavedSession"),
     "raft.core.configuration": ("Configuration", "Member"),
-    "raft.core.outputs": ("ConfigurationCommitted", "RoleChanged"),
+    "raft.core.outputs": ("ConfigurationCommitted", "Role", "RoleChanged"),
     "raft.errors": ("CommandError", "RaftError"),
     "raft.interfaces": (
         *("Context", "IGradualStateMachine", "IOnDiskStateMachine", "IPreparingStateMachine"),

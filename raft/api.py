@@ -25,7 +25,14 @@ import secrets
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from twisted.internet.defer import CancelledError, Deferred, fail, gatherResults, maybeDeferred
+from twisted.internet.defer import (
+    CancelledError,
+    Deferred,
+    fail,
+    gatherResults,
+    maybeDeferred,
+    succeed,
+)
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
@@ -63,6 +70,9 @@ LONGEST_SECONDS = 86_400
 
 _tls: ClientTls | None = None
 """The TLS settings for remote nodes, as set by `use`."""
+
+_test_names: set[str] = set()
+"""The names of all nodes that `test_cluster` has returned."""
 
 
 def use(credentials: Credentials | None, token: str = "") -> None:
@@ -111,26 +121,30 @@ def start_node(
         try:
             node.startService()
         except BaseException:
-            _forget(name, node, None)
+            _forget(name, node)
             raise
-        node.ended.addCallback(lambda ended: _forget(name, node, ended))
+        node.ended.addCallback(lambda _: _forget(name, node))
         return node
 
     return maybeDeferred(start)
 
 
-def _forget(name: str, node: RaftService, ended: object) -> object:
+def _forget(name: str, node: RaftService) -> None:
     if registry.nodes.get(name) is node:
         del registry.nodes[name]
-    return ended
 
 
 def stop_node(name: Peer | RaftService | None) -> Deferred[None]:
     """Stop the node `name` of this process; fires when its files and ports are closed.
 
+    The name of a node of `test_cluster` stays valid, so that a fixture can stop all of them even if
+    its test has stopped one.
+
     Raises:
         NoSuchNode: no node of that name runs in this process.
     """
+    if isinstance(name, str) and name in _test_names and name not in registry.nodes:
+        return succeed(None)
     return maybeDeferred(lambda: registry.local(name).stopService())
 
 
@@ -364,8 +378,9 @@ async def _start_cluster(machine: Callable[[], object], size: int) -> tuple[str,
         await gatherResults([node.stopService() for node in nodes])
         remove_scratch(directory)
         raise
-    ended = gatherResults([_ended(node) for node in nodes])
+    ended = gatherResults([node.ended for node in nodes])
     ended.addCallback(lambda _: remove_scratch(directory))
+    _test_names.update(names)
     return names
 
 
@@ -376,17 +391,6 @@ def _is_settled(node: RaftService) -> bool:
     """
     versions, quota = node.replica.versions, node.replica.quota
     return versions.active == versions.newest and (quota is None or bool(quota.quota_bytes))
-
-
-def _ended(node: RaftService) -> Deferred[None]:
-    waiting: Deferred[None] = Deferred()
-
-    def pass_on(result: object) -> object:
-        waiting.callback(None)
-        return result
-
-    node.ended.addBoth(pass_on)
-    return waiting
 
 
 def _call(

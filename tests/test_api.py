@@ -383,3 +383,11 @@ def test_a_follower_does_not_call_a_committed_entry_uncommitted():
         index = cluster.run(leader.write_indexed("second")).index
         with pytest.raises(errors.ElectionInProgress):
             cluster.run(raft.get_entry(follower, index))
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_fixture_can_stop_a_node_that_its_test_has_stopped(names: tuple[str, ...]) -> None:
+    leader = led_by(names)
+    await raft.stop_node(leader)
+    assert await raft.stop_node(leader[0]) is None
+    assert isinstance(await outcome(raft.read(leader[0], ["count"])), errors.NoSuchNode)

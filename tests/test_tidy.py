@@ -56,6 +56,7 @@ objects             isolation scanning
 ops                 codec core errors numbering objects release scanning security transport
 storage             codec core errors formats interfaces runtime security
 node.bounds
+node.ending         runtime
 node.settings       codec core errors formats node.bounds runtime security transport
 node.watchdog       interfaces replica runtime
 node.context        core errors interfaces node.settings node.watchdog replica runtime transport
@@ -90,7 +91,7 @@ node.assembly       node.snapshots node.turn node.upgrades release replica stora
 node.service        batching codec core errors formats interfaces node.assembly node.components
 node.service        node.context node.frontend node.health node.integrity node.log node.members
 node.service        node.recovery node.requests node.settings node.status node.turn numbering ops
-node.service        replica runtime storage transport
+node.service        node.ending replica runtime storage transport
 node.registry       core errors node.members node.service transport
 service             node.service
 config              codec core errors formats interfaces node.bounds runtime security transport

@@ -3,25 +3,50 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, Final, TypeVar
 
-from raft.batching.iterators import BulkWrite, Wait
+from raft.batching.iterators import BulkWrite, UnstartedWrites, Wait
 from raft.batching.pipeline import Pipeline, require_session
-from raft.bridge.remote import RemoteClient
+from raft.bridge.remote import ClientOptions, RemoteClient
+from raft.bridge.thread import Call
+from raft.client import RaftClient
 from raft.client.checks import checked_timeout
 from raft.runtime.clock import elapsed_seconds
 
+R = TypeVar("R")
 
-def write_many(
-    remote: RemoteClient, commands: Iterable[object], timeout: float | None
-) -> BulkWrite:
+REMEDY: Final = "await it, or iterate over it with `async for`"
+
+
+class BulkClient(RemoteClient):
+    """A `RemoteClient` whose next call fails after the result of a `write_many` was dropped."""
+
+    def __init__(self, endpoints: str | Iterable[str], options: ClientOptions) -> None:
+        """See `RemoteClient`."""
+        super().__init__(endpoints, options)
+        self.unstarted = UnstartedWrites(REMEDY)
+
+    def call(
+        self,
+        method: Callable[[RaftClient], Awaitable[R]],
+        undo: Callable[[R], object] | None = None,
+    ) -> Call[R]:
+        """See `Remote`."""
+        if self.unstarted.dropped:
+            self.unstarted.check()
+        return Call(self.thread(), method, undo, False, self)
+
+
+def write_many(remote: BulkClient, commands: Iterable[object], timeout: float | None) -> BulkWrite:
     """Return the bulk write. The iterable and the codec run in the caller's thread."""
+    remote.unstarted.check()
     require_session(remote.has_sessions)
     seconds = remote.timeout_seconds if timeout is None else checked_timeout(timeout)
 
     def send(payloads: list[bytes]) -> Wait:
-        call = remote.call(lambda client: client._write_chunk(payloads, seconds)())
+        # A chunk is no new call of the program, so it does not fail for another's mistake.
+        call = RemoteClient.call(remote, lambda client: client._write_chunk(payloads, seconds)())
         done = call.start_async()
 
         async def wait() -> list[Any]:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from raft.aio import bulk
 from raft.batching.iterators import BulkWrite
-from raft.bridge.remote import ClientOptions, RemoteClient
+from raft.bridge.remote import ClientOptions
 from raft.client.cluster_requests import (
     BACKUP_SECONDS,
     RESTORE_SECONDS,
@@ -38,7 +38,7 @@ class AsyncClient:
 
     def __init__(self, endpoints: str | Iterable[str], **options: Unpack[ClientOptions]) -> None:
         """Create the client without connecting; raise `BadConfiguration` for a bad argument."""
-        self._remote = RemoteClient(endpoints, options)
+        self._remote = bulk.BulkClient(endpoints, options)
 
     async def __aenter__(self) -> Self:
         return self
@@ -51,6 +51,9 @@ class AsyncClient:
             with suppress(TimeoutError):
                 async with asyncio.timeout(None if kind is None else GRACE_SECONDS):
                     await closing.wait_async()
+        # An exception may be the reason why a bulk write has not started, and must not be hidden.
+        if kind is None:
+            self._remote.unstarted.close()
 
     # -- Commands and queries ------------------------------------------------------------
 
@@ -80,9 +83,11 @@ class AsyncClient:
     def write_many(self, commands: Iterable[object], timeout: float | None = None) -> BulkWrite:
         """Apply each of `commands` exactly once, in their order; see `RaftClient.write_many`.
 
-        Iterate the result with `async for`, or await it. The iterable runs in the caller's task.
+        Nothing is written until the result is awaited, or iterated with `async for`. If it never
+        is, the client's next call or `close` raises `Refused`. The iterable runs in the caller's
+        task.
         """
-        return bulk.write_many(self._remote, commands, timeout)
+        return self._remote.unstarted.add(bulk.write_many(self._remote, commands, timeout))
 
     async def read(
         self,
@@ -277,9 +282,14 @@ class AsyncClient:
         return await self._remote.call(lambda client: client.open_session(timeout)).wait_async()
 
     async def close(self, keep_session: bool = False) -> None:
-        """Close the connections, and also the session unless `keep_session` is true."""
+        """Close the connections, and also the session unless `keep_session` is true.
+
+        Raises:
+            Refused: the result of a `write_many` was never used. The client is closed anyway.
+        """
         if (closing := self._remote.close(lambda client: client.close(keep_session))) is not None:
             await closing.wait_async()
+        self._remote.unstarted.close()
 
 
 def _on_this_loop(progress: Callable[[int], object]) -> Callable[[int], object]:

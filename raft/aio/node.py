@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from collections.abc import Coroutine, Iterable
+from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar
 
 from twisted.internet.asyncioreactor import AsyncioSelectorReactor
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import ILogObserver, LogEvent, STDLibLogObserver, globalLogPublisher
+from twisted.python.failure import Failure
 from zope.interface import provider
 
-from raft.batching.iterators import BulkWrite
+from raft.aio.bulk import REMEDY
+from raft.batching.iterators import BulkWrite, UnstartedWrites
 from raft.codec import Codec
 from raft.errors import NodeStopped
 from raft.runtime.clock import elapsed_seconds
@@ -24,6 +26,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+_observer_tasks: set[asyncio.Task[Any]] = set()
+"""The loop refers to its tasks only weakly."""
+
 
 class _LoopReactor(AsyncioSelectorReactor):
     """A reactor that is never installed, and that neither runs nor stops its loop."""
@@ -33,6 +38,18 @@ class _LoopReactor(AsyncioSelectorReactor):
     def installWaker(self) -> None:
         """Do nothing, because the asyncio loop has its own waker."""
 
+    def start_coroutine(self, coroutine: Coroutine[Any, Any, T]) -> Deferred[T]:
+        """Run an observer's coroutine as a task of the loop."""
+        task = asyncio.get_running_loop().create_task(coroutine)
+        _observer_tasks.add(task)
+        task.add_done_callback(_observer_tasks.discard)
+        return Deferred.fromFuture(task).addErrback(_as_twisted_cancellation)
+
+
+def _as_twisted_cancellation(failure: Failure) -> NoReturn:
+    failure.trap(asyncio.CancelledError)
+    raise CancelledError
+
 
 @provider(ILogObserver)
 def _to_logging(event: LogEvent) -> None:
@@ -41,14 +58,13 @@ def _to_logging(event: LogEvent) -> None:
         STDLibLogObserver(namespace)(event)
 
 
-def _pass_on_exit(failure: BaseException | None) -> BaseException | None:
+def _pass_on_exit(failure: BaseException | None) -> None:
     """End the event loop if `SystemExit` or `KeyboardInterrupt` has stopped the node."""
     cause = failure
     while isinstance(cause, Exception):
         cause = cause.__cause__
     if isinstance(cause, (SystemExit, KeyboardInterrupt)):
         asyncio.get_running_loop().call_soon(_raise, cause)
-    return failure
 
 
 def _raise(error: BaseException) -> None:
@@ -79,6 +95,7 @@ class AsyncNode:
         """Store the arguments for `raft.make_node`. Nothing is read or opened yet."""
         self._config, self._machine, self._codec = config, machine, codec
         self._reactor: Any = None
+        self._unstarted = UnstartedWrites(REMEDY)
 
     async def __aenter__(self) -> Self:
         """Recover the data directory and listen; raise `RaftError` if the node cannot start."""
@@ -105,6 +122,12 @@ class AsyncNode:
         """Stop the node: transfer the leadership if it leads, and close all files and ports."""
         stopped = self.service.stopService().addCallback(lambda _: self._reactor.close())
         await asyncio.shield(stopped.asFuture(asyncio.get_running_loop()))
+        if kind is None:
+            self._unstarted.close()
+
+    def _for_call(self) -> RaftService:
+        self._unstarted.check()
+        return self._running()
 
     def _running(self) -> RaftService:
         if not hasattr(self, "service"):
@@ -117,14 +140,16 @@ class AsyncNode:
 
     async def write(self, command: object, timeout: float | None = None) -> Any:
         """Replicate and apply `command` exactly once; see `RaftService.write_once`."""
-        node = self._running()
+        node = self._for_call()
         return await self.run(
             node.write_once(command) if timeout is None else node.write_once(command, timeout)
         )
 
     def write_many(self, commands: Iterable[object], timeout: float | None = None) -> BulkWrite:
-        """Apply each of `commands` exactly once, in their order; see `RaftService.write_many`."""
-        return self._running().write_many(commands, timeout)._through(self.run)
+        """Apply each of `commands` exactly once, in their order; see `AsyncClient.write_many`."""
+        node = self._for_call()
+        lazy = node.components.write_once.write_lazily(commands, node.checked_seconds(timeout))
+        return self._unstarted.add(lazy._through(self.run))
 
     async def read(
         self,
@@ -136,7 +161,7 @@ class AsyncNode:
         max_age: float | None = None,
     ) -> Any:
         """Answer `query`, waiting through an election; see `RaftService.read`."""
-        read = self._running().read
+        read = self._for_call().read
         return await self.run(
             read(
                 query,
@@ -150,7 +175,7 @@ class AsyncNode:
 
     async def wait(self, query: object, timeout: float = 10.0, *, min_index: int = 0) -> Any:
         """Answer `query` once an `IWaitingStateMachine` has an answer, or after `timeout`."""
-        return await self.run(self._running().wait(query, timeout, min_index=min_index))
+        return await self.run(self._for_call().wait(query, timeout, min_index=min_index))
 
     def status(self) -> dict[str, object]:
         """Return this node's status: its view of itself and of its cluster."""
@@ -158,12 +183,6 @@ class AsyncNode:
 
     async def ended(self) -> BaseException | None:
         """Wait until the node no longer runs; return the failure that stopped it, if any."""
-        node, done = self._running(), asyncio.Event()
-
-        def passed(result: BaseException | None) -> BaseException | None:
-            done.set()
-            return result
-
-        node.ended.addCallback(passed)
-        await done.wait()
+        node = self._running()
+        await self.run(node.ended)
         return node.failure

@@ -4,5 +4,5 @@
   within a congestion window (`window`), and retries them.
 - `session_writes` is such a queue for exactly-once writes.
 - `pipeline` has the logic of `write_many`, and `iterators` the objects that it returns. Neither
-  imports Twisted. `slots` collects the outcomes of one of its chunks.
+  imports Twisted. `deferred_bulk` has its Deferred, and `slots` collects the outcomes of a chunk.
 """

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import sys
 import warnings
 from collections import deque
 from collections.abc import Awaitable, Callable, Generator
-from typing import Any, Self
+from typing import Any, Self, TypeVar
+from weakref import WeakKeyDictionary
 
 from raft.batching.pipeline import Pipeline
-from raft.errors import BulkWriteStopped, NotAppended
+from raft.errors import BulkWriteStopped, NotAppended, Refused
 
 Wait = Callable[[], Awaitable[list[Any]]]
 """Waits for the outcomes of a chunk. Cancelling ends only the wait, which may be repeated."""
@@ -22,6 +24,8 @@ class _Progress:
     def __init__(self, pipeline: Pipeline) -> None:
         self._pipeline = pipeline
         self._ready = pipeline.ready
+        self._unstarted: UnstartedWrites | None = None
+        self._call_site = ""
 
     @property
     def taken(self) -> int:
@@ -41,18 +45,71 @@ class _Progress:
         """Stop taking commands. The iteration ends after the outcomes of those in flight."""
         self._pipeline.stop()
 
+    @property
+    def _is_unstarted(self) -> bool:
+        return not self._pipeline.taken and not self._pipeline.is_stopped
+
     def __del__(self) -> None:
-        if not self._pipeline.taken and not self._pipeline.is_stopped:
+        if self._is_unstarted:
+            if self._unstarted is not None:
+                self._unstarted.dropped.append(self._call_site)
             message = "write_many wrote nothing, because its result was never iterated or awaited"
             warnings.warn(message, RuntimeWarning, stacklevel=2)
+
+
+Lazy = TypeVar("Lazy", bound=_Progress)
+
+
+class UnstartedWrites:
+    """Reports the lazy bulk writes of one client that nobody has iterated or awaited.
+
+    Their program would otherwise end as if its commands were written.
+
+    Attributes:
+        dropped: the call sites of those to which nothing refers any more.
+    """
+
+    def __init__(self, remedy: str) -> None:
+        self.dropped: list[str] = []
+        self._remedy = remedy
+        self._alive: WeakKeyDictionary[_Progress, None] = WeakKeyDictionary()
+
+    def add(self, bulk: Lazy) -> Lazy:
+        """Record `bulk`, and return it. Call this directly from the public `write_many`."""
+        caller = sys._getframe(2)
+        bulk._unstarted = self
+        bulk._call_site = f"{caller.f_code.co_filename}, line {caller.f_lineno}"
+        self._alive[bulk] = None
+        return bulk
+
+    def check(self) -> None:
+        """Raise `Refused` if any was dropped since the last check."""
+        if call_sites := self.dropped:
+            self.dropped = []
+            raise Refused(
+                f"write_many in {call_sites[0]} wrote nothing, because its result was never used; "
+                f"{self._remedy}, or call its stop() to discard it"
+            )
+
+    def close(self) -> None:
+        """Do what `check` does, and count all that have not started, because they never can."""
+        # Unlike an iteration, `keyrefs` is safe while another thread adds one.
+        for reference in self._alive.keyrefs():
+            if (bulk := reference()) is not None and bulk._is_unstarted:
+                bulk.stop()
+                self.dropped.append(bulk._call_site)
+        self.check()
 
 
 class BulkWrite(_Progress):
     """The outcomes of a `write_many`, for `async for`: each command's result or `RaftError`.
 
-    Commands are taken and written only while this object is iterated. Awaiting it returns all
+    Commands are taken only as fast as the loop consumes their outcomes. Awaiting it returns all
     outcomes as a list. Cancelling the wait is like `stop`, and the iteration may continue
     afterwards.
+
+    With asyncio, nothing is written until it is iterated or awaited. With Twisted it is also a
+    Deferred for that list, and starts by itself.
 
     Raises:
         BulkWriteStopped: after the last outcome, if a command timed out or failed for a reason
@@ -114,11 +171,14 @@ class BulkWrite(_Progress):
             pipeline.settle(await self._adapted(waits[0]()))
             waits.popleft()
         except BaseException:
-            pipeline.stop()
+            self._interrupted()
             raise
         finally:
             self._is_waiting = False
         return True
+
+    def _interrupted(self) -> None:
+        self._pipeline.stop()
 
 
 class BlockingBulkWrite(_Progress):

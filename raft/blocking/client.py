@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from attrs import evolve, frozen
 
-from raft.batching.iterators import BlockingBulkWrite
+from raft.batching.iterators import BlockingBulkWrite, UnstartedWrites
 from raft.batching.pipeline import Pipeline, require_session
 from raft.blocking import batches
 from raft.blocking.connections import Channels, run
@@ -70,6 +70,8 @@ class _Deadline:
     def __enter__(self) -> Remaining:
         if self._client._is_closed:
             raise NotAppended("the client is closed")
+        if self._client._unstarted.dropped:
+            self._client._unstarted.check()
         return self._remaining
 
     def __exit__(self, _kind: object, error: object, _traceback: object) -> None:
@@ -130,13 +132,15 @@ class BlockingClient:
         """Whether the program has given or taken the session, and so relies on its numbers."""
         self._is_monotonic = monotonic
         self._is_closed = False
+        self._unstarted = UnstartedWrites("iterate over it, as in list(client.write_many(...))")
         self._process = self._new_state(session)
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.close()
+    def __exit__(self, kind: object = None, *_: object) -> None:
+        # An exception may be the reason why a bulk write has not started, and must not be hidden.
+        self.close() if kind is None else self._close(False)
 
     # -- Commands and queries ------------------------------------------------------------
 
@@ -172,8 +176,10 @@ class BlockingClient:
     ) -> BlockingBulkWrite:
         """Apply each of `commands` exactly once, in their order; see `RaftClient.write_many`.
 
-        Nothing is written until the result is iterated, with `for` or `list`.
+        Nothing is written until the result is iterated, with `for` or `list`. If it never is, the
+        client's next call or `close` raises `Refused`.
         """
+        self._unstarted.check()
         require_session(self._has_sessions)
         seconds = self._timeout_seconds if timeout is None else checked_timeout(timeout)
         typed = self._codec.written if self._codec.is_typed else None
@@ -192,7 +198,7 @@ class BlockingClient:
             return partial(wait, session, writes, True) if session.post(writes, seconds) else None
 
         pipeline = Pipeline(commands, self._codec.encode, elapsed_seconds, seconds, typed)
-        return BlockingBulkWrite(pipeline, write, post)
+        return self._unstarted.add(BlockingBulkWrite(pipeline, write, post))
 
     def read(
         self,
@@ -424,7 +430,14 @@ class BlockingClient:
 
         Calls in other threads fail: a write that was already sent with `OutcomeUnknown`, and all
         others with `NotAppended`.
+
+        Raises:
+            Refused: the result of a `write_many` was never iterated. The client is closed anyway.
         """
+        self._close(keep_session)
+        self._unstarted.close()
+
+    def _close(self, keep_session: bool) -> None:
         state, was_closed, self._is_closed = self._state, self._is_closed, True
         try:
             if not (keep_session or was_closed):

@@ -15,7 +15,8 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raft.batching.batches import AnswerOptions, BatchDeadlines, Request, RequestBatch
-from raft.batching.iterators import BulkWrite, Wait
+from raft.batching.deferred_bulk import BulkWrites, DeferredBulkWrite
+from raft.batching.iterators import Wait
 from raft.batching.pipeline import Pipeline, require_session
 from raft.batching.request_queues import Hooks, ReadQueue, RequestQueue, WriteQueue
 from raft.batching.slots import Slots
@@ -187,6 +188,7 @@ class RaftClient:
         self._probes = Probes(self._reactor, self._links, self._search, self._is_needed, self._run)
         self._query_waiters: dict[bool, QueryWaiter] = {}
         self._twins: list[RaftClient] = []
+        self._bulk_writes = BulkWrites(self._reactor)
         hooks = self._hooks()
         self._reads = ReadQueue(limit_bytes, hooks)
         self._session_keeper: SessionKeeper | None = None
@@ -244,11 +246,14 @@ class RaftClient:
         """
         return self._write(command, timeout, _INDEXED)
 
-    def write_many(self, commands: Iterable[object], timeout: float | None = None) -> BulkWrite:
+    def write_many(
+        self, commands: Iterable[object], timeout: float | None = None
+    ) -> DeferredBulkWrite:
         """Apply each of `commands` exactly once, in their order; not atomically.
 
-        Nothing is written until the result is iterated or awaited. Commands are taken only as fast
-        as the cluster answers and the caller consumes outcomes, so there may be any number of them:
+        The result is a Deferred for the list of their outcomes: each command's result or
+        `RaftError`. Commands are taken only as fast as the cluster answers. With `async for` the
+        outcomes are not collected either, so there may be any number of commands:
 
             async for outcome in client.write_many(commands):
                 if isinstance(outcome, RaftError):
@@ -267,11 +272,12 @@ class RaftClient:
             BadConfiguration: the client has `sessions=False`.
             BadCommand: `timeout` is not a valid number of seconds.
         """
+        check_thread(self._reactor, "RaftClient")
         require_session(self.has_sessions)
         seconds = self._timeout_seconds if timeout is None else checked_timeout(timeout)
         typed = self._codec.written if self._codec.is_typed else None
         pipeline = Pipeline(commands, self._codec.encode, self._seconds, seconds, typed)
-        return BulkWrite(pipeline, partial(self._write_chunk, seconds=seconds))
+        return self._bulk_writes.add(pipeline, partial(self._write_chunk, seconds=seconds))
 
     def _write_chunk(self, payloads: list[bytes], seconds: float) -> Wait:
         """Queue a chunk of encoded commands for `write_many`. `AsyncClient` also calls this.
@@ -734,6 +740,7 @@ class RaftClient:
                 task.cancel()
             self._writes.close(self._closed)
             self._reads.close(self._closed)
+            self._bulk_writes.start()
             if self._spread is not None:
                 self._spread.close(self._closed)
             if self._recording is not None:

@@ -16,6 +16,7 @@ from raft.client import RaftClient
 from raft.coordination import timers
 from raft.coordination.access import Access
 from raft.coordination.blocks import ErrorType
+from raft.coordination.deferreds import shielded
 from raft.coordination.elections import Election
 from raft.coordination.keys import KeyEntry, SharedCounter
 from raft.coordination.leases import Lease, checked_ttl
@@ -69,7 +70,10 @@ class Coordination:
         self._given: WeakValueDictionary[tuple[int, int], Item] = WeakValueDictionary()
 
     def close(self) -> Deferred[None]:
-        """Stop singletons, end all leases, and fail the calls that are still waiting."""
+        """Stop singletons, end all leases, and fail the calls that are still waiting.
+
+        Cancelling ends only the wait.
+        """
 
         async def close() -> None:
             await gatherResults([stop() for stop in list(self.before_close)])
@@ -78,7 +82,7 @@ class Coordination:
             await gatherResults([lease.end() for lease in list(self._leases)])
             await self._access.close()
 
-        return Deferred.fromCoroutine(close())
+        return shielded(Deferred.fromCoroutine(close()))
 
     async def __aenter__(self) -> Coordination:
         return self

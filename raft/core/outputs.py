@@ -17,8 +17,11 @@ from raft.core.messages import Message
 from raft.core.values import value
 
 
-class Role(Enum):
-    """A server's current role (Figure 4). A pre-candidate is collecting pre-votes."""
+class Role(str, Enum):  # noqa: UP042 -- A `StrEnum` would change what `str(role)` gives programs.
+    """A server's current role (Figure 4). A pre-candidate is collecting pre-votes.
+
+    Each role equals its name in the status, such as `"leader"`.
+    """
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"

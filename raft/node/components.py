@@ -160,7 +160,7 @@ class Components:
         self.turns = TurnQueue(reactor)
         self.serving = Serving(self.turns, settings.timeout_seconds)
         self.waiters = Waiters(reactor)
-        self.observers = Observers(settings.id)
+        self.observers = Observers(settings.id, reactor)
         self.tls: NodeTls | None = None
         self.directory: DataDirectory | None = None
 

@@ -27,7 +27,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IListeningPort
 from twisted.logger import Logger
 
-from raft.batching.iterators import BulkWrite
+from raft.batching.deferred_bulk import DeferredBulkWrite
 from raft.codec import Codec, codec_of
 from raft.core import member_edits as edits
 from raft.core import outputs as out
@@ -38,6 +38,7 @@ from raft.interfaces import Indexed, IStorage, ReadTerms
 from raft.node.assembly import Assembly, StorageFactory
 from raft.node.components import Components
 from raft.node.context import NodeContext
+from raft.node.ending import Ending
 from raft.node.frontend.http_calls import HttpCalls
 from raft.node.health.observers import Observer, ServingEnded
 from raft.node.integrity.damage import record_damage
@@ -110,9 +111,6 @@ class RaftService(Service):
         usage: returns the process's resource usage, for the status. Only `twistd raft` sets it,
             because in an embedded node it would describe the whole application.
         date: returns the wall clock for entries and ticks; a test may set it before the start.
-        ended: fires with None after a stop, or with the exception that stopped the node. A node
-            with a diverged or damaged state still reports its status, and ends only when it is
-            stopped.
     """
 
     def __init__(
@@ -156,7 +154,7 @@ class RaftService(Service):
         self.serving = self.components.serving
         self.usage: Callable[[], Mapping[str, object]] = dict
         self.date: Callable[[], float] = time.time
-        self.ended: Deferred[BaseException | None] = Deferred()
+        self._ending = Ending()
         self.ops: HttpServer | None = None
         self._make_storage = make_storage
         if open_directory == DataDirectory.open:
@@ -233,12 +231,13 @@ class RaftService(Service):
             timeout, lambda seconds: self.components.write_once.write(command, seconds)
         )
 
-    def write_many(self, commands: Iterable[object], timeout: float | None = None) -> BulkWrite:
+    def write_many(
+        self, commands: Iterable[object], timeout: float | None = None
+    ) -> DeferredBulkWrite:
         """Apply each of `commands` as `write_once` does, in order but not atomically.
 
-        Nothing is written until the result is awaited, or iterated with `async for`. It yields each
-        command's result or `RaftError`, and reads commands only as fast as their results arrive and
-        are consumed. See `RaftClient.write_many`.
+        The result is a Deferred for the list of each command's result or `RaftError`, and `async
+        for` yields them one by one. See `RaftClient.write_many`.
 
         Args:
             commands: any iterable. It runs in the reactor's thread, and must not block.
@@ -308,7 +307,8 @@ class RaftService(Service):
         """Answer `query` from applied state that is as current as `consistency` says.
 
         A read is always safe to retry. Without `consistency` it is `linearizable`, but a follower
-        answers `NotLeader` unless it has the `forward` setting.
+        answers `NotLeader` unless it has the `forward` setting. A cancelled read fails with
+        `CancelledError`.
 
         Args:
             query: a query of the state machine.
@@ -689,6 +689,15 @@ class RaftService(Service):
         return self.serving.failure
 
     @property
+    def ended(self) -> Deferred[BaseException | None]:
+        """A new Deferred that fires with None after a stop, or with the error that ended the node.
+
+        A node with a diverged or damaged state still reports its status, and ends only when it is
+        stopped.
+        """
+        return self._ending.listen()
+
+    @property
     def is_set_aside(self) -> bool:
         """Whether the node only reports its status, because its state is diverged or damaged."""
         return isinstance(self.failure, Diverged)
@@ -755,8 +764,8 @@ class RaftService(Service):
         """Call `observer` after each event, and return a function that unsubscribes it.
 
         The events are `RoleChanged`, `ConfigurationCommitted`, the other changes in
-        `raft.core.outputs`, and `ServingEnded`. An exception from an observer is logged and has no
-        other effect.
+        `raft.core.outputs`, and `ServingEnded`. An `async def` observer is started for each event,
+        and the node does not wait for it. An observer's failure is logged and has no other effect.
         """
         return self.components.observers.add(observer)
 
@@ -968,8 +977,7 @@ class RaftService(Service):
     def _end(self, error: BaseException | None) -> None:
         if self.tls is not None:
             self.tls.stop()
-        if not self.ended.called:
-            self.ended.callback(error)
+        self._ending.end(error)
 
     # -- Low-level calls, which applications do not need ---------------------------------
 

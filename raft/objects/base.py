@@ -158,9 +158,9 @@ class ClusterObject:
         """Call `callback` after this node has changed the object. Return a function to unsubscribe.
 
         It is called in a later turn of `clock`, the reactor, once for all commands since the last
-        call. Its exceptions are logged. After a restart it is also called for the replay of the
-        log, so it suits caches and push notifications, but not effects that must happen exactly
-        once.
+        call. It may be an `async def`, and its exceptions are logged. After a restart it is also
+        called for the replay of the log, so it suits caches and push notifications, but not effects
+        that must happen exactly once.
         """
         changes: ChangeLog = self._adapted().changes
         return changes.observe(clock, callback)

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from attrs import field, frozen
 from twisted.logger import Logger
+
+from raft.runtime.observer_calls import call_observer
 
 _log = Logger()
 
@@ -119,7 +122,5 @@ class _Observer:
     def _notify(self) -> None:
         self.call = None
         self.last = self._changes.since(self.last.revision, self.last._history)
-        try:
-            self._callback(self.last)
-        except Exception:
-            _log.failure("An observer of a replicated object has failed")
+        log = partial(_log.failure, "An observer of a replicated object has failed")
+        call_observer(self._clock, self._callback, self.last, log)

@@ -46,9 +46,14 @@ class OrderedServices(MultiService):
             """Start the children in the order in which they were added."""
 
     def stopService(self) -> Deferred[None]:
-        """Stop the children one after the other; fire when the last one has stopped."""
+        """Stop the children one after the other; fire when the last one has stopped.
+
+        Cancelling ends only the wait.
+        """
         self.running = 0
-        return Deferred.fromCoroutine(self._stop(list(self)))
+        stopped: Deferred[None] = Deferred()
+        Deferred.fromCoroutine(self._stop(list(self))).addBoth(stopped.callback)
+        return stopped
 
     async def _stop(self, services: list[IService]) -> None:
         from twisted.internet import reactor

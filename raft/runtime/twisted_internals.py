@@ -130,3 +130,10 @@ def is_failure_caught(deferred: Any, failure: Failure) -> bool:
     # Awaiting a Deferred that has already failed leaves its result, and clears only `failResult`.
     unhandled = getattr(getattr(deferred, "_debugInfo", None), "failResult", failure)
     return deferred.result is not failure or unhandled is None
+
+
+def has_callbacks(deferred: object) -> bool:
+    """Return whether anything waits for `deferred`; True if Twisted does not show that."""
+    # Twisted 25.5 has renamed the attribute, and warns of the former name.
+    attributes = vars(deferred)
+    return bool(attributes.get("_callbacks", attributes.get("callbacks", True)))

@@ -70,7 +70,9 @@ def names() -> dict[str, Any]:
             found[f"{module}.{name}"] = arguments(each)
             if inspect.isclass(each):
                 for method, function in inspect.getmembers(each):
-                    if not method.startswith("_"):
+                    # The signatures of `str` are Python's own, and differ between its versions.
+                    is_of_str = issubclass(each, str) and hasattr(str, method)
+                    if not (method.startswith("_") or is_of_str):
                         found[f"{module}.{name}.{method}"] = arguments(function)
     return found
 

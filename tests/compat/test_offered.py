@@ -27,7 +27,7 @@ def offered(request: pytest.FixtureRequest, offered_now: Any) -> tuple[Any, Any]
     return json.loads((HERE / f"offered-{request.param}.json").read_text()), offered_now
 
 
-ENUMS = {"raft.storage.records.Kind", "raft.testing.linearizability.Verdict"}
+ENUMS = {"raft.Role", "raft.storage.records.Kind", "raft.testing.linearizability.Verdict"}
 """Their signature is Python's own, and differs between its versions."""
 
 

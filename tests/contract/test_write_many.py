@@ -183,3 +183,66 @@ def test_a_cancelled_task_leaves_exactly_what_was_taken(three: ProcessCluster) -
         assert (caught.value.unknown, len(caught.value.outcomes)) == ((), caught.value.taken)
 
     asyncio.run(main())
+
+
+UNUSED = r"write_many in .*test_write_many.py, line \d+ wrote nothing"
+GET = ["get", "unused"]
+
+
+def test_a_blocking_client_reports_one_that_was_never_iterated(three: ProcessCluster) -> None:  # noqa: F811
+    client = BlockingClient(three.addresses, timeout_seconds=60)
+    for call in (lambda: client.read(GET), lambda: client.write_many([]), client.status):
+        with pytest.warns(RuntimeWarning, match="wrote nothing"):
+            client.write_many([["set", "unused", 1]])
+        with pytest.raises(errors.Refused, match=UNUSED):
+            call()
+    client.write_many([["set", "unused", 1]]).stop()
+    later = client.write_many([["delete", "unused"]])
+    assert client.read(GET) is None
+    assert list(later) == [False]
+    kept = client.write_many([["set", "unused", 1]])
+    with pytest.raises(errors.Refused, match=UNUSED), client:
+        pass
+    assert (client.is_closed, kept.taken) == (True, 0)
+    client.close()
+
+
+@pytest.mark.parametrize("kind", [AsyncClient, AsyncNode])
+def test_asyncio_reports_one_that_was_never_awaited(kind, three, tmp_path) -> None:  # noqa: F811
+    async def use(writer: Any, kept: list[Any]) -> None:
+        async with writer:
+            await writer.write(["delete", "unused"], 60)
+            running = writer.write_many([["delete", "unused"]] * 50, 60)
+            await anext(running)
+            with pytest.warns(RuntimeWarning, match="wrote nothing"):
+                writer.write_many([["set", "unused", 1]])
+            assert await running == [False] * 49
+            with pytest.raises(errors.Refused, match=UNUSED):
+                await writer.read(GET)
+            kept.append(writer.write_many([["set", "unused", 1]]))
+            await asyncio.sleep(0.01)
+            assert await writer.read(GET, 60) is None
+
+    kept: list[Any] = []
+    alone = ProcessCluster(tmp_path, 1).node("node1").config_path
+    with pytest.raises(errors.Refused, match=UNUSED):
+        asyncio.run(use(kind(alone if kind is AsyncNode else three.addresses), kept))
+    assert [each.taken for each in kept] == [0]
+
+
+def test_an_unused_one_does_not_hide_the_exception_of_a_block() -> None:
+    def use() -> None:
+        with BlockingClient("127.0.0.1:1") as client:
+            kept.append(client.write_many([1]))
+            raise ZeroDivisionError
+
+    async def use_async() -> None:
+        async with AsyncClient("127.0.0.1:1") as client:
+            kept.append(client.write_many([1]))
+            raise ZeroDivisionError
+
+    kept: list[Any] = []
+    for program in (use, lambda: asyncio.run(use_async())):
+        with pytest.raises(ZeroDivisionError):
+            program()
+        kept.pop().stop()

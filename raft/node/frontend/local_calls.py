@@ -326,9 +326,12 @@ class LocalReads:
             payload = self.context.replica.codec.encode(query)
         except RaftError as error:
             return fail(error)
-        deferred: Deferred[Any] = Deferred(lambda _: batch.finish(NotAppended("cancelled")))
+        deferred: Deferred[Any] = Deferred(lambda _: batch.abandon())
 
         def answer(result: list[Outcome] | RaftError) -> None:
+            # An earlier answer of the same turn may have cancelled this read.
+            if deferred.called:
+                return
             if isinstance(result, RaftError):
                 deferred.errback(result)
             else:

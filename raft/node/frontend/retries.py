@@ -79,7 +79,7 @@ class Retries:
                 try:
                     return await send(max(0.0, deadline - clock()))
                 except NotApplied as error:
-                    # A cancelled request fails with `NotApplied` too, but must not be retried.
+                    # A cancelled write fails with `NotApplied` too, but must not be retried.
                     if is_cancelled:
                         raise CancelledError from None
                     if not self.serving.is_on:

@@ -19,6 +19,7 @@ from twisted.internet.defer import CancelledError, Deferred, fail, maybeDeferred
 from twisted.python.failure import Failure
 
 from raft.batching.batches import BatchDeadlines, RequestBatch
+from raft.batching.deferred_bulk import BulkWrites, DeferredBulkWrite
 from raft.batching.iterators import BulkWrite, Wait
 from raft.batching.pipeline import Pipeline
 from raft.batching.request_queues import Hooks, RequestQueue
@@ -81,6 +82,7 @@ class WriteOnce:
         self._queue.admission = _AdmitAll()
         self._link = _LeaderLink(lambda *arguments: self.attempt(write_batch, *arguments))
         self._numbers = count()
+        self._bulk_writes = BulkWrites(context.reactor)
         self._deadlines = BatchDeadlines(context.reactor, context.clock, self._queue.expire)
         self._next_flush: Any = None
         self._backoff: Deferred[None] | None = None
@@ -101,8 +103,13 @@ class WriteOnce:
         """Write a command that is encoded and checked; fires with its encoded result."""
         return self._queue.add(payload, seconds)
 
-    def write_many(self, commands: Iterable[object], seconds: float) -> BulkWrite:
+    def write_many(self, commands: Iterable[object], seconds: float) -> DeferredBulkWrite:
         """See `RaftService.write_many`."""
+        pipeline = Pipeline(commands, self.codec.encode, self.context.clock, seconds)
+        return self._bulk_writes.add(pipeline, partial(self.write_chunk, seconds=seconds))
+
+    def write_lazily(self, commands: Iterable[object], seconds: float) -> BulkWrite:
+        """See `AsyncNode.write_many`."""
         pipeline = Pipeline(commands, self.codec.encode, self.context.clock, seconds)
         return BulkWrite(pipeline, partial(self.write_chunk, seconds=seconds))
 
@@ -139,6 +146,7 @@ class WriteOnce:
     def close(self) -> None:
         """Fail all unanswered writes, and cancel all timers."""
         self._queue.close(self.serving.refusal())
+        self._bulk_writes.start()
         self.flush()
         self._deadlines.stop()
         if self._backoff is not None:

@@ -7,8 +7,10 @@ from typing import Any
 
 from attrs import Factory, define, frozen
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 
 from raft.core import outputs as out
+from raft.runtime.observer_calls import call_observer
 
 _log = Logger()
 
@@ -30,6 +32,7 @@ class Observers:
     """Calls each observer with each event. An observer's exception is only logged."""
 
     id: str
+    reactor: Any
     _observers: list[Observer] = Factory(list)
 
     def add(self, observer: Observer) -> Callable[[], None]:
@@ -48,7 +51,7 @@ class Observers:
                 leader=change.leader or "not known",
             )
         for observer in list(self._observers):
-            try:
-                observer(change)
-            except Exception:
-                _log.failure("An observer of the events of {id} raised an exception", id=self.id)
+            call_observer(self.reactor, observer, change, self._log_failure)
+
+    def _log_failure(self, failure: Failure) -> None:
+        _log.failure("An observer of the events of {id} raised an exception", failure, id=self.id)

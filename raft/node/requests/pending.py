@@ -187,7 +187,7 @@ class PendingRequests:
 
     def confirmed_index(self, deadline: float) -> Deferred[int]:
         """Fire with a locally applied index that covers all writes acknowledged so far."""
-        confirmed: Deferred[int] = Deferred(lambda _: batch.finish([]))
+        confirmed: Deferred[int] = Deferred(lambda _: batch.abandon())
 
         def answer(result: list[Outcome] | RaftError) -> None:
             if confirmed.called:

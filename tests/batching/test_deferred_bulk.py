@@ -1,0 +1,146 @@
+"""The `write_many` of a Twisted client or node is a Deferred, and still an iterator."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import count
+from typing import Any
+
+import pytest
+from twisted.internet import defer
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import Clock, LoopingCall
+
+from raft.batching.pipeline import FLIGHT_COMMANDS
+from raft.errors import BulkWriteStopped
+from raft.machines.kv import KeyValueStore
+from raft.testing import InProcessCluster
+
+
+@pytest.fixture
+def cluster() -> Iterator[InProcessCluster]:
+    with InProcessCluster(KeyValueStore, nodes=1) as made:
+        yield made
+
+
+@pytest.fixture(params=["client", "node"])
+def writer(request: pytest.FixtureRequest, cluster: InProcessCluster) -> Any:
+    return cluster.client() if request.param == "client" else cluster.nodes["n1"]
+
+
+def appends(numbers: Any) -> Iterator[object]:
+    return (["append", "n", number] for number in numbers)
+
+
+def stored(cluster: InProcessCluster) -> list[int]:
+    return cluster.run(cluster.nodes["n1"].read(["get", "n"])) or []
+
+
+async def iterated(many: Any, into: list[Any], most: int = -1) -> list[Any]:
+    async for outcome in many:
+        into.append(outcome)
+        if len(into) == most:
+            break
+    return into
+
+
+def test_those_that_nobody_waits_for_are_written_in_their_order(cluster, writer):
+    writer.write_many(appends(range(30)))
+    kept = writer.write_many(appends(range(30, 60)))
+    cluster.advance(0.5)
+    assert stored(cluster) == list(range(60))
+    assert (kept.unknown, cluster.run(kept)) == ([], list(range(31, 61)))
+
+
+@pytest.mark.parametrize("use", [lambda many: many, lambda many: iterated(many, [])])
+def test_several_that_are_made_first_and_used_later_keep_their_order(cluster, writer, use):
+    for many in [writer.write_many(appends(range(at, at + 30))) for at in (0, 30, 60)]:
+        assert len(cluster.run(use(many))) == 30
+    assert stored(cluster) == list(range(90))
+
+
+def test_an_abandoned_loop_holds_up_none_of_a_later_turn(cluster, writer):
+    endless = writer.write_many(["set", "k", each] for each in count())
+    cluster.run(iterated(endless, [], 3))
+    taken = endless.taken
+    writer.write_many(appends(range(9)))
+    cluster.advance(0.5)
+    assert (stored(cluster), endless.taken) == (list(range(9)), taken)
+
+
+def test_a_looping_call_waits_for_each(cluster, writer):
+    numbers = count()
+    loop = LoopingCall(lambda: writer.write_many(appends([next(numbers) for _ in range(9)])))
+    loop.clock = writer.reactor
+    loop.start(0.001)
+    cluster.until(lambda: len(stored(cluster)) >= 27)
+    loop.stop()
+    assert stored(cluster)[:27] == list(range(27))
+
+
+def test_an_endless_stream_is_taken_only_as_fast_as_it_is_written(cluster, writer):
+    many = writer.write_many(["add", "total", 1] for _ in count())
+    cluster.until(lambda: many.taken > 100)
+    many.cancel()
+    with pytest.raises(CancelledError):
+        cluster.run(many)
+    assert many.taken < FLIGHT_COMMANDS
+    assert many.unknown == list(range(many.taken))
+    assert len(cluster.run(many)) == many.taken
+
+
+@pytest.mark.parametrize("taken", [0, 5, 200])
+def test_a_loop_that_begins_late_gets_every_outcome(cluster, writer, taken):
+    many = writer.write_many(appends(range(200)))
+    if taken:
+        cluster.until(lambda: many.called if taken == 200 else many.taken > taken)
+    assert cluster.run(iterated(many, [])) == list(range(1, 201))
+    assert many.called
+
+
+def test_a_loop_that_begins_late_sets_the_pace(cluster, writer):
+    many = writer.write_many(appends(count()))
+    cluster.until(lambda: many.taken > 5)
+    cluster.run(iterated(many, [], 1))
+    taken = many.taken
+    cluster.advance(0.5)
+    assert many.taken == taken
+
+
+@pytest.mark.parametrize("seconds", [0, 0.5])
+def test_a_loop_raises_what_the_iterable_has_raised(cluster, writer, seconds):
+    many, outcomes = writer.write_many(appends(1 // each for each in (1, 1, 0))), []
+    if seconds:
+        cluster.advance(seconds)
+    with pytest.raises(ZeroDivisionError):
+        cluster.run(iterated(many, outcomes))
+    assert outcomes == [1, 2]
+
+
+def test_a_timeout_ends_a_loop_with_an_error(cluster, writer):
+    def numbers() -> Iterator[int]:
+        yield from range(20)
+        writer.reactor.callLater(0, clock.advance, 1)
+        yield from count(20)
+
+    many = writer.write_many(appends(numbers())).addTimeout(1, clock := Clock())
+    outcomes: list[int] = []
+    with pytest.raises(defer.TimeoutError):
+        cluster.run(iterated(many, outcomes))
+    assert outcomes == list(range(1, many.taken + 1))
+
+
+def test_one_that_is_cancelled_before_its_start_writes_nothing(cluster, writer):
+    many = writer.write_many(appends(range(9)))
+    many.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+    cluster.advance(0.5)
+    assert (many.taken, stored(cluster)) == (0, [])
+
+
+def test_closing_the_client_fails_those_that_have_not_started(cluster):
+    client, ends = cluster.client(), []
+    for _ in range(2):
+        client.write_many(appends(range(9))).addBoth(ends.append)
+    closed: Deferred[None] = client.close()
+    assert [each.type for each in ends] == [BulkWriteStopped] * 2
+    cluster.run(closed)
