@@ -33,7 +33,9 @@ exclude_patterns = [".*", "*-venv", "build", "raft", "tests"]
 myst_heading_anchors = 3
 highlight_language = "python"
 
-FOREIGN_BASES = "BaseException, Enum, Mapping, MultiService, MutableMapping, Options, Service, dict"
+FOREIGN_BASES = (
+    "BaseException, Enum, Mapping, MultiService, MutableMapping, Options, Service, dict, str"
+)
 """What a public class inherits from these is not shown."""
 
 # Docstrings use single backticks: a link if the name is public, and otherwise code.

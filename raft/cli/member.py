@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
+from shlex import quote
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -36,6 +37,7 @@ from raft.errors import (
     RaftError,
     Timeout,
 )
+from raft.ops.problems import GONE
 from raft.transport.endpoints import parse_dial, readable
 
 if TYPE_CHECKING:
@@ -83,10 +85,14 @@ def changed(cluster: Cluster, change: Change, wait_seconds: float, newcomer: str
         with progress("Changing the members"):
             run(cluster, work)
     except ConfigurationAbandoned as error:
-        hint = (
-            f"The leader's log shows whether it could connect to {error.server}, and at which "
-            "address."
-        )
+        # After a colon comes the node's own error.
+        if "reachable" in error.reason.partition(":")[0]:
+            hint = (
+                f"The leader's log shows whether it could connect to {error.server}, and at which "
+                "address."
+            )
+        else:
+            hint = f"The voters are unchanged. Try again once that is corrected on {error.server}."
         raise click.ClickException(f"{error} {hint}") from error
     return bool(newcomer) and _await_connection(cluster, newcomer)
 
@@ -125,6 +131,8 @@ def _await_connection(cluster: Cluster, id: str) -> bool:
             status: Any = client.leader_status()
             row: Any = next((each for each in status["members"] if each["id"] == id), {})
             if row.get("connected"):
+                if row.get("voter"):
+                    _name_absent_voters(status["members"])
                 return row.get("voter") is False
             if row.get("refusal") or time.monotonic() >= deadline:
                 break
@@ -135,6 +143,17 @@ def _await_connection(cluster: Cluster, id: str) -> bool:
         f"has lost its data, run `raft member remove {id}` first, and then add it again. If it is "
         "only stopped, start it."
     )
+
+
+def _name_absent_voters(members: list[dict[str, Any]]) -> None:
+    """Warn of each voter that is down, which a new voter may have been meant to replace."""
+    for row in members:
+        if row.get("voter") and (row.get("state") in GONE or not row["connected"]):
+            message = (
+                f"The voter {row['id']} is down, and still counts for the size of a majority. If "
+                f"it is permanently gone, remove it now: raft member remove {quote(row['id'])}"
+            )
+            click.echo(printable(message), err=True)
 
 
 def _check_move(cluster: Cluster, id: str, clients: str) -> None:
@@ -197,8 +216,8 @@ def add(id: str, peers: str, clients: str) -> Change:
     """Add a running node as a voter.
 
     PEERS and CLIENTS are the peer and client addresses of the node ID. The node first catches up as
-    a learner. If it fails to catch up, it is removed again,
-    or stays a learner if the log was compacted meanwhile.
+    a learner. If it fails to catch up or to apply the log, it is removed again, or stays a
+    learner if the log was compacted meanwhile.
     """
     return lambda client, seconds: client.add(fields(id, peers, clients), seconds)
 

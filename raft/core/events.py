@@ -138,6 +138,16 @@ class PinIncarnations:
 
 
 @value
+class Fit:
+    """The joining `server` has applied the log, so it may vote once it keeps up [RULES M12].
+
+    The event is ignored unless this server leads that catch-up.
+    """
+
+    server: str
+
+
+@value
 class Unfit:
     """Abandon the membership change, because the joining `server` cannot vote, for `reason`.
 
@@ -216,6 +226,7 @@ Event = (
     | Bootstrap
     | ChangeConfiguration
     | PinIncarnations
+    | Fit
     | Unfit
     | Overtook
     | Unreachable

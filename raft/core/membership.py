@@ -1,4 +1,4 @@
-"""Membership changes (dissertation chapter 4) [RULES M1-M7].
+"""Membership changes (dissertation chapter 4) [RULES M1-M7, M12].
 
 A caller lists all future members. This module decides the steps towards them, one entry at a time.
 The goal is stored in the log (`Configuration.target`), so that a new leader continues where the old
@@ -32,6 +32,8 @@ M10  During a leadership transfer, the leader accepts no writes and brings the t
     resumes after T if the transfer fails.
 M11  A change of voters begins only while a majority of the new voters answers, unless it is
     forced.
+M12  A new voter gets its vote only after it has applied the log up to the change, with the digest
+    of a voter. If it stops or diverges instead, the change is rolled back.
 """
 
 from __future__ import annotations
@@ -48,7 +50,7 @@ from raft.core.progress import Pace, Progress
 from raft.core.roles import CatchUp, Leader
 
 if TYPE_CHECKING:
-    from raft.core.events import ChangeConfiguration, PinIncarnations, Unfit
+    from raft.core.events import ChangeConfiguration, Fit, PinIncarnations, Unfit
     from raft.core.server import Server
 
 CATCH_UP_ROUNDS = 10
@@ -269,6 +271,9 @@ def _track_rounds(server: Server, catching_up: CatchUp, progress: Progress) -> N
     if has_all:
         catching_up.is_ready = is_short
         catching_up.long_rounds += not is_short
+        if is_short and server.awaits_fitness and not catching_up.is_fit:
+            # It has kept up. The time that it needs to apply the log must not use up its rounds.
+            catching_up.long_rounds = 0
         catching_up.round_end, catching_up.round_started = server.log.last_index, now
     elif not is_short:
         catching_up.is_ready = False
@@ -291,7 +296,7 @@ def _end_catching_up(server: Server, leader: Leader) -> None:
             _abandon(server, leader, newcomer, reason)
             return
     configuration = server.configuration
-    if not all(catching_up.is_ready for catching_up in leader.catching_up.values()):
+    if not all(_may_vote(server, each) for each in leader.catching_up.values()):
         leader.blocked_since = math.inf
         return
     voters = {member.id for member in configuration.target if member.voter}
@@ -304,6 +309,17 @@ def _end_catching_up(server: Server, leader: Leader) -> None:
     if server.now - leader.blocked_since >= timeout_seconds:
         reason = f"too few of the future voters were reachable for {timeout_seconds:g} s"
         _abandon(server, leader, min(silent), reason)
+
+
+def _may_vote(server: Server, catching_up: CatchUp) -> bool:
+    return catching_up.is_ready and (catching_up.is_fit or not server.awaits_fitness)
+
+
+def fit(server: Server, event: Fit) -> None:
+    """Record that a newcomer has applied the log [RULES M12]."""
+    leader = server.state
+    if isinstance(leader, Leader) and event.server in leader.catching_up:
+        leader.catching_up[event.server].is_fit = True
 
 
 def unfit(server: Server, event: Unfit) -> None:

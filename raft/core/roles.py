@@ -105,6 +105,8 @@ class CatchUp:
     match_index: int = 0
     long_rounds: int = 0
     is_ready: bool = False
+    is_fit: bool = False
+    """Whether it is known to have applied the log, too [RULES M12]."""
 
 
 @define

@@ -124,6 +124,8 @@ class Server:
     """The leader of the current term, while it is believed to be down [RULES E12]."""
     incarnation: str = ""
     """The random id of the server's data directory, or empty if it is not checked."""
+    awaits_fitness: bool = False
+    """Whether a newcomer needs the event `Fit`, which only a whole node can post [RULES M12]."""
     excluded_index: int = 0
     """The index of a committed configuration that reportedly lacks this server, or 0."""
     pending_excluded_index: int = 0
@@ -399,6 +401,8 @@ class Server:
                 membership.change(self, event)
             case ev.PinIncarnations():
                 membership.pin(self, event)
+            case ev.Fit():
+                membership.fit(self, event)
             case ev.Unfit():
                 membership.unfit(self, event)
             case ev.Overtook():

@@ -32,6 +32,7 @@ from raft.node.health.isolation import Isolation
 from raft.node.health.lagging_leader import LaggingLeader
 from raft.node.health.log_repair import LogRepair
 from raft.node.health.lost_directory import DirectoryWatch
+from raft.node.health.newcomers import Newcomers
 from raft.node.health.outages import Outages
 from raft.node.health.reports import Reports
 from raft.node.health.row_checks import RowChecks
@@ -51,6 +52,7 @@ from raft.node.members.changes import Changes
 from raft.node.members.connections import Connections
 from raft.node.members.directory_checks import ClonedDirectories, KnownStarts, durable_term
 from raft.node.members.known_members import KnownMembers
+from raft.node.members.relocation import Relocation
 from raft.node.recovery.backups import Backups
 from raft.node.recovery.migration_backup import MigrationBackup
 from raft.node.recovery.restorations import Restorations
@@ -148,7 +150,7 @@ class Assembly:
         _build_log(node, recovered, self.date)
         _build_state_checks(node, directory)
         _build_turn(node, self.failed)
-        _build_membership(node, noted)
+        _build_membership(node, directory, noted)
         _build_frontend(node, directory, self.api)
         _build_health_checks(node)
         node.network.attach(handshakes=HandshakePolicy(node), events=PeerEvents(node))
@@ -167,6 +169,8 @@ class Assembly:
         """
         node = self.node
         node.started_at = node.clock()
+        stored = self.directory.read_hint(hints.ADDRESSES)
+        node.relocation.begin(node.advertised_client_address, stored)
         node.slow_calls.start()
         node.turn.begin()
         if (found := self.directory.divergence()) is not None:
@@ -331,7 +335,9 @@ def _build_turn(node: Components, failed: Callable[[BaseException], None]) -> No
     node.ticks = Ticks.of(node.turn, node.upgrades.withheld)
 
 
-def _build_membership(node: Components, noted: PeerStartHistories) -> None:
+def _build_membership(
+    node: Components, directory: DataDirectory, noted: PeerStartHistories
+) -> None:
     """Create the components that track the other nodes."""
     context, network = node.context, node.network
     node.founding = BootstrapWatch(context)
@@ -339,6 +345,8 @@ def _build_membership(node: Components, noted: PeerStartHistories) -> None:
         context, node.pending, network, node.upgrades, node.divergence, node.turn.applying.limit
     )
     said = {each.id: each.peer_address for each in node.settings.first_members}
+    node.relocation = Relocation(context, network, partial(directory.write_hint, hints.ADDRESSES))
+    context.client_address = node.relocation.client_address
     node.connections = Connections(context, network, said)
     node.members = KnownMembers(
         context,
@@ -433,6 +441,8 @@ def _build_health_checks(node: Components) -> None:
         node.rehearsal,
         node.indexing,
     )
+    node.newcomers = Newcomers(context, node.reports, node.divergence, limit)
+    context.server.awaits_fitness = True
     node.directory_watch = DirectoryWatch(context)
     _build_transfers(node, outages)
 

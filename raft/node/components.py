@@ -30,6 +30,7 @@ from raft.node.frontend.write_once import WriteOnce
 from raft.node.health.isolation import Isolation
 from raft.node.health.log_repair import LogRepair
 from raft.node.health.lost_directory import DirectoryWatch
+from raft.node.health.newcomers import Newcomers
 from raft.node.health.observers import Observers
 from raft.node.health.reports import Reports
 from raft.node.health.row_checks import RowChecks
@@ -47,6 +48,7 @@ from raft.node.members.changes import Changes
 from raft.node.members.connections import Connections
 from raft.node.members.directory_checks import ClonedDirectories
 from raft.node.members.known_members import KnownMembers
+from raft.node.members.relocation import Relocation
 from raft.node.members.transfer import transfer_leadership
 from raft.node.recovery.backups import Backups
 from raft.node.recovery.migration_backup import MigrationBackup
@@ -113,6 +115,8 @@ class Components:
     copied_state: CopiedState
     directory_watch: DirectoryWatch
     replay: StartReplay
+    newcomers: Newcomers
+    relocation: Relocation
     unfit_leader: UnfitLeader
     lagging_leader: UnfitLeader
     unmigrated_leader: UnfitLeader
@@ -147,7 +151,7 @@ class Components:
     owns_process = False
     """Whether the node may end its process, which only `twistd raft` allows."""
     advertised_client_address = ""
-    """`advertise.clients`, if the node was made from a configuration file."""
+    """`advertise.clients` of the node's file, or else the address of its port, if that is known."""
 
     def __init__(
         self, settings: NodeSettings, reactor: Any, clock: Callable[[], float], replica: Replica
@@ -191,7 +195,9 @@ class Components:
             is_due = replica.last_applied in (replica.revived_index, replica.migrated_index)
             if is_due or not self.turn.took_fast_path:
                 self.members.update()
+                self.relocation.update()
                 self.versions.update()
+                self.newcomers.update()
                 self.self_check.memory.update()
                 self.unfit_leader.update()
                 self.lagging_leader.update()
@@ -302,7 +308,7 @@ class Components:
         if leads or context.settings.forward or batch.terms.on_any_node:
             self.pending.read(batch)
         else:
-            batch.finish(refusal(context.server, out.Refusal.NOT_LEADER))
+            batch.finish(refusal(context, out.Refusal.NOT_LEADER))
 
     async def cancel_migration(self, seconds: float) -> None:
         """Before a stop, end a running migration so that it does not count as fatal."""

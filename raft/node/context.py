@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Callable, Coroutine
+from operator import attrgetter
 from typing import Any, Protocol, TypeVar
 
 from attrs import Factory, define, field
@@ -16,6 +17,7 @@ from twisted.logger import Logger
 
 from raft.core import events as ev
 from raft.core import messages as ms
+from raft.core.configuration import Member
 from raft.core.server import Server
 from raft.errors import BadCommand, NodeStopped, RaftError, cause_of
 from raft.interfaces import IStorage, Recovered, Stated
@@ -228,6 +230,8 @@ class NodeContext:
         calls: makes every call into the state machine.
         complaints: a rate-limited log for problems that could otherwise flood it, such as invalid
             messages.
+        client_address: returns the address that clients may be given for a member, or "". The
+            assembly sets it to that of `Relocation`.
     """
 
     settings: NodeSettings
@@ -244,6 +248,7 @@ class NodeContext:
     )
     id: str = field(init=False, default=Factory(lambda self: self.settings.id, takes_self=True))
     """The node's id."""
+    client_address: Callable[[Member], str] = attrgetter("client_address")
 
     @classmethod
     def recovered(

@@ -848,6 +848,8 @@ class RaftService(Service):
             self.client_port = at_once(
                 self.components.listener.listen(settings.client_endpoint), "listen.clients"
             )
+            if not self.components.advertised_client_address:
+                self.components.advertised_client_address = address_of(self.client_port)
         if settings.http_endpoint:
             # Imported here so that a node without HTTP does not pay for loading a web server.
             from raft.ops.http import HttpServer
@@ -934,6 +936,8 @@ class RaftService(Service):
         if (damaged := record_damage(self.replica, error)) is not None:
             error = damaged
             self.components.self_check.report_damage()
+        else:
+            self.components.self_check.report_failure(error)
         self.components.serving.failure = error
         _log.critical("{id} stops serving: {error}", id=self.id, error=error)
         closed = self._close()

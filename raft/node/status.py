@@ -352,7 +352,7 @@ def _members(node: Components) -> list[dict[str, object]]:
             "voter": member.voter,
             "role": _role(server.configuration, member.id),
             "peer_address": member.peer_address,
-            "client_address": member.client_address,
+            "client_address": context.client_address(member),
             "incarnation": member.incarnation,
             "connected": member.id == context.id or node.network.is_connected(member.id),
         }

@@ -804,6 +804,10 @@ def _unreachable(status: Facts, member: Facts) -> Problem:
     if member["role"] == "voter":
         effect = _remaining_tolerance(status)
         last = f"If its host or its disk is lost, start {NEW_NODE}", _replaced(status, id)
+        # The voters that are up would tolerate more failures as a cluster of their own.
+        if _writes_work(status) and (status["voters_up"] - 1) // 2 > _spare(status):
+            say = "If it is permanently gone, remove it, so that a majority needs fewer nodes:"
+            last = say, f"raft member remove {quote(id)}"
     elif member["role"] == "joining":
         effect = "It is being added, and other membership changes have to wait."
         last = "If it stays unreachable, the leader cancels the change automatically.", ""

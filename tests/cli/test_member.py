@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
 from pathlib import Path
@@ -218,3 +219,19 @@ def test_join_succeeds_only_if_the_leader_reaches_the_node(row, said, file, monk
     code = main.run(["join", "--config", str(file), "--to", "127.0.0.1:8001"])
     assert code == ("connected" not in row)
     assert said in "".join(capsys.readouterr())
+
+
+@pytest.mark.parametrize("is_voter", [True, False])
+def test_join_names_a_voter_that_is_down(is_voter, file, monkeypatch, capsys):
+    rows = [
+        {"id": "a", "voter": True, "connected": True, "state": "leader"},
+        {"id": "b", "voter": True, "connected": False, "state": "unreachable"},
+        {"id": "c", "voter": False, "connected": False, "state": "unreachable"},
+        {"id": "d", "voter": is_voter, "connected": True, "state": "follower"},
+    ]
+    leader = SimpleNamespace(leader_status=lambda: {"members": rows})
+    monkeypatch.setattr(member, "run", Asked().run)
+    monkeypatch.setattr(Cluster, "connect", lambda _: nullcontext(leader))
+    assert main.run(["join", "--config", str(file), "--to", "127.0.0.1:8001"]) == 0
+    named = re.findall(r"raft member remove (\w+)", capsys.readouterr().err)
+    assert named == ["b"] * is_voter

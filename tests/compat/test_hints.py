@@ -1,4 +1,6 @@
-"""The small files that release 0.3 has added to a data directory keep their meaning."""
+"""The small files beside the log in a data directory keep their meaning."""
+
+from hashlib import sha256
 
 import pytest
 
@@ -28,3 +30,9 @@ def test_a_marked_database_is_not_opened(tmp_path, content):
     (tmp_path / "damaged").write_bytes(content)
     with pytest.raises(StateMachineFailed):
         SQLiteDatabase(tmp_path).open()
+
+
+def test_the_addresses_are_recorded_as_their_hash():
+    with Deployment(Adder, nodes=1) as cluster:
+        expected = sha256(b"tcp:127.0.0.1:7001 tcp:127.0.0.1:7101").hexdigest()
+        assert (cluster.directory("n1") / "addresses").read_text() == f"{expected}\n"

@@ -12,6 +12,7 @@ from raft.core import membership
 from raft.core.configuration import Configuration, Member
 from raft.core.events import (
     ChangeConfiguration,
+    Fit,
     PinIncarnations,
     Propose,
     SnapshotSaved,
@@ -361,6 +362,21 @@ def test_a_newcomer_votes_once_it_has_the_log_of_when_it_joined() -> None:
     answer(server, "d", 2)
     assert not server.configuration.is_voter("d")
     answer(server, "d", 3)
+    assert server.configuration == configuration("abcd")
+
+
+def test_a_newcomer_of_a_whole_node_votes_only_once_it_has_applied_the_log() -> None:
+    """M12: to have stored the log is not enough."""
+    server = ready()
+    server.awaits_fitness = True
+    step(server, Fit("d"))
+    change(server, "abcd")
+    save(server)
+    answer(server, "b")
+    answer(server, "d", 3)
+    step(server, Fit("b"))
+    assert not server.configuration.is_voter("d")
+    step(server, Fit("d"))
     assert server.configuration == configuration("abcd")
 
 

@@ -92,4 +92,5 @@ FROZEN_COMMIT = "928899e"
 """txraft 0.2, the last release without `Durable`."""
 COMMIT_0_3 = "d983034"
 COMMIT_0_4 = "944635ff"
+COMMIT_0_5 = "840a6620"
 LAST_COMMIT = COMMIT_0_4

@@ -19,10 +19,12 @@ from raft.client import RaftClient
 from raft.coordination import Coordination
 from raft.errors import BadConfiguration
 from raft.testing.processes import ProcessCluster, twistd
-from tests.integration.load import pause
+from tests.integration.load import newcomer, pause, raft
 from tests.integration.releases import (
     COMMIT,
     COMMIT_0_3,
+    COMMIT_0_4,
+    COMMIT_0_5,
     FROZEN_COMMIT,
     LAST_COMMIT,
     MACHINES,
@@ -161,3 +163,26 @@ async def test_the_coordination_machine_switches_once_all_nodes_are_upgraded(
     await c.close()
     statuses = await cluster.statuses([id for id in cluster.nodes if id != killed])
     assert [status and status["diverged"] for status in statuses.values()] == [{}] * 2
+
+
+@pytest.mark.parametrize(
+    "release", ci_and_deep([COMMIT_0_5, COMMIT_0_4, FROZEN_COMMIT, COMMIT], 1), indirect=True
+)
+@pytest_twisted.ensureDeferred
+async def test_a_released_node_joins_unless_it_runs_another_machine(release, make_cluster, connect):
+    """M12: the evidence is the digest, which released nodes send too."""
+    cluster = make_cluster(size=1, machine="stack")
+    await cluster.start()
+    client = connect(cluster, timeout_seconds=20.0)
+    await client.write(["put", 1])
+    wrong, right = newcomer(cluster, "node2"), newcomer(cluster, "node3")
+    wrong.config_path.write_text(wrong.config_path.read_text().replace('"stack"', '"echo"'))
+    for node in (wrong, right):
+        node.program = release
+        node.start()
+    join = ("join", "-e", cluster.node("node1").address, "--config")
+    # The first release has no digests, so it joins as soon as it has stored the log.
+    if COMMIT not in release[1]:
+        assert "another state machine" in await raft(*join, str(wrong.config_path), fails=True)
+    assert await raft(*join, str(right.config_path)) == "node3 is a voter of the cluster.\n"
+    await client.write(["put", 2])

@@ -209,3 +209,13 @@ def test_a_diverged_node_is_not_also_blamed_on_the_network():
         for kind in ("diverged", "unreachable")
     ]
     assert seen_from_outside(found, ["node2"], {}) == found[:1]
+
+
+@pytest.mark.parametrize(
+    ("voters", "up", "command"),
+    [(3, 2, "raft join"), (4, 3, "raft member remove c"), (5, 4, "raft join"), (5, 3, "remove c")],
+)
+def test_a_lost_voter_is_to_be_removed_if_that_makes_the_cluster_safer(voters, up, command):
+    counts = {"voters": voters, "voters_up": up, "voters_needed": voters // 2 + 1}
+    (problem,) = problems(status_with("unreachable") | counts)
+    assert command in problem["remedy"][-1]["run"]

@@ -167,11 +167,12 @@ class ClientService:
         same if the leader is not in the configuration that it has received so far, because it then
         has no address for the leader, and the client should ask another node.
         """
-        leader, server = self.node.leader(), self.requests.context.server
-        members = [each.client_address for each in server.configuration.members]
+        context = self.requests.context
+        leader, server = self.node.leader(), context.server
+        members = [context.client_address(each) for each in server.configuration.members]
         if leader is None or server.configuration.member(leader) is None:
-            return "", elsewhere(server), members, [], False
-        forwards = self.requests.context.settings.forward
+            return "", elsewhere(context), members, [], False
+        forwards = context.settings.forward
         return leader, self.node.leader_address() or "", members, self.querying(), forwards
 
     def set_configuration(

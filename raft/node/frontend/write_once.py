@@ -167,7 +167,7 @@ class WriteOnce:
 
     def _why_unsent(self) -> RaftError | None:
         server = self.context.server
-        return self._last_error if server.leader_id else refusal(server, Refusal.NOT_LEADER)
+        return self._last_error if server.leader_id else refusal(self.context, Refusal.NOT_LEADER)
 
     def _wake(self) -> None:
         if self._next_flush is None and self._queue.closed is None:

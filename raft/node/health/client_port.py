@@ -130,11 +130,9 @@ class ClientPortCheck:
 
     async def _dial_members(self, address: str) -> None:
         server, network = self.context.server, self.context.network
-        others = [
-            each.client_address
-            for each in server.configuration.members
-            if each.client_address not in ("", address) and network.is_connected(each.id)
-        ]
+        connected = (each for each in server.configuration.members if network.is_connected(each.id))
+        named = map(self.context.client_address, connected)
+        others = [each for each in named if each not in ("", address)]
         try:
             if not (cause := await self._dial(address)):
                 self._not_before = self.context.clock() + AGAIN_SECONDS

@@ -56,7 +56,7 @@ class LaggingLeader:
         return self.transfer_leadership(target, seconds).addCallback(self._redirect)
 
     def _redirect(self, leader: str) -> str:
-        self.pending.reads.fail_confirmed(refusal(self.context.server, Refusal.LOST_LEADERSHIP))
+        self.pending.reads.fail_confirmed(refusal(self.context, Refusal.LOST_LEADERSHIP))
         self.pending.writes.give_up_by(self.context.clock(), _SAFE_TO_RETRY)
         self.context.turns.schedule()
         return leader

@@ -124,6 +124,8 @@ class NodeReport(msgspec.Struct, frozen=True):
     clock: ClockReport | None = None
     has_backlog: bool = False
     """Whether the sender would have many entries to apply before it could serve as the leader."""
+    failure: str = ""
+    """The error that has stopped the sender, in the last report of a node without a vote."""
 
     def __post_init__(self) -> None:
         # Nodes before release 0.3 report the expiry only as this sentence.
@@ -197,6 +199,12 @@ class Reports:
         self._heard[server.id], self.is_news = (self.ticks, self.context.clock()), True
         if not self._marks or self._marks[-1][0] < server.commit_index:
             self._marks.append((server.commit_index, self.context.clock()))
+
+    def send_to_leader(self, report: NodeReport) -> None:
+        """Send a report at once to the leader, whom a joining node's log may not name yet."""
+        if (leader := self.context.server.leader_id) is not None:
+            self.network.send_report(leader, msgspec.msgpack.encode(report))
+            self.network.flush()
 
     def tick(self) -> None:
         """Count one of this node's periodic checks."""

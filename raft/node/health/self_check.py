@@ -102,6 +102,12 @@ class SelfCheck:
         self.reports.send(NodeReport(condition=condition, fault="its database is damaged"))
         self.reports.network.flush()
 
+    def report_failure(self, error: BaseException) -> None:
+        """Tell the leader why this node stops, if it has no vote and so may be joining."""
+        if not self._context.server.is_voter:
+            text = str(error)[: 3 * ERROR_CHARACTERS].encode(errors="replace").decode()
+            self.reports.send_to_leader(NodeReport(failure=text or type(error).__name__))
+
     def _plan(self, now: float) -> None:
         self._checked_at, self.due = now, now + CHECK_SECONDS
         # A heartbeat usually causes a turn before this wake-up.

@@ -236,6 +236,22 @@ class DivergenceWatch:
         """
         return max(self._confirmed_index, self._other_origin_index) >= index
 
+    def has_applied(self, member: str, index: int) -> bool:
+        """Return whether `member` has had a voter's digest at or after entry `index` [RULES M12].
+
+        A digest of another origin counts too, because it can never be compared [RULES V4].
+        """
+        voters = self.context.server.configuration.voters
+        origin = self.context.replica.rolling.origin
+        for at, reports in self._reports.items():
+            theirs = reports.get(member)
+            if at < index or theirs is None or theirs[0] != self._member(member):
+                continue
+            of_voters = (reports[id][1:] for id in voters.intersection(reports))
+            if theirs[1] != origin or theirs[1:] in of_voters:
+                return True
+        return False
+
     def _send_digest(self, index: int, asks: bool = False) -> None:
         digest = self.context.replica.rolling
         value = digest.at(index)

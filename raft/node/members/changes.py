@@ -98,11 +98,11 @@ class Changes:
         server = self.context.server
         leader, configuration = server.state, server.configuration
         if not isinstance(leader, Leader):
-            return refusal(server, out.Refusal.NOT_LEADER)
+            return refusal(self.context, out.Refusal.NOT_LEADER)
         if leader.transfer is not None:
-            return refusal(server, out.Refusal.TRANSFER_IN_PROGRESS)
+            return refusal(self.context, out.Refusal.TRANSFER_IN_PROGRESS)
         if configuration.is_joint or configuration.target:
-            return refusal(server, out.Refusal.CHANGE_IN_PROGRESS)
+            return refusal(self.context, out.Refusal.CHANGE_IN_PROGRESS)
         # Any other obstacle, such as a new term or the pinning of members, lasts one round trip.
         return membership.may_change(server) and membership.knows_voter_liveness(server)
 
@@ -127,7 +127,7 @@ class Changes:
         if (overtaken or early) and self._may_begin() in (True, False):
             # No other caller's change is in progress, so a retry is safe.
             return None
-        raise refusal(server, answer.reason)
+        raise refusal(self.context, answer.reason)
 
     def _ended(self, begun: out.Accepted, wanted: Members) -> bool | RaftError:
         """Return whether the change is complete, or the error with which it has failed."""

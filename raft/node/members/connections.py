@@ -10,7 +10,7 @@ from twisted.logger import Logger
 
 from raft.errors import BadConfiguration
 from raft.node.context import NodeContext
-from raft.transport.endpoints import parse_dial
+from raft.transport.endpoints import is_same, parse_dial
 from raft.transport.handshake import Handshake
 from raft.transport.peer.network import PeerNetwork
 
@@ -122,9 +122,11 @@ class Connections:
         earlier = (each.member(id) for _, each in reversed(server.log.configurations))
         member = server.configuration.member(id) or next(filter(None, earlier), None)
         given = {each.id: each.client_address for each in self.context.settings.first_members}
-        if member and id in self._detour and given.get(id):
+        if member is None:
+            return ""
+        if id in self._detour and given.get(id) and not is_same(given[id], member.client_address):
             return given[id]
-        return member.client_address if member else ""
+        return self.context.client_address(member)
 
 
 def _dialable(addresses: dict[str, str]) -> dict[str, str]:

@@ -36,10 +36,10 @@ def transfer_leadership(
     """
     server = context.server
     if server.role is not Role.LEADER:
-        return fail(refusal(server, Refusal.NOT_LEADER))
+        return fail(refusal(context, Refusal.NOT_LEADER))
     voters = server.configuration.voters - {server.id}
     if target == server.id and target in server.configuration.voters:
-        busy = refusal(server, Refusal.TRANSFER_IN_PROGRESS)
+        busy = refusal(context, Refusal.TRANSFER_IN_PROGRESS)
         return fail(busy) if core.transfers else succeed(server.id)
     if target is None and not voters:
         return fail(BadConfiguration(f"{server.id} is the only voter; add another one first"))
@@ -55,7 +55,7 @@ def transfer_leadership(
         if server.leader_id not in (None, server.id):
             return server.leader_id
         if ended and ended[0].reason is not None:
-            return refusal(server, ended[0].reason)
+            return refusal(context, ended[0].reason)
         if ended and server.role is Role.LEADER:
             return Timeout(False, "the target did not take over; this node remains the leader")
         if transfer_targets and not any(map(context.network.is_connected, transfer_targets)):

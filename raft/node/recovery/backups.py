@@ -112,7 +112,7 @@ class Backups:
             # A follower with a full disk stores no entries, so it would never reach the index that
             # the backup needs.
             if self.context.is_directory_lost:
-                raise refusal(self.context.server, Refusal.NOT_LEADER)
+                raise refusal(self.context, Refusal.NOT_LEADER)
             raise StorageFull(f"the disk of {self.context.id} is full")
         self._beginning += 1
         try:

@@ -108,7 +108,7 @@ class Restorations:
             raise BadCommand(f"the id of the restore has {len(id)} bytes; give {ID_BYTES}")
         server, replica = self.context.server, self.context.replica
         if server.role is not Role.LEADER:
-            raise refusal(server, Refusal.NOT_LEADER)
+            raise refusal(self.context, Refusal.NOT_LEADER)
         meta = decode_meta(meta_bytes)
         replica.check_backup(meta)
         self.versions.check_backup(meta)

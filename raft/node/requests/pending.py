@@ -117,7 +117,7 @@ class PendingRequests:
         elif server.role is not out.Role.LEADER:
             # Only the leader knows which sequence number of a session must come next.
             self.writes.refused_count += len(batch.payloads)
-            batch.finish(refusal(server, out.Refusal.NOT_LEADER))
+            batch.finish(refusal(self.context, out.Refusal.NOT_LEADER))
         else:
             self.order.write(batch.sequence_range, batch)
             if not batch.lingers:
@@ -361,14 +361,14 @@ class PendingRequests:
             if self.core.answered(rejected):
                 continue
             group = self.writes.proposed.pop(rejected.request, None)
-            error = refusal(server, rejected.reason)
+            error = refusal(self.context, rejected.reason)
             if group is not None:
                 self._refuse(group.batches, error)
                 self._end_evaluation(error)
             else:
                 self.reads.fail(rejected.request, error)
         for request in outputs.lost:
-            self.reads.fail(request, refusal(server, out.Refusal.LOST_LEADERSHIP))
+            self.reads.fail(request, refusal(self.context, out.Refusal.LOST_LEADERSHIP))
         for confirmed in outputs.confirmed:
             self.reads.confirm(confirmed.request, confirmed.index, confirmed.valid_until)
 
@@ -382,8 +382,8 @@ class PendingRequests:
         server = self.context.server
         grace = 4 * server.options.election_timeout_seconds
         self.writes.give_up_by(self.context.clock() + grace)
-        self._end_evaluation(refusal(server, out.Refusal.NOT_LEADER))
-        self.order.forget(refusal(server, out.Refusal.NOT_LEADER))
+        self._end_evaluation(refusal(self.context, out.Refusal.NOT_LEADER))
+        self.order.forget(refusal(self.context, out.Refusal.NOT_LEADER))
 
     def _end_evaluation(self, error: RaftError) -> None:
         if self.evaluation is not None:

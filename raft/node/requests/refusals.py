@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from raft.core.outputs import Refusal
-from raft.core.server import Server
 from raft.errors import (
     BadConfiguration,
     ConfigurationInProgress,
@@ -13,31 +12,32 @@ from raft.errors import (
     Overloaded,
     RaftError,
 )
+from raft.node.context import NodeContext
 
 
-def elsewhere(server: Server) -> str:
-    """Return the client address of a member if `server` has been removed, and "" otherwise.
+def elsewhere(context: NodeContext) -> str:
+    """Return the client address of a member if this node has been removed, and "" otherwise.
 
     A removed node hears from no leader, so it redirects its callers to the remaining members. The
     choice rotates every second, because one of them may be down.
     """
-    configuration = server.configuration
+    server, configuration = context.server, context.server.configuration
     if server.id in configuration.ids:
         return ""
-    near = sorted(each.client_address for each in configuration.members if each.client_address)
+    near = sorted(filter(None, map(context.client_address, configuration.members)))
     return near[int(server.now) % len(near)] if near else ""
 
 
-def refusal(server: Server, reason: Refusal) -> RaftError:
-    """Return the error that the callers of `server` get for the core's `reason`."""
+def refusal(context: NodeContext, reason: Refusal) -> RaftError:
+    """Return the error that the callers of a node get for the core's `reason`."""
     match reason:
         case Refusal.NOT_LEADER | Refusal.NO_LEADER | Refusal.LOST_LEADERSHIP:
-            leader = server.leader_id
+            server, leader = context.server, context.server.leader_id
             if leader is None or leader == server.id:
-                address = elsewhere(server)
+                address = elsewhere(context)
                 return NotLeader(None, address) if address else ElectionInProgress()
             member = server.configuration.member(leader)
-            return NotLeader(leader, member.client_address if member else None)
+            return NotLeader(leader, context.client_address(member) if member else None)
         case Refusal.OVERLOADED:
             return Overloaded("the size of the uncommitted entries exceeds the limit")
         case Refusal.TRANSFER_IN_PROGRESS:

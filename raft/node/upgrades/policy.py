@@ -200,7 +200,7 @@ class Upgrades:
         """See `RaftService.finalize_upgrade`. `storage_obstacle` says why no entry can commit."""
         context, server = self.context, self.context.server
         if server.role is not Role.LEADER:
-            raise refusal(server, Refusal.NOT_LEADER)
+            raise refusal(self.context, Refusal.NOT_LEADER)
         if context.settings.hold:
             raise MachineHeld()
         if self.state == "rolling":

@@ -72,7 +72,7 @@ class Skipping:
         server, skips = self.context.server, self.log.encoding.skips
         state = server.state
         if not isinstance(state, Leader):
-            raise refusal(server, Refusal.NOT_LEADER)
+            raise refusal(self.context, Refusal.NOT_LEADER)
         if not self.context.settings.hold:
             raise Refused(
                 "nothing can be skipped while the nodes apply entries: start the nodes with "

@@ -8,6 +8,8 @@ A hint is one line of ASCII. One that is missing or cannot be read counts as emp
                  the release, the state machine's newest version, and the id of the last start
     upgrades     `manual`, if the node took that setting over when it joined
     last-backup  when the last complete backup from this node was taken, in seconds since 1970
+    addresses    the SHA-256, in hex, of the node's peer address, a space and its client address,
+                 unless these are new and its log does not confirm them yet
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ from raft.storage.files import Files, read_all, replace_file
 
 NEW_CLUSTER: Final = "new-cluster"
 LAST_BACKUP: Final = "last-backup"
+ADDRESSES: Final = "addresses"
 UPGRADES: Final = "upgrades"
 
 _MOST_BYTES: Final = 1024

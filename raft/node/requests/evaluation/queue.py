@@ -142,9 +142,9 @@ class Evaluation:
         """Return why this node cannot append commands, or None."""
         context, leader = self.context, self.context.server.state
         if type(leader) is not Leader:
-            return refusal(context.server, out.Refusal.NOT_LEADER)
+            return refusal(context, out.Refusal.NOT_LEADER)
         if leader.transfer or leader.is_leaving:
-            return refusal(context.server, out.Refusal.TRANSFER_IN_PROGRESS)
+            return refusal(context, out.Refusal.TRANSFER_IN_PROGRESS)
         if context.storage.full:
             return StorageFull(context.why_leader_is_full)
         return None

@@ -1,0 +1,117 @@
+"""Lets a joining node vote only once it has applied the log, with the same result [RULES M12].
+
+The core sees only what a node has stored. One that runs other code stores the log too, and then
+stops, so its vote would cost the cluster a failure or its majority.
+
+The evidence is the newcomer's digest at or after the entry of the change, which nodes of earlier
+releases send too. A newcomer that stops sends its error in a last health report.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from attrs import Factory, define
+
+from raft.core import events as ev
+from raft.core import membership
+from raft.core.roles import Leader
+from raft.node.context import NodeContext
+from raft.node.health.reports import NodeReport, Reports
+from raft.node.integrity.divergence import DivergenceWatch
+from raft.node.upgrades.apply_limit import ApplyLimit
+
+_DIVERGED: Final = (
+    "it got other results from the log than the cluster, so it runs another state machine or "
+    "release, or one that is not deterministic; correct that, and let it join with an empty data "
+    "directory"
+)
+
+
+@define
+class _Applying:
+    """A newcomer that has stored entry `index`, and has yet to apply it."""
+
+    term: int
+    index: int
+    moved_at: float
+    """When its reports last showed progress."""
+    last_applied: int | None = None
+
+
+@define(eq=False)
+class Newcomers:
+    """On the leader, tells the core which of the joining voters are fit, and which are not."""
+
+    context: NodeContext
+    reports: Reports
+    divergence: DivergenceWatch
+    limit: ApplyLimit
+    _applying: dict[str, _Applying] = Factory(dict)
+    _unfit: set[str] = Factory(set)
+
+    def update(self) -> None:
+        """Check each newcomer of the change in progress, at the end of a turn."""
+        context, server = self.context, self.context.server
+        leader = server.state
+        if not (isinstance(leader, Leader) and leader.catching_up):
+            self._applying.clear()
+            while self._unfit:
+                # The report that ended this attempt to join must not end the next one.
+                self.reports.newest.pop(self._unfit.pop(), None)
+            return
+        context.turns.review_by(context.clock() + server.options.heartbeat_seconds)
+        if not membership.may_change(server):
+            return
+        for id, catching_up in leader.catching_up.items():
+            if reason := self._fault(id):
+                self._unfit.add(id)
+                context.turns.post(ev.Unfit(id, reason))
+            elif not catching_up.is_fit:
+                self._await_digest(id)
+
+    def _fault(self, id: str) -> str:
+        """Return why newcomer `id` will not apply the log, or ""."""
+        report = self.reports.newest.get(id, NodeReport())
+        if id in self.divergence.diverged:
+            return _DIVERGED
+        # A node that is connected again was restarted, perhaps with corrected code.
+        if report.failure and not self.reports.network.is_connected(id):
+            return f"it has stopped: {report.failure}"
+        if self.context.settings.hold:
+            return "the leader runs with --hold, so nothing can be applied; restart it without"
+        if report.condition.machine_held:
+            return "it runs with --hold and applies nothing; restart it without"
+        return ""
+
+    def _await_digest(self, id: str) -> None:
+        context, server = self.context, self.context.server
+        applied, index = context.replica.last_applied, server.log.configuration_index
+        if self.limit.awaits_majority():
+            # This leader applies nothing further until a majority agrees, which may need `id`.
+            index = min(index, applied)
+        if min(applied, server.match_index(id)) < index:
+            return
+        applying = self._applying.get(id)
+        if applying is None or (applying.term, applying.index) != (server.current_term, index):
+            applying = self._applying[id] = _Applying(server.current_term, index, context.clock())
+            self.divergence.ask(applied)
+        handshake = self.reports.network.handshake_of(id)
+        has_no_digests = handshake is not None and handshake.digests != context.identity.digests
+        if has_no_digests or self.divergence.has_applied(id, index):
+            context.turns.post(ev.Fit(id))
+        elif self._is_stuck(id, applying):
+            reason = (
+                "it has stored the log, but has not applied it with the cluster's results within "
+                f"{server.options.join_timeout_seconds:g} s; its own log says why"
+            )
+            context.turns.post(ev.Unfit(id, reason))
+
+    def _is_stuck(self, id: str, applying: _Applying) -> bool:
+        now, report = self.context.clock(), self.reports.newest.get(id, NodeReport())
+        # The restore of a large snapshot is a backlog that does not change `last_applied`.
+        is_working = report.has_backlog and self.reports.is_near(id)
+        is_behind = (applying.last_applied or 0) < applying.index
+        if is_working or (is_behind and report.last_applied != applying.last_applied):
+            applying.moved_at, applying.last_applied = now, report.last_applied
+        return now - applying.moved_at >= self.context.server.options.join_timeout_seconds

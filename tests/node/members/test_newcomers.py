@@ -1,0 +1,157 @@
+"""M12: a node gets its vote only once it has applied the log."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+
+import pytest
+from attrs import evolve
+
+from raft import Member
+from raft.errors import ConfigurationAbandoned
+from raft.node.bounds import Bounds
+from raft.node.health.self_check import SelfCheck
+from raft.storage.memory import MemoryStorage
+from tests.node.deployment import Adder, Deployment
+
+NEW = Member("n2", "", "tcp:127.0.0.1:7002", "tcp:127.0.0.1:7102")
+
+
+class Doubler(Adder):
+    step = 2
+
+
+class Unreadable(Adder):
+    def restore(self, chunks):
+        raise ValueError("this is not my snapshot")
+
+
+class Growing(Deployment):
+    """A cluster of n1 alone, as after a recovery, and the empty host of n2."""
+
+    def __init__(self) -> None:
+        super().__init__(Adder, nodes=2, bounds=Bounds(trailing_entries=0))
+        if self.leader != "n1":
+            self.run(self.caller.transfer_leadership("n1"))
+        self.run(self.caller.remove("n2"))
+        self._settings |= {"first_members": (), "cluster_id": ""}
+        self.first = self.nodes["n1"]
+        self.write("add")
+
+    def start_empty(self, code, hold=False) -> None:
+        self.crash("n2")
+        self._disks["n2"] = MemoryStorage()
+        shutil.rmtree(self.directory("n2"))
+        self.install("n2", code, hold)
+        self.heal()
+
+    def compact(self) -> None:
+        self.run(self.first.take_snapshot())
+        self.advance(1)
+        log = self.first.context.server.log
+        assert log.first_index > 1
+
+    @property
+    def voters(self) -> set[str]:
+        return set(self.first.context.server.configuration.voters)
+
+
+@pytest.fixture
+def cluster() -> Iterator[Growing]:
+    with Growing() as made:
+        yield made
+
+
+def adding(cluster):
+    return cluster.caller.add(NEW)
+
+
+def forcing(cluster):
+    return cluster.first.set_configuration([NEW], force=True)
+
+
+def replacing(cluster):
+    return cluster.caller.replace("n1", NEW)
+
+
+def promoting(cluster):
+    cluster.run(cluster.first.add_learner(NEW))
+    cluster.until(lambda: cluster.first.context.server.match_index("n2"))
+    return cluster.first.promote("n2")
+
+
+ROUTES = pytest.mark.parametrize("route", [adding, forcing, replacing, promoting])
+
+
+@ROUTES
+def test_one_that_applies_the_log_votes_soon(cluster, route):
+    cluster.start_empty(Adder)
+    cluster.run(route(cluster), timeout=1)
+    assert "n2" in cluster.voters
+
+
+@ROUTES
+def test_one_with_another_machine_gets_no_vote(cluster, route):
+    cluster.start_empty(Doubler)
+    with pytest.raises(ConfigurationAbandoned, match="another state machine"):
+        cluster.run(route(cluster), timeout=2)
+    assert (cluster.voters, cluster.write("add")) == ({"n1"}, 2)
+
+
+def test_the_change_fails_with_the_error_that_has_stopped_it(cluster):
+    cluster.compact()
+    cluster.start_empty(Unreadable)
+    with pytest.raises(ConfigurationAbandoned, match=r"n2: it has stopped: .*not be restored"):
+        cluster.run(adding(cluster), timeout=2)
+    assert (cluster.voters, cluster.run(cluster.caller.write("add"))) == ({"n1"}, 2)
+    cluster.start_empty(Adder)
+    cluster.run(adding(cluster))
+    assert cluster.voters == {"n1", "n2"}
+
+
+def test_one_that_stops_without_a_report_gets_no_vote(cluster, monkeypatch):
+    """Nodes of earlier releases send none."""
+    monkeypatch.setattr(SelfCheck, "report_failure", lambda *_: None)
+    server = cluster.first.context.server
+    server.options = evolve(server.options, join_timeout_seconds=2)
+    cluster.compact()
+    cluster.start_empty(Unreadable)
+    with pytest.raises(ConfigurationAbandoned, match="2 s"):
+        cluster.run(adding(cluster))
+    assert (cluster.voters, cluster.write("add")) == ({"n1"}, 2)
+
+
+def test_one_that_is_held_gets_no_vote_until_it_is_restarted(cluster):
+    cluster.start_empty(Adder, hold=True)
+    with pytest.raises(ConfigurationAbandoned, match="--hold"):
+        cluster.run(adding(cluster))
+    cluster.install("n2")
+    cluster.run(adding(cluster))
+    assert cluster.voters == {"n1", "n2"}
+
+
+@pytest.mark.parametrize("is_working", [False, True])
+def test_the_timeout_counts_only_while_it_applies_nothing(cluster, is_working, monkeypatch):
+    server = cluster.first.context.server
+    server.options = evolve(server.options, join_timeout_seconds=2.5)
+    for _ in range(20):
+        cluster.run(cluster.caller.write("add"))
+    cluster.start_empty(Adder)
+    applying, began = cluster.nodes["n2"].turn.applying, cluster.seconds
+    apply = type(applying)._apply
+
+    def slowly(self, end, deadline):
+        most = 1 + is_working * int(5 * (cluster.seconds - began))
+        apply(self, min(end, most) if self is applying else end, deadline)
+
+    monkeypatch.setattr(type(applying), "_apply", slowly)
+    monkeypatch.setattr(type(applying), "has_backlog", lambda _: False)
+    # A node that has entries left to apply asks for its next turn at once.
+    monkeypatch.setattr(type(applying.limit), "awaits_majority", lambda it: it is applying.limit)
+    if is_working:
+        cluster.run(adding(cluster))
+        assert cluster.seconds - began > 5
+    else:
+        with pytest.raises(ConfigurationAbandoned, match="has not applied it"):
+            cluster.run(adding(cluster))

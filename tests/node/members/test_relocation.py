@@ -1,0 +1,148 @@
+"""A node at a new address sends no client to the addresses of a cluster that it is a copy of."""
+
+from __future__ import annotations
+
+import shutil
+from itertools import permutations
+from pathlib import Path
+
+import pytest
+from attrs import evolve
+from pytest_twisted import ensureDeferred
+
+from raft import Member, RaftClient
+from raft.core.options import Options
+from raft.errors import NotLeader
+from raft.node.members import connections
+from tests.node.running import Nodes, outcome, until
+
+pytestmark = pytest.mark.integration
+
+OPTIONS = Options(heartbeat_seconds=0.05, election_timeout_seconds=0.5)
+
+
+class Site(Nodes):
+    """Hosts whose files name the same members. `peers` and `clients` choose the sockets."""
+
+    def __init__(self, path: Path, peers: Path, clients: Path, ids: str = "abc") -> None:
+        super().__init__(path)
+        path.mkdir(exist_ok=True)
+        self.members = tuple(
+            Member(id, "", f"unix:{peers}{id}.p", f"unix:{clients}{id}.c") for id in ids
+        )
+
+    def start_all(self, ids: str = "abc") -> Site:
+        for each in (each for each in self.members if each.id in ids):
+            endpoints = {"peer_endpoint": each.peer_address, "client_endpoint": each.client_address}
+            self.start(
+                each.id, first_members=self.members, cluster_id="c", options=OPTIONS, **endpoints
+            )
+        return self
+
+    @property
+    def addresses(self) -> set[str]:
+        return {each.client_address for each in self.members}
+
+    async def named(self) -> set[str]:
+        """Return all addresses that the nodes give to clients."""
+        found: set[str | None] = set()
+        for node in self.all.values():
+            _, address, members, _, _ = node.components.client_service.leader()
+            found |= {address, *members, node.leader_address()}
+            found |= {each["client_address"] for each in node.status()["members"]}
+            if isinstance(error := await outcome(node.read(["count"], 0.5)), NotLeader):
+                found.add(error.address)
+        return set(filter(None, found))
+
+    async def settled(self) -> None:
+        await self.leader()
+        nodes = self.all.values()
+        await until(lambda: all(a.network.is_connected(b.id) for a, b in permutations(nodes, 2)))
+        await until(lambda: all(node.leader() for node in nodes))
+
+    async def write_by_each(self, value: object) -> None:
+        for address in sorted(self.addresses):
+            client = RaftClient(address, timeout_seconds=15)
+            await client.write(["set", "k", value])
+            await client.close()
+
+
+@pytest.fixture
+def root(tmp_path_factory, monkeypatch) -> Path:
+    monkeypatch.setattr(connections, "DETOUR_SECONDS", 0.1)
+    return tmp_path_factory.mktemp("s")
+
+
+async def original(root: Path, ids: str = "abc") -> Site:
+    site = Site(root / "old", root / "o", root / "o", ids).start_all()
+    await site.settled()
+    await site.write_by_each("paid")
+    return site
+
+
+@pytest.mark.parametrize("ids", ["a", "abc"])
+@ensureDeferred
+async def test_copies_beside_their_original_keep_their_clients(root, ids, logged_texts):
+    production = await original(root, ids)
+    shutil.copytree(root / "old", root / "copy")
+    staging = Site(root / "copy", root / "s", root / "s", ids).start_all("a")
+    assert await staging.named() <= staging.addresses
+    assert any(f"raft member move a unix:{root}/sa.p" in each for each in logged_texts)
+    await staging.start_all("bc").settled()
+    assert await staging.named() == staging.addresses
+    await staging.write_by_each("test")
+    leader = await staging.leader()
+    await leader.set_configuration([each for each in staging.members if each.id == leader.id])
+    assert await staging.named() == staging.addresses
+    assert await production.all["a"].read(["get", "k"], retry=True) == "paid"
+    await staging.stop()
+    await production.stop()
+
+
+@ensureDeferred
+async def test_copies_that_keep_their_peer_addresses_name_no_logged_one(root):
+    await (await original(root)).stop()
+    for _restart in range(2):
+        staging = Site(root / "old", root / "o", root / "s").start_all()
+        await staging.settled()
+        assert await staging.named() == staging.addresses
+        await staging.stop()
+
+
+@ensureDeferred
+async def test_nodes_that_have_all_moved_serve_before_and_after_the_log_has_it(root):
+    await (await original(root)).stop()
+    moved = Site(root / "old", root / "n", root / "n").start_all()
+    await moved.write_by_each(1)
+    await (await moved.leader()).set_configuration(moved.members)
+    await until(lambda: not any(each.relocation.is_unconfirmed for each in moved.all.values()))
+    await moved.write_by_each(2)
+    assert await moved.named() == moved.addresses
+    await moved.stop()
+
+
+@ensureDeferred
+async def test_a_node_that_has_moved_alone_still_redirects_to_its_cluster(root):
+    site = await original(root)
+    id = site.others(await site.leader())[0].id
+    await site.all[id].stopService()
+    alone = Site(root / "old", root / "n", root / "n").start_all(id)
+    await alone.all[id].write_once(["set", "k", 1], 15)
+    await alone.stop()
+    await site.stop()
+
+
+@pytest.mark.parametrize("has_hint", [True, False])
+@ensureDeferred
+async def test_an_address_that_only_the_log_has_changed_is_named_after_a_restart(root, has_hint):
+    site = await original(root)
+    public = [evolve(each, client_address=f"unix:{root}/public{each.id}") for each in site.members]
+    await (await site.leader()).set_configuration(public)
+    index = (await site.leader()).context.server.log.configuration_index
+    await until(lambda: all(each.replica.last_applied >= index for each in site.all.values()))
+    await site.stop()
+    for each in () if has_hint else root.glob("old/*/addresses"):
+        each.unlink()
+    await site.start_all().settled()
+    assert await site.named() == {each.client_address for each in public}
+    await site.stop()
