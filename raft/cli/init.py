@@ -3,33 +3,29 @@
 from __future__ import annotations
 
 import os
-import re
 import shlex
-import tomllib
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import click
-from attrs import evolve, frozen
+from attrs import evolve
 from click.core import ParameterSource
 
 from raft.cli.certs import authority_in
 from raft.cli.cluster_options import json_option
+from raft.cli.existing_nodes import NODES_END, NodeFile, existing_files, report_differences
 from raft.cli.json_output import print_result
 from raft.config import NodeConfig, parse_config, read_tables
 from raft.config.machines import directory_with
 from raft.config.node_files import PORT_END, NodePlace, content, is_loopback, places, write_file
-from raft.config.text_files import decode_text
 from raft.errors import BadConfiguration
 from raft.security.authority import AUTHORITY_FILE, TLS_DIRECTORY, found_directory
 from raft.security.credentials import AUTHORITIES_FILE
 from raft.security.names import Principal
 from raft.security.private_files import write_private
-from raft.transport.endpoints import parse_dial, parse_listen
-
-NODES_END = 100
+from raft.transport.endpoints import parse_listen
 
 
 def newcomer(number: int, base_port: int, hosts: Sequence[str]) -> NodePlace:
@@ -47,65 +43,6 @@ def newcomer(number: int, base_port: int, hosts: Sequence[str]) -> NodePlace:
         (place,) = places(1, base_port, hosts)
         return evolve(place, id=f"node{number}")
     return places(number, base_port, hosts)[-1]
-
-
-@frozen
-class Model:
-    """An existing member's configuration file, which is the template for a joining node's file.
-
-    Attributes:
-        tables: the parsed TOML as it is written, without defaults.
-    """
-
-    number: int
-    config: NodeConfig
-    tables: dict[str, Any]
-
-    @classmethod
-    def found_in(cls, directory: Path) -> Model | None:
-        """Load the lowest-numbered node's file; return None if there is none or it is invalid."""
-        for number in range(1, NODES_END):
-            if (path := directory / f"node{number}.toml").is_file():
-                try:
-                    return cls(
-                        number, read_tables(path), tomllib.loads(decode_text(path.read_bytes()))
-                    )
-                except BadConfiguration as error:
-                    click.echo(f"raft: cannot copy settings from {error}", err=True)
-                    break
-        return None
-
-    @property
-    def host(self) -> str:
-        """The host at which other nodes reach this member."""
-        peers = self.config.advertise.peers
-        return (peers and parse_dial(peers).host) or "localhost"
-
-    def settings_for(self, place: NodePlace) -> dict[str, dict[str, Any]]:
-        """Return the settings that the new node at `place` inherits from this file, by table."""
-        own = ("id", "cluster", "machine", "machine_path")
-        node = {key: value for key, value in self.tables["node"].items() if key not in own}
-        directory = node["data_directory"]
-        name = rf"(.*)(?<![^\W_]){re.escape(self.config.node.id)}(?![^\W_])"
-        renamed = re.sub(name, lambda found: found[1] + place.id, directory)
-        if renamed == directory and (place.host == self.host or is_loopback(place.host)):
-            renamed = str(Path(directory).parent / f"{place.id}-data")
-        shared = {table: self.tables.get(table, {}) for table in ("timings", "limits", "tls")}
-        return {"node": node | {"data_directory": renamed}, **shared}
-
-    def report_others(self, path: Path, text: str) -> None:
-        """Warn about keys that this file sets and the new one lacks, such as for encryption."""
-        new = tomllib.loads(text)
-        missing = [
-            f"{table}.{key}"
-            for table, keys in self.tables.items()
-            if table != "members"
-            for key in keys
-            if key not in new.get(table, {})
-        ]
-        if missing:
-            message = f"{self.config.path} also sets {', '.join(missing)}; add what {path} needs"
-            click.echo(f"raft: {message}", err=True)
 
 
 @click.command()
@@ -170,14 +107,17 @@ def init(
 
     With --join it writes a single file, for a node that will join a running cluster: start the
     node, then run `raft join`. --host is then the new node's host, and is required unless the other
-    nodes are on the loopback interface. The other options, the data directory, the access file, the
-    timings and the limits are derived from the existing files in DIRECTORY.
+    nodes are on the loopback interface. The other options and settings follow the lowest-numbered
+    file in DIRECTORY, except for its addresses, certificate and encryption. The command names each
+    key in which the new file differs from any other.
     """
-    model = None if joining is None else Model.found_in(directory)
-    if model is not None:
+    others = [] if joining is None else existing_files(directory)
+    if others:
         cluster, machine, base_port, tls = _like_the_others(
-            model, cluster=cluster, machine=machine, base_port=base_port, tls=tls
+            others[0], cluster=cluster, machine=machine, base_port=base_port, tls=tls
         )
+        # Beside TLS the key gives everybody full access, so it is named instead of taken over.
+        allow_plaintext |= others[0].config.listen.allow_plaintext and not tls
     hosts = [host[1:-1] if host[:1] + host[-1:] == "[]" else host for host in hosts]
     _check_encryption(hosts, tls, allow_plaintext)
     try:
@@ -189,7 +129,7 @@ def init(
     _check_absent(paths)
     starts = [f"twistd -n --pidfile= raft --config {shlex.quote(str(path))}" for path in paths]
     code = _machine_path(machine, directory)
-    settings = model.settings_for(everyone[0]) if model else {}
+    settings = others[0].settings_for(everyone[0], allow_plaintext) if others else {}
     texts = [
         content(place, first_members, cluster, machine, start, tls, code, settings)
         for place, start in zip(everyone, starts, strict=True)
@@ -201,16 +141,12 @@ def init(
         _write_certificates(directory, cluster, everyone, joining is not None)
     for path, text in zip(paths, texts, strict=True):
         write_file(path, text)
-    if model is not None:
-        model.report_others(paths[0], texts[0])
+    if others and joining is not None:
+        report_differences(others, NodeFile.read(directory, joining), everyone[0])
     if as_json:
         print_result(True, "", files=[str(path) for path in paths], commands=starts)
         return
-    _explain(directory, starts)
-    if tls:
-        _explain_tls(directory / TLS_DIRECTORY, first_members)
-    if joining is not None:
-        _explain_join(paths[0], directory / TLS_DIRECTORY / "admin.pem" if tls else None)
+    _explain(directory, paths, starts, first_members, tls)
 
 
 def _count(nodes: int, hosts: Sequence[str]) -> int:
@@ -246,7 +182,7 @@ def _machine_path(machine: str, directory: Path) -> str:
     return "" if found in (None, here) else os.path.relpath(str(found), here)
 
 
-def _like_the_others(model: Model, **options: Any) -> list[Any]:
+def _like_the_others(model: NodeFile, **options: Any) -> list[Any]:
     """Return the values of `options`, with an existing member's for those not given.
 
     `model` is the configuration file of that member.
@@ -312,9 +248,19 @@ def _explain_tls(directory: Path, first_members: Sequence[NodePlace]) -> None:
         click.echo(f"    export RAFT_ENDPOINTS={shlex.quote(endpoints)}\n    raft status")
 
 
-def _explain(directory: Path, starts: Sequence[str]) -> None:
+def _explain(
+    directory: Path,
+    paths: Sequence[Path],
+    starts: Sequence[str],
+    first_members: Sequence[NodePlace],
+    tls: bool,
+) -> None:
     count = "one file" if len(starts) == 1 else f"{len(starts)} files"
     how = "Start the node" if len(starts) == 1 else "Start each node in a terminal of its own"
     click.echo(f"Wrote {count} into {directory}. {how}:\n")
     for start in starts:
         click.echo(f"    {start}")
+    if tls:
+        _explain_tls(directory / TLS_DIRECTORY, first_members)
+    if not first_members:
+        _explain_join(paths[0], directory / TLS_DIRECTORY / "admin.pem" if tls else None)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import json
 import os
 import string
 import textwrap
@@ -55,7 +56,7 @@ TLS = string.Template("""
 certificate = "tls/$id.pem"
 # The file with tokens and denied names.
 $access
-""")
+$further""")
 
 FIRST_MEMBERS = """\
 # The first members of the cluster, which must be the same in every node's file. They are used only
@@ -154,7 +155,7 @@ def content(
 ) -> str:
     """Return one node's file; `everyone` lists the first members, and is empty for a joining node.
 
-    `settings` has further values for `node`, `listen`, `timings`, `limits` and `tls.access`.
+    `settings` has further values for `node`, `listen`, `timings`, `limits` and `tls`.
     """
     settings = settings or {}
     beyond = not tls and any(not is_loopback(other.host) for other in (place, *everyone))
@@ -173,9 +174,6 @@ def content(
         "http": f"tcp:{place.port + HTTP_ABOVE_PEERS}:interface=127.0.0.1",
         "allow_plaintext": beyond or None,
     }
-    access = '# access = "access.toml"'
-    if path := settings.get("tls", {}).get("access"):
-        access = f'access = "{_toml(str(path))}"'
     head = HEAD.substitute(
         id=place.id,
         cluster=cluster,
@@ -189,13 +187,21 @@ def content(
         # After [[members]] is removed, the node's address can be derived only from a loopback
         # endpoint. Other nodes need an explicit [advertise].
         advertised="# " if everyone and is_loopback(place.host) else "",
-        tls=TLS.substitute(id=place.id, access=access) if tls else "",
+        tls=_tls(place.id, settings.get("tls", {})) if tls else "",
     )
     members = [
         MEMBER.substitute(id=each.id, peers=_toml(each.peers), clients=_toml(each.clients))
         for each in everyone
     ]
     return "".join([head, FIRST_MEMBERS if members else JOINS, *members])
+
+
+def _tls(id: str, values: Mapping[str, object]) -> str:
+    """Render `[tls]` with node `id`'s certificate, and the further keys in `values`."""
+    lines = {key: f'{key} = "{_toml(str(value))}"' for key, value in values.items()}
+    access = lines.pop("access", '# access = "access.toml"')
+    further = "".join(f"{line}\n" for line in lines.values())
+    return TLS.substitute(id=id, access=access, further=further)
 
 
 def _keys(table: type[attrs.AttrsInstance], values: Mapping[str, object]) -> str:
@@ -207,7 +213,7 @@ def _keys(table: type[attrs.AttrsInstance], values: Mapping[str, object]) -> str
         if isinstance(value, str):
             line = f'{key.name} = "{_toml(value)}"'
         elif value is not None:
-            line = f"{key.name} = {str(value).lower()}"
+            line = f"{key.name} = {json.dumps(value)}"
         elif default:
             line = f"# {key.name} = {default}"
         else:

@@ -7,6 +7,7 @@ import re
 import stat
 import subprocess
 import sys
+import tomllib
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -138,11 +139,129 @@ def test_a_node_that_joins_other_hosts_needs_its_host_and_follows_their_settings
     assert init(tmp_path, "--join", "4") == 2
     assert "give the new node's --host" in capsys.readouterr().err
     assert init(tmp_path, "--join", "4", "--host", host) == 0
-    assert "also sets listen.http_api; add" in capsys.readouterr().err
+    assert "from node1.toml" not in capsys.readouterr().err
     made = read_config(tmp_path / "node4.toml")
+    assert made.listen.http_api
     assert (made.node.data_directory, made.node.forward) == (Path(own), False)
     assert (made.limits.command_bytes, made.timings.election_timeout) == (9000, 1.5)
     assert '\naccess = "access.toml"\n' in (tmp_path / "node4.toml").read_text()
+
+
+HOSTS = tuple(f"--host=db{number}.example" for number in (1, 2, 3))
+
+
+def set_key(directory: Path, name: str, value: str, numbers: str = "123") -> None:
+    """Set the key `name` in the nodes' files, or remove it. `@` stands for the node's number."""
+    table, key = name.split(".")
+    for number in numbers:
+        path = directory / f"node{number}.toml"
+        head, _, rest = path.read_text().partition(f"\n[{table}]\n")
+        own, _, later = re.sub(r"(?m)^(?=\[)", "\0", rest, count=1).partition("\0")
+        line = f"{key} = {value.replace('@', number)}\n" if value else ""
+        own = re.sub(rf"(?m)^{key} = .*\n", "", own)
+        path.write_text(f"{head}\n[{table}]\n{line}{own}{later}")
+
+
+TAKEN_OVER = {
+    "node.data_directory": '"/srv/node@"',
+    "node.forward": "true",
+    "node.repair": "true",
+    "node.upgrades": '"manual"',
+    "node.log_tracebacks": "false",
+    "listen.http": '"tcp:9100"',
+    "listen.http_hosts": '["raft.example", "db@.example", "node@.internal"]',
+    "listen.http_api": "true",
+    "tls.authorities": '"/etc/ca.pem"',
+    "tls.client_authorities": '"/etc/Clients.pem"',
+    "tls.access": '"access.toml"',
+    "tls.minimum": '"1.2"',
+    **{f"timings.{key.name}": "2.5" for key in attrs.fields(config.TimingsTable)},
+    **{f"limits.{key.name}": "100000" for key in attrs.fields(config.LimitsTable)},
+    "timings.heartbeat": "0.5",
+    "limits.snapshot_factor": "2",
+    "limits.long_queries": "3",
+}
+
+
+def test_a_node_that_joins_takes_over_the_settings_of_the_cluster(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert init(tmp_path, "--tls", *HOSTS) == 0
+    for name, value in TAKEN_OVER.items():
+        set_key(tmp_path, name, value)
+    assert init(tmp_path, "--join", "4", "--host", "db4.example") == 0
+    assert capsys.readouterr().err == ""
+    made = tomllib.loads((tmp_path / "node4.toml").read_text())
+    for name, value in TAKEN_OVER.items():
+        table, key = name.split(".")
+        assert made[table][key] == tomllib.loads(f"it = {value.replace('@', '4')}")["it"], name
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("node.machine_path", '"/opt/secret"'),
+        ("listen.peers", '"tcp:7001:interface=10.0.0.@"'),
+        ("listen.clients", '"tcp:2379"'),
+        ("listen.http", '"tcp:9001:interface=10.0.0.@"'),
+        ("listen.http", '"unix:/run/secret"'),
+        ("listen.allow_plaintext", "true"),
+        ("advertise.peers", '"db@.example:17001"'),
+        ("advertise.clients", '"public@.example:8001"'),
+        ("tls.certificate", '"/etc/secret@.pem"'),
+        ("tls.key", '"/etc/secret@.key"'),
+        ("encryption.key_file", '"secret.keys"'),
+        ("encryption.key_command", '["fetch", "--token", "secret"]'),
+    ],
+)
+def test_a_setting_of_one_node_is_named_without_its_value(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], name: str, value: str
+) -> None:
+    assert init(tmp_path, "--tls", *HOSTS) == 0
+    set_key(tmp_path, name, value)
+    assert init(tmp_path, "--join", "4", "--host", "db4.example") == 0
+    out, err = capsys.readouterr()
+    assert f"differs from node1.toml, node2.toml, node3.toml in {name}; check" in err
+    assert ("unencrypted" in err) == name.startswith("encryption")
+    assert "secret" not in out + err + (tmp_path / "node4.toml").read_text()
+
+
+def test_files_that_disagree_are_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """A default that is written out is no difference."""
+    assert init(tmp_path, "--nodes", "4") == 0
+    set_key(tmp_path, "timings.election_timeout", "2", "13")
+    set_key(tmp_path, "node.forward", "true", "2")
+    set_key(tmp_path, "node.repair", "false", "3")
+    set_key(tmp_path, "encryption.key_command", "secret", "4")
+    assert init(tmp_path, "--join", "5") == 0
+    invalid, different = capsys.readouterr().err.splitlines()
+    assert invalid.endswith("node4.toml is unreadable or invalid, and is not compared")
+    assert "from node2.toml in node.forward, timings.election_timeout; check" in different
+    assert read_config(tmp_path / "node5.toml").timings.election_timeout == 2
+
+
+@pytest.mark.parametrize(
+    ("hosts", "theirs", "own"),
+    [
+        (HOSTS, '"tcp:9001"', "tcp:9001"),
+        (HOSTS, "", None),
+        ((), '"0.0.0.0:950@"', "tcp:9504:interface=0.0.0.0"),
+    ],
+)
+def test_a_node_that_joins_follows_in_plaintext_and_in_its_http_port(
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+    hosts: tuple[str, ...],
+    theirs: str,
+    own: str | None,
+) -> None:
+    assert init(tmp_path, "--allow-plaintext", *hosts) == 0
+    set_key(tmp_path, "listen.allow_plaintext", "true")
+    set_key(tmp_path, "listen.http", theirs)
+    assert init(tmp_path, "--join", "4", *(["--host=db4.example"] if hosts else [])) == 0
+    assert capsys.readouterr().err == ""
+    listen = read_config(tmp_path / "node4.toml").listen
+    assert (listen.http, listen.allow_plaintext) == (own, True)
 
 
 def test_the_file_of_another_host_is_complete_without_its_members(tmp_path: Path) -> None:
