@@ -4,7 +4,7 @@ The whole file is read once, before anything is started. An error is reported in
 names the file, the key, the value and the remedy:
 
     node.toml: timings.election_timeout: expected a number of seconds from 0.002 to 600, got
-    "300ms"; write it without a unit, such as 0.3
+    "300ms"; write it without quotes or a unit, such as 0.3
 
 `tables` declares the keys, `parsing` reads a file, `checks` has the rules between keys, and
 `node_files` writes the files of new nodes.

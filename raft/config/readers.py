@@ -19,6 +19,7 @@ import attrs
 from raft.config.addresses import dialled, listening
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
+_NUMBER = re.compile(r"\s*[-+]?[.,]?\d[\d.,_ ]*([eE][-+]?\d+)?\s*")
 
 Value = TypeVar("Value")
 Table = TypeVar("Table", bound=attrs.AttrsInstance)
@@ -82,7 +83,8 @@ def as_name(value: object) -> str:
 def as_flag(value: object) -> bool:
     """Read true or false."""
     if not isinstance(value, bool):
-        raise ValueError(f"expected true or false, got {shown(value)}; write it without quotes")
+        advice = "; write it without quotes" if isinstance(value, str) else ""
+        raise ValueError(f"expected true or false, got {shown(value)}{advice}")
     return value
 
 
@@ -104,9 +106,10 @@ def as_seconds(low: float, high: float) -> Reader:
         # NaN compares false with everything, so it is refused here too.
         if isinstance(value, int | float) and not isinstance(value, bool) and low <= value <= high:
             return float(value)
-        raise ValueError(
-            f"expected a number of seconds from {low:g} to {high:g}, got {shown(value)}; "
-            "write it without a unit, such as 0.3"
+        raise bad_number(
+            value,
+            f"a number of seconds from {low:g} to {high:g}",
+            f"write it without {'quotes or ' if isinstance(value, str) else ''}a unit, such as 0.3",
         )
 
     return read
@@ -118,12 +121,20 @@ def as_whole(low: int, high: int) -> Reader:
     def read(value: object) -> int:
         if isinstance(value, int) and not isinstance(value, bool) and low <= value <= high:
             return value
-        raise ValueError(
-            f"expected an integer from {low} to {high}, got {shown(value)}; write it without "
-            f"quotes or a unit, such as {min(max(low, 100), high):_}"
+        raise bad_number(
+            value,
+            f"an integer from {low} to {high}",
+            f"write it without quotes or a unit, such as {min(max(low, 100), high):_}",
         )
 
     return read
+
+
+def bad_number(value: object, expected: str, advice: str) -> ValueError:
+    """Return the error of a numeric key. A number in quotes gets its own remedy, not `advice`."""
+    if isinstance(value, str) and _NUMBER.fullmatch(value):
+        advice = "remove the quotes"
+    return ValueError(f"expected {expected}, got {shown(value)}; {advice}")
 
 
 def as_listening(value: object) -> str:

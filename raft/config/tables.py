@@ -27,6 +27,7 @@ from raft.config.readers import (
     as_seconds,
     as_text,
     as_whole,
+    bad_number,
     config_key,
     shown,
 )
@@ -53,9 +54,10 @@ def _drift(value: object) -> float:
     is_number = isinstance(value, int | float) and not isinstance(value, bool)
     if is_number and (value == 0 or 1 <= value <= LARGEST_DRIFT):  # type: ignore[operator]
         return float(value)  # type: ignore[arg-type]
-    raise ValueError(
-        f"expected 0 (no leases) or a factor from 1 to {LARGEST_DRIFT:g}, got {shown(value)}; 1.1 "
-        "is generous for ordinary hardware"
+    raise bad_number(
+        value,
+        f"0 (no leases) or a factor from 1 to {LARGEST_DRIFT:g}",
+        "1.1 is generous for ordinary hardware",
     )
 
 
@@ -63,9 +65,10 @@ def _factor(value: object) -> float:
     is_number = isinstance(value, int | float) and not isinstance(value, bool)
     if is_number and 0 <= value <= LARGEST_FACTOR:  # type: ignore[operator]
         return float(value)  # type: ignore[arg-type]
-    raise ValueError(
-        f"expected 0 (never) or a number up to {LARGEST_FACTOR:g}, got {shown(value)}; 4 takes a "
-        "snapshot when the new log is four times as large as the last snapshot"
+    raise bad_number(
+        value,
+        f"0 (never) or a number up to {LARGEST_FACTOR:g}",
+        "4 takes a snapshot when the new log is four times as large as the last snapshot",
     )
 
 

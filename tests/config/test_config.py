@@ -25,6 +25,7 @@ from raft.config import (
     make_machine,
     parse_config,
     read_config,
+    tables,
 )
 from raft.config.readers import shown
 from raft.core.configuration import Configuration, Member
@@ -271,7 +272,7 @@ MISTAKES = {
     "one bracket too few": ('[[members]]\nid = "n1"', "[[members]]\nid = 1", "", "members[1].id"),
     "not a number": ("", "", "[timings]\nheartbeat = nan\n", "timings.heartbeat: expected"),
     "drift below 1": ("", "", "[timings]\nclock_drift = 0.9\n", "a factor from 1 to 10, got 0.9"),
-    "drift as text": ("", "", "[timings]\nclock_drift = '1.1'\n", "1.1 is generous"),
+    "drift as text": ("", "", "[timings]\nclock_drift = 'low'\n", "1.1 is generous"),
     "infinite": ("", "", "[timings]\nrequest_timeout = inf\n", "got Infinity"),
     "negative": ("", "", "[timings]\nheartbeat = -0.1\n", "timings.heartbeat: expected"),
     "zero": ("", "", "[timings]\nheartbeat = 0\n", "timings.heartbeat: expected"),
@@ -647,3 +648,23 @@ def test_the_smallest_file_of_the_reference_is_one() -> None:
     page = Path(__file__).parents[2] / "docs" / "reference" / "configuration.md"
     (example,) = re.findall(r"```toml\n(.*?)```", page.read_text(), re.DOTALL)
     assert parse_config(example, "node.toml").node.id == "node1"
+
+
+@pytest.mark.parametrize(
+    ("types", "texts", "remedy"),
+    [
+        (("int", "float"), ("0.2", "2", " 4_096", "1,000", "-1", "1e3"), "; remove the quotes"),
+        (("bool",), ("true", "False"), "; write it without quotes"),
+    ],
+)
+def test_every_number_and_flag_in_quotes_is_told_to_lose_them(
+    types: tuple[str, ...], texts: tuple[str, ...], remedy: str
+) -> None:
+    classes = filter(attrs.has, vars(tables).values())
+    keys = [key for each in classes for key in attrs.fields(each) if "read" in key.metadata]
+    keys = [key for key in keys if key.type.startswith(types)]
+    assert len(keys) > 5
+    for key in keys:
+        for text in texts:
+            with pytest.raises(ValueError, match=f'got "{text}"{remedy}$'):
+                key.metadata["read"](text)
