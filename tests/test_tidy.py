@@ -116,6 +116,7 @@ testing             node.turn node.upgrades node.watchdog numbering replica runt
 testing             transport
 worker              aio blocking bridge client coordination errors machines objects runtime testing
 tools.chaos         aio blocking client codec config errors interfaces replica testing transport
+tools.chaos         runtime
 tools.bench         client codec config errors node.service ops runtime security storage tap testing
 tools.bench         transport
 cli                 blocking client codec config coordination errors formats interfaces

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-import shutil
 import signal
 import sys
 import time
@@ -25,6 +24,7 @@ from raft.client import RaftClient
 from raft.config.node_files import PORT_END
 from raft.errors import RaftError, cause_of
 from raft.runtime.monotonic_reactor import monotonic_reactor
+from raft.runtime.programs import shell_word, start_command
 from raft.runtime.scratch import make_scratch, remove_scratch
 from raft.runtime.stop_signals import defer_stop_signals
 from raft.testing.ledger import Ledger, read_everything
@@ -388,7 +388,7 @@ async def invite(cluster: ProcessCluster, story: Story) -> None:
     leader = await cluster.wait_for_leader(TIMEOUT_SECONDS)
     node = cluster.nodes[leader]
     config = shlex.quote(str(node.config_path))
-    raft, twistd = _pasted("raft"), _pasted("twistd")
+    raft = shell_word("raft")
     other = next(
         (node for node in cluster.nodes.values() if node.id != leader), cluster.node(leader)
     )
@@ -402,21 +402,12 @@ async def invite(cluster: ProcessCluster, story: Story) -> None:
         f"{raft} kv set greeting hello --config {config}",
         f"{raft} kv scan GREEK --limit 5 --config {config}",
         f"kill -9 {node.process.pid if node.process else ''}",
-        f"{twistd} -n --pidfile= raft --config {config}",
+        start_command(node.config_path),
     )
     for command in commands:
         story.line(command)
     story.chapter("Press Ctrl-C here to stop the nodes that the demo started")
     story.line(f"The last two commands kill the leader, {leader}, and start it again.")
-
-
-def _pasted(program: str) -> str:
-    """Return the shell word that runs this installation's `program`: its name or its full path."""
-    mine = Path(sys.executable).parent / program
-    found = shutil.which(program)
-    if found and mine.exists() and Path(found).samefile(mine):
-        return program
-    return shlex.quote(str(mine))
 
 
 def _interrupted(*_: object) -> None:

@@ -21,6 +21,7 @@ from raft.config import NodeConfig, parse_config, read_tables
 from raft.config.machines import directory_with
 from raft.config.node_files import PORT_END, NodePlace, content, is_loopback, places, write_file
 from raft.errors import BadConfiguration
+from raft.runtime.programs import start_command
 from raft.security.authority import AUTHORITY_FILE, TLS_DIRECTORY, found_directory
 from raft.security.credentials import AUTHORITIES_FILE
 from raft.security.names import Principal
@@ -103,7 +104,8 @@ def init(
 ) -> None:
     """Write the configuration files of a new cluster into DIRECTORY.
 
-    The command never overwrites a file. It prints the commands that start the nodes.
+    The command never overwrites a file. It prints the commands that start the nodes, with the full
+    path of `twistd` if the PATH does not lead to this installation's.
 
     With --join it writes a single file, for a node that will join a running cluster: start the
     node, then run `raft join`. --host is then the new node's host, and is required unless the other
@@ -127,7 +129,7 @@ def init(
         raise click.UsageError(str(error)) from None
     paths = [directory / f"{place.id}.toml" for place in everyone]
     _check_absent(paths)
-    starts = [f"twistd -n --pidfile= raft --config {shlex.quote(str(path))}" for path in paths]
+    starts = [start_command(path) for path in paths]
     code = _machine_path(machine, directory)
     settings = others[0].settings_for(everyone[0], allow_plaintext) if others else {}
     texts = [

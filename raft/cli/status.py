@@ -13,6 +13,7 @@ from raft.cli.json_output import to_json
 from raft.cli.tables import print_table, say
 from raft.ops.call_problems import describe_call
 from raft.ops.problems import left_behind, problems, seen_from_outside, verdict
+from raft.runtime.programs import shell_word
 from raft.transport.endpoints import readable
 
 FAILING = 1
@@ -225,8 +226,10 @@ def _print_problems(rows: Sequence[Row]) -> None:
             say(f"{title} {each['effect']}".strip(), colour, bold=True)
             for step in each["remedy"]:
                 say(f"  {step['say']}")
-                if step["run"]:
-                    say(f"    {step['run']}", "cyan")
+                program, space, arguments = step["run"].partition(" ")
+                if program:
+                    word = shell_word(program) if program == "twistd" else program
+                    say(f"    {word}{space}{arguments}", "cyan")
 
 
 def as_json_text(rows: Sequence[Row]) -> str:

@@ -50,6 +50,7 @@ from raft.config.node_files import (
 from raft.config.tables import TimingsTable
 from raft.errors import BadConfiguration, NoSuchNode, RaftError, Timeout, cause_of
 from raft.runtime.monotonic_reactor import monotonic_reactor
+from raft.runtime.programs import start_command
 from raft.security.authority import found_directory
 from raft.security.credentials import Credentials
 from raft.testing.ports import HOST, free_base_port
@@ -196,7 +197,7 @@ class ProcessCluster:
         members = [dialled(place) for place in everyone]
         for place, member in zip(everyone, members, strict=True):
             path = self.directory / f"{place.id}.toml"
-            start = f"twistd -n --pidfile= raft --config {path}"
+            start = start_command(path)
             text = content(member, members, cluster, machine, start, tls)
             write_file(path, with_settings(text, settings or {}))
             self.nodes[place.id] = self._node(place, path)

@@ -17,8 +17,11 @@ import pytest
 
 from raft import config
 from raft.cli import main as cli
+from raft.cli.all_nodes import Row
+from raft.cli.status import _print_problems
 from raft.config import read_config
 from raft.errors import BadConfiguration, InvariantViolated, NotLeader
+from raft.ops.problems import problems
 
 MACHINE = """
 from zope.interface import implementer
@@ -61,6 +64,39 @@ def test_every_file_is_valid_and_all_found_the_same_cluster(
     out = capsys.readouterr().out
     for path in paths:
         assert f"twistd -n --pidfile= raft --config {path}\n" in out
+
+
+@pytest.mark.parametrize(
+    ("installed", "path", "is_named"),
+    [
+        (["my tool"], "my tool", True),
+        (["my tool"], "other", False),
+        (["my tool", "other"], "other", False),
+        (["other"], "other", True),
+    ],
+    ids=["activated", "pipx", "another twistd", "no virtual environment"],
+)
+def test_commands_run_the_twistd_of_this_installation(
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    installed: list[str],
+    path: str,
+    is_named: bool,
+) -> None:
+    for directory in installed:
+        (tmp_path / directory).mkdir()
+        (tmp_path / directory / "twistd").touch(0o755)
+    monkeypatch.setattr(sys, "executable", str(tmp_path / "my tool" / "python"))
+    monkeypatch.setenv("PATH", str(tmp_path / path))
+    word = "twistd" if is_named else f"'{tmp_path}/my tool/twistd'"
+    start = f"    {word} -n --pidfile= raft --config "
+    assert init(tmp_path) == 0
+    assert start in capsys.readouterr().out
+    assert start in (tmp_path / "node1.toml").read_text()
+    stopped = {"id": "node1", "role": "stopped", "failure": ""}
+    _print_problems([Row("a:1", id="node1", status=stopped | {"problems": problems(stopped)})])
+    assert f"{start}node1.toml\n" in capsys.readouterr().out
 
 
 def test_nodes_at_ipv6_addresses_listen_there(tmp_path: Path) -> None:

@@ -16,6 +16,7 @@ from attrs import frozen
 from raft.client import RaftClient
 from raft.config import NodeConfig, read_config
 from raft.config.node_files import NodePlace, content, places, write_file
+from raft.runtime.programs import start_command
 from raft.testing.ports import HOST, free_base_port
 from raft.testing.processes import PORTS_ABOVE, NodeProcess, ProcessCluster, with_settings
 from raft.tools.chaos import slow_calls, wall_clock
@@ -193,7 +194,7 @@ class ChaosCluster(ProcessCluster):
         self._write_joining(node)
 
     def _write_joining(self, node: NodeProcess) -> None:
-        start = f"twistd -n --pidfile= raft --config {node.config_path}"
+        start = start_command(node.config_path)
         text = content(self.dialled(node.place), [], "chaos", self.template.machine, start)
         write_file(node.config_path, with_settings(text, self.template.settings))
 
