@@ -40,6 +40,12 @@ COMMAND_LIMIT_BYTES: Final = 4 * 1024 * 1024
 LARGEST_COMMAND_BYTES: Final = 64 << 20
 """The highest size limit that can be configured."""
 
+LIMIT_OF_NODES: Final = (
+    f"a node's limit is its limits.command_bytes, which is {COMMAND_LIMIT_BYTES} by default and "
+    f"cannot exceed {LARGEST_COMMAND_BYTES}"
+)
+"""Describes the size limit where no node has reported its own."""
+
 DEPTH_LIMIT: Final = 32
 """The default limit on the nesting depth of lists and dicts."""
 
@@ -161,7 +167,7 @@ class Codec:
                 if kind in _HOLDERS:
                     encode = self._encode_bounded
         if size > self.limit_bytes:
-            raise CommandTooLarge(size, self.limit_bytes)
+            raise self._too_large(size, is_exact=False)
         try:
             payload = encode(value)
         except ENCODE_ERRORS as error:
@@ -183,8 +189,16 @@ class Codec:
                 # This version of msgspec cannot write into a fixed-size buffer at all.
                 return self.encode_result(value)
             else:
-                raise CommandTooLarge(size, self.limit_bytes)
+                raise self._too_large(size, is_exact=False)
         return payload
+
+    def _too_large(self, size: int, is_exact: bool) -> CommandTooLarge:
+        """Return the error for a value of `size` bytes, or of more unless `is_exact`."""
+        error = CommandTooLarge(size, self.limit_bytes)
+        # A client has not asked a node yet, and the node's limit is usually far below its own.
+        text = f"{size} bytes; {LIMIT_OF_NODES}" if self is ANY_SIZE else error.args[0]
+        error.args = (text if is_exact else f"more than {text}",)
+        return error
 
     def _encode_within(self, value: object, size: int) -> bytes | None:
         buffer = bytearray(size)
@@ -210,7 +224,7 @@ class Codec:
         if size <= self.depth_limit:
             return
         if size > self.limit_bytes:
-            raise CommandTooLarge(size, self.limit_bytes)
+            raise self._too_large(size, is_exact=True)
         if nests_deeper(payload, self.depth_limit):
             raise BadCommand(f"lists and dicts nest deeper than {self.depth_limit}")
 

@@ -405,10 +405,13 @@ class CommandTooLarge(Refused):
     _template = "the command is too large: {}"
 
     def __init__(self, size_bytes: int, limit_bytes: int) -> None:
-        """Record the size of the encoded command and the limit, in bytes."""
+        """Record the size of the encoded command, or a lower bound of it, and the limit."""
         self.size_bytes = size_bytes
         self.limit_bytes = limit_bytes
-        super().__init__(f"{size_bytes} bytes, the limit is {limit_bytes}")
+        super().__init__(
+            f"{size_bytes} bytes, the limit is {limit_bytes} (limits.command_bytes, or the "
+            "codec's limit_bytes)"
+        )
 
 
 class BadCommand(Refused):

@@ -14,6 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raft.codec import (
+    ANY_SIZE,
     DECODE_ERRORS,
     DEPTH_LIMIT,
     FEW_VALUES,
@@ -91,6 +92,23 @@ def test_what_is_too_large_is_refused_before_it_is_encoded(value: object) -> Non
     tracemalloc.stop()
     assert caught.value.size_bytes > caught.value.limit_bytes == PLAIN.limit_bytes
     assert most_bytes < 4 * PLAIN.limit_bytes
+
+
+@pytest.mark.parametrize(
+    ("value", "size"),
+    [("x" * 99, "101"), (["x" * 500], "more than 500"), ([["x" * 5000]], "more than 2048")],
+    ids=["encoded", "estimated", "given up"],
+)
+def test_a_size_that_is_a_lower_bound_says_so(value: object, size: str) -> None:
+    said = rf"large: {size} bytes, the limit is 100 \(limits.command_bytes, or the codec's"
+    with pytest.raises(CommandTooLarge, match=said):
+        Codec(limit_bytes=100).encode(value)
+
+
+def test_the_ceiling_of_clients_is_not_called_the_limit() -> None:
+    said = "more than 73400320 bytes; a node's limit is its limits.command_bytes, which is 4194304"
+    with pytest.raises(CommandTooLarge, match=said):
+        ANY_SIZE.encode(bytes(70 << 20))
 
 
 def test_what_is_near_the_limit_is_measured_by_its_bytes() -> None:

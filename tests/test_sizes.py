@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred, gatherResults
 
 import raft
 from raft.client import RaftClient
-from raft.codec import COMMAND_LIMIT_BYTES, Codec
+from raft.codec import ANY_SIZE, COMMAND_LIMIT_BYTES, Codec
 from raft.errors import CommandError, CommandTooLarge, Overloaded, ResultDropped
 from raft.machines.kv import KeyValueStore
 from raft.node.requests import answers
@@ -59,6 +59,8 @@ async def test_a_command_above_the_default_size_is_taken_by_every_door(nodes: No
     await raft.write(("a", address_of(leader.client_port)), ["set", "by address", LARGE], 20.0)
     assert await client.read(["count"]) == 4
     assert await client.read(["get", "forwarded"]) == LARGE
+    assert await client.wait(["get", LARGE], timeout=5) is None
+    assert (await outcome(client.wait(["get", LARGE * 2], timeout=5))).limit_bytes == 6 << 20
     await until(lambda: made[2].replica.last_applied == leader.replica.last_applied)
     await client.close()
 
@@ -76,6 +78,8 @@ async def test_a_node_says_how_much_it_takes(nodes: Nodes) -> None:
         error = await outcome(refused)
         assert isinstance(error, CommandTooLarge)
         assert error.limit_bytes == COMMAND_LIMIT_BYTES
+        is_exact = error.size_bytes == len(ANY_SIZE.encode(["set", "k", LARGE]))
+        assert is_exact != ("more than" in str(error))
     await client.write(["set", "k", 1])
     await client.close()
 

@@ -8,6 +8,7 @@ import click
 
 from raft.cli.cluster_options import Cluster, cluster_options
 from raft.cli.kv import Context
+from raft.codec import LIMIT_OF_NODES
 from raft.interfaces import CONSISTENCIES
 
 LIMIT_BYTES = 64 << 20
@@ -68,7 +69,9 @@ def text_of(argument: str) -> str:
 
     content = sys.stdin.buffer.read(LIMIT_BYTES + 1)
     if len(content) > LIMIT_BYTES:
-        raise click.UsageError(f"standard input holds more than {LIMIT_BYTES} bytes")
+        raise click.UsageError(
+            f"standard input holds more than {LIMIT_BYTES} bytes; {LIMIT_OF_NODES}"
+        )
     try:
         return decode_text(content)
     except UnicodeDecodeError as error:

@@ -278,8 +278,8 @@ class ClientConnection(BoxConnection):
 
         Fires with a list of one result, and fails as `read_batch` does.
         """
-        if len(query) > REQUEST_BYTES:
-            return defer.fail(CommandTooLarge(len(query), REQUEST_BYTES))
+        if len(query) > max(self._node_limit, REQUEST_BYTES):
+            return defer.fail(CommandTooLarge(len(query), self._node_limit))
         head = _WAIT + pair(b"timeout_ms", b"%d" % timeout_ms)
         if min_index:
             head += pair(b"min_index", b"%d" % min_index)
@@ -289,17 +289,20 @@ class ClientConnection(BoxConnection):
         seconds = math.ceil(now + timeout_ms / 1000 + 2 * GRACE_SECONDS) - now
         return self.ask(cut_box(head, b"query", query), one_result, False, seconds)
 
+    @property
+    def _node_limit(self) -> int:
+        """The size limit of a command, which a node of an older release does not report."""
+        return (self.handshake is not None and self.handshake.command_bytes) or REQUEST_BYTES
+
     def _batch(
         self, head: bytes, key: bytes, items: Sequence[bytes], timeout_ms: int, word: bytes
     ) -> Deferred[Results]:
         if head is _WRITE and self._backoff_until and self._is_backing_off():
             return defer.fail(Overloaded("backing off, because the node has just rejected a write"))
         packed = pack_commands(items)
-        if len(packed) > REQUEST_BYTES + 16:
-            # A node of an older release does not report its limit.
-            node_limit = self.handshake.command_bytes if self.handshake is not None else 0
-            if len(packed) > max(node_limit, REQUEST_BYTES) + 16:
-                return defer.fail(CommandTooLarge(len(packed), node_limit or REQUEST_BYTES))
+        if len(packed) > REQUEST_BYTES + 16 and len(packed) > self._node_limit + 16:
+            size_bytes = len(items[0] if len(items) == 1 else packed)
+            return defer.fail(CommandTooLarge(size_bytes, self._node_limit))
         count = len(items)
         if timeout_ms != self._limit[0]:
             self._limit = timeout_ms, pair(b"timeout_ms", b"%d" % timeout_ms)
