@@ -5,6 +5,9 @@ with the whole process. In addition, a check runs at the end of a turn, several 
 timeout. It measures how long the current save has taken, how long a leader has had no answer from
 each connected member, and the round-trip times. The check has no timer of its own, so its values
 are lower bounds with the resolution of the heartbeats.
+
+A longer election timeout is advised only for a delay that can cost the cluster its leader, or keep
+it from electing one. That of a single follower cannot, while the others are a majority.
 """
 
 from __future__ import annotations
@@ -50,19 +53,20 @@ class Slowness:
 
     count: int = 0
     longest_seconds: float = 0.0
-    _quiet_until: float = 0.0
+    _quiet_until: dict[bool, float] = Factory(dict)
+    """By `is_critical`, so that the line about a harmless delay hides no advice."""
 
     def add(self, seconds: float) -> None:
         """Count a delay of `seconds`."""
         self.count += 1
         self.longest_seconds = max(self.longest_seconds, seconds)
 
-    def took(self, seconds: float, now: float) -> bool:
+    def took(self, seconds: float, now: float, is_critical: bool) -> bool:
         """Count a delay of `seconds`, and return whether it should be logged."""
         self.add(seconds)
-        if now < self._quiet_until:
+        if now < self._quiet_until.get(is_critical, 0.0):
             return False
-        self._quiet_until = now + QUIET_SECONDS
+        self._quiet_until[is_critical] = now + QUIET_SECONDS
         return True
 
 
@@ -99,6 +103,8 @@ class SlownessWatch:
     _leader: Leader | None = None
     _asked: dict[str, tuple[float, int]] = Factory(dict)
     """For each member: (a time, the number of the last message that had been sent by then)."""
+    _trip_seconds: dict[str, float] = Factory(dict)
+    """For each member, the latest round-trip time."""
 
     @property
     def timeout_seconds(self) -> float:
@@ -116,7 +122,7 @@ class SlownessWatch:
         self.recent_stall = max(self.recent_stall, seconds)
         self.recent_lag = max(self.recent_lag, seconds)
         if seconds > SLOW * self.timeout_seconds and self.serving.is_on:
-            self._report("stall", self.stalls, seconds, now)
+            self._report("stall", self.stalls, seconds, now, self._is_own_delay_critical())
             self._begin_anew(now)
 
     def call_stalled(self, seconds: float, is_replicated: bool) -> None:
@@ -143,17 +149,46 @@ class SlownessWatch:
         if turn_seconds > slow:
             self.stalled(turn_seconds)
         if self.unsaved and (waited := self.save_seconds(now)) > slow:
-            self._report("save", self.saves, waited, now)
+            self._report("save", self.saves, waited, now, self._is_own_delay_critical())
         if self._leader is None and not isinstance(self.context.server.state, Leader):
             return
         if self._all_answer():
             return
-        for peer, seconds in self._silent(now):
-            if seconds > slow:
-                self._report("silence", self.silences, seconds, now, peer)
-        for peer, seconds in self._answered(now):
-            if seconds > slow:
-                self._report("trip", self.trips, seconds, now, peer)
+        silences, trips = dict(self._silent(now)), dict(self._answered(now))
+        self._trip_seconds |= trips
+        needed = self._majority_seconds(silences)
+        for kind, matter, found in (
+            ("silence", self.silences, silences),
+            ("trip", self.trips, trips),
+        ):
+            for peer, seconds in found.items():
+                if seconds > slow:
+                    self._report(kind, matter, seconds, now, seconds == needed, peer)
+
+    def _majority_seconds(self, silences: dict[str, float]) -> float:
+        """Return the delay of the slowest member in the leader's fastest majority.
+
+        `silences` has the members that are connected. Without a majority of them, the result is
+        infinite, and no timeout would help.
+        """
+        delays = {id: max(it, self._trip_seconds.get(id, 0.0)) for id, it in silences.items()}
+        delays[self.context.id] = 0.0
+        return -self.context.server.configuration.agreed(lambda id: -delays.get(id, math.inf))
+
+    def _is_own_delay_critical(self) -> bool:
+        """Return whether this node leads other voters, or takes part in an election among them.
+
+        If too many followers are slow, their leader reports that.
+        """
+        context, server = self.context, self.context.server
+        configuration = server.configuration
+        if not server.is_voter or configuration.majority([context.id]):
+            return False
+        # A leader may learn of its successor before it notices its own stall.
+        if isinstance(server.state, Leader) or self._leader is not None:
+            return True
+        near = filter(context.network.is_connected, configuration.ids)
+        return server.leader_id is None and configuration.majority([context.id, *near])
 
     def _all_answer(self) -> bool:
         """Return whether every member has recently answered all but the latest messages."""
@@ -166,6 +201,7 @@ class SlownessWatch:
             if progress.heard_at < since or missing >= 2 * len(leader.progress):
                 return False
         self._asked.clear()
+        self._trip_seconds.clear()
         return True
 
     def save_seconds(self, now: float) -> float:
@@ -208,6 +244,7 @@ class SlownessWatch:
         if leader is not self._leader:
             self._leader = leader if isinstance(leader, Leader) else None
             self._asked.clear()
+            self._trip_seconds.clear()
         if self._leader is None:
             return
         spare = 2 * self.context.settings.options.heartbeat_seconds + self.timeout_seconds / BEATS
@@ -221,13 +258,21 @@ class SlownessWatch:
                 yield peer, now - since - spare
 
     def _report(
-        self, kind: str, matter: Slowness, seconds: float, now: float, peer: str = ""
+        self,
+        kind: str,
+        matter: Slowness,
+        seconds: float,
+        now: float,
+        is_critical: bool,
+        peer: str = "",
     ) -> None:
-        if matter.took(seconds, now):
+        if matter.took(seconds, now, is_critical):
             _log.warn(
                 "{id}: {what}; the election timeout is {timeout:g} s, and the cluster may lose "
                 "its leader. If this happens again, find the cause, or raise "
-                "timings.election_timeout to {better:g} on all nodes.",
+                "timings.election_timeout to {better:g} on all nodes."
+                if is_critical
+                else "{id}: {what}. If this happens again, find the cause.",
                 id=self.context.id,
                 what=REMEDIES[kind].format(seconds=seconds, peer=peer),
                 timeout=self.timeout_seconds,

@@ -205,6 +205,58 @@ def test_members_that_are_too_far_away_for_the_election_timeout_are_told(
     assert watch.silences.count == 0
 
 
+def advised(lines: Lines) -> list[float]:
+    found = re.findall(r"election_timeout to ([\d.]+)", " ".join(lines.of(LogLevel.warn)))
+    return [float(each) for each in found]
+
+
+@pytest.mark.parametrize(
+    ("leader", "connected", "is_advised"), [("b", 1, False), (None, 1, True), (None, 0, False)]
+)
+def test_a_followers_own_delay_gets_advice_only_in_an_election(
+    leader: str | None, connected: int, is_advised: bool, lines: Lines
+) -> None:
+    clock = Clock()
+    watch, saves = beating(clock, connected=bool(connected))
+    watch.context.server.become_follower(leader)
+    clock.advance(3.2)
+    saves[:] = [(7, 0, None)]
+    clock.pump([T / BEATS] * 6)
+    assert len(lines.of(LogLevel.warn)) == 2
+    assert len(advised(lines)) == 2 * is_advised
+
+
+@pytest.mark.parametrize("is_deposed", [False, True])
+def test_a_leaders_own_stall_gets_advice(is_deposed: bool, lines: Lines) -> None:
+    clock = Clock()
+    watch, _ = beating(clock, Leader({"b": Progress(1, 0.0)}, 1, math.inf))
+    clock.advance(T / BEATS)
+    if is_deposed:
+        watch.context.server.become_follower("b")
+    clock.advance(3.2)
+    assert advised(lines) == [better_timeout(3.2 - T / BEATS)]
+
+
+@pytest.mark.parametrize("later_trip", [1.2 * T, math.inf], ids=["far away", "silent"])
+def test_a_silent_follower_gets_advice_only_when_the_majority_is_slow(
+    later_trip: float, lines: Lines
+) -> None:
+    """The advice then fits the member that completes the majority, and not the slowest one."""
+    clock = Clock()
+    progress = {id: Progress(1, 0.0, acked_sequence=1) for id in "bc"}
+    leader = Leader(progress, 1, math.inf, sequence=1)
+    watch, _ = beating(clock, leader)
+    watch.context.network.links = {"b", "c"}
+    for trip in (0.0, later_trip):
+        assert advised(lines) == []
+        for _ in range(50):
+            leader.sequence += 1
+            clock.callLater(trip, progress["c"].heard, clock.seconds() + trip, leader.sequence)
+            clock.advance(T / BEATS)
+    assert "no answer for 0.24 s from b" in lines.of(LogLevel.warn)[0]
+    assert 0 < max(advised(lines)) < 5 * T
+
+
 def test_a_matter_is_told_once_in_a_while_and_counted_always(lines: Lines) -> None:
     """A fault that lasts does not fill the log."""
     clock = Clock()
