@@ -28,10 +28,11 @@ from raft.errors import (
     Timeout,
     cause_of,
 )
-from raft.transport.arguments import BadValue, unpack_plain
+from raft.transport.arguments import BadValue, pack_plain, unpack_plain
 from raft.transport.attempts import attempt_seconds
 from raft.transport.client.failures import NO_ANSWER, connect_timed_out
 from raft.transport.endpoints import canonical, is_same, parse_dial
+from raft.transport.rejections import IN_NO_CLUSTER
 
 Answer = TypeVar("Answer")
 Step = Callable[[L, float], Awaitable[Answer]]
@@ -66,6 +67,7 @@ LAST_ATTEMPT_SECONDS: Final = 0.05
 SUSPECT_SECONDS: Final = 2.0
 """The silence after which a follower is abandoned, and a leader's connection is tested."""
 
+_NO_MEMBERS: Final = pack_plain([])
 _UNREACHABLE: Final = (NotApplied, PeerRefused, BadConfiguration)
 _UNANSWERED: Final = (NotApplied, NodeFailed, OutcomeUnknown, Timeout)
 
@@ -257,6 +259,8 @@ class NodeSearch(Generic[L]):
         self._has_met_cluster |= not link.lacks_cluster_id
         if not leader:
             self._early_links.add(link)
+            if answer.get("members") == _NO_MEMBERS:
+                raise ElectionInProgress(f"{link.server} {IN_NO_CLUSTER}")
             raise NotLeader(None, address) if address else ElectionInProgress()
         if link.lacks_cluster_id and (self._has_met_cluster or link in self._early_links):
             # Only another handshake shows to which cluster this leader belongs.

@@ -22,7 +22,7 @@ from raft.node.health.measurements import Load
 from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slowness import SlownessWatch
 from raft.node.turn.turn import Turn
-from raft.ops.problems import GONE, problems
+from raft.ops.problems import GONE, problems, wiped
 from raft.ops.status_keys import APPLICATION_LISTS
 from raft.release import VERSION
 from raft.replica import Replica
@@ -56,7 +56,23 @@ def status_of(node: Components, usage: Mapping[str, object]) -> dict[str, object
     for each in (*status["tables"], *status["indexes"]):
         each["quota_share"] = round(each["size_bytes"] / quota_bytes, 4) if quota_bytes else None
     status["problems"] = problems(status)
+    is_empty = node.founding.is_open and not (status["leader"] or status["removed"])
+    if is_empty and (refusal := node.network.stale_refusal()):
+        status |= _of_wiped(status, refusal.text)
     return status
+
+
+def _of_wiped(status: dict[str, Any], refusal: str) -> dict[str, object]:
+    """Return the status keys of an empty node that the members know by another data directory."""
+    reason = (
+        "the members refuse it, because the cluster has already run without this data directory, "
+        "which was wiped or swapped. If a majority is left, remove it (`raft member remove "
+        f"{status['id']}`), and let it join again (`raft join`) with an empty directory and "
+        "without [[members]]"
+    )
+    # Without members, the status has no row that could show the refusal.
+    found = status["problems"] if status["members"] else [wiped(status["id"], refusal)]
+    return {"leaderless_reason": reason, "unready": reason, "problems": found}
 
 
 def _of_health(node: Components, members: list[dict[str, Any]]) -> dict[str, object]:
@@ -390,7 +406,10 @@ def leaderless_reason(context: NodeContext, is_removed: bool, awaited: Sequence[
     if not configuration.members and server.is_repairing:
         return repairing
     if not configuration.members:
-        return "it belongs to no cluster yet: bootstrap one, or let it join one"
+        return (
+            "it belongs to no cluster yet: let it join one (`raft join`), unless it is the first "
+            "node of a cluster that has never run"
+        )
     if is_removed:
         others = ", ".join(sorted(configuration.ids))
         return f"it was removed from the cluster: send requests to {others}, and stop this node"

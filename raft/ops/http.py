@@ -9,7 +9,7 @@ number of connections and their idle time are limited.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import cache, partial
 from importlib.resources import files
 from io import BytesIO
@@ -282,9 +282,16 @@ class _Pages(Resource):
             reason = f"there is no free disk space in {status['data_directory']}"
         elif status.get("removed"):
             reason = "it was removed from the cluster"
+        elif not leader and _is_refused(status):
+            reason = str(status["unready"])
         else:
             reason = "" if leader else "it knows no leader"
         return self._verdict("healthy", reason)
+
+
+def _is_refused(status: Mapping[str, Any]) -> bool:
+    found = status.get("problems", ())
+    return any((each["kind"], each["node"]) == ("refused", status["id"]) for each in found)
 
 
 def _caller(request: Request, logs: bool) -> Principal | None:

@@ -423,6 +423,16 @@ def _must_join(status: Facts, id: str, member: Facts, others: str) -> Problem:
     return _problem("refused", id, _refusal_text(reason, others), *steps)
 
 
+def wiped(id: str, refusal: str) -> Problem:
+    """Return the problem of a refused node that knows no members, and so not if enough are left."""
+    say = (
+        "It must leave the cluster and join it again, which needs a majority of the voters. "
+        "Any other member gives the steps:"
+    )
+    effect = _refusal_text(re.sub(f"[:;] {REJOIN}$", "", refusal), "")
+    return _problem("refused", id, effect, (say, "raft status --endpoint ADDRESS"))
+
+
 def _may_have_majority(status: Facts) -> bool:
     """Return whether the voters that do not accept this node's wrong directory are a majority."""
     voters = [each for each in status["members"] if each["role"] == "voter"]

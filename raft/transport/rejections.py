@@ -20,6 +20,12 @@ TEXT_CHARACTERS: Final = 500
 
 REJOIN = "remove the member and let it join again with an empty directory"
 
+IN_NO_CLUSTER: Final = (
+    "belongs to no cluster, because it is new or has lost its data; ask another node, and see "
+    "`raft status`"
+)
+"""What the callers of a node without members are told, after the node's id."""
+
 
 class RejectionKind(StrEnum):
     """What is wrong with a connection. The values are sent, and appear in the status."""

@@ -1,12 +1,15 @@
 """`raft status` advises a membership change only where a majority can commit it."""
 
 import shutil
+from contextlib import contextmanager
 from itertools import permutations
 
 import pytest
+from twisted.logger import capturedLogs
 
 from raft.cli.all_nodes import Row
 from raft.cli.status import problems_in
+from raft.errors import Timeout
 from raft.machines.echo import Echo
 from raft.storage.memory import MemoryStorage
 from raft.testing import InProcessCluster
@@ -14,7 +17,8 @@ from raft.testing import InProcessCluster
 pytestmark = pytest.mark.slow
 
 
-def statuses_after_wiping(count, size, has_members):
+@contextmanager
+def after_wiping(count, size, has_members):
     with InProcessCluster(Echo, nodes=size) as cluster:
         cluster.advance(2)
         wiped = list(cluster.nodes.values())[:count]
@@ -27,6 +31,11 @@ def statuses_after_wiping(count, size, has_members):
         for node in wiped:
             cluster.restart(node.id)
         cluster.advance(8)
+        yield cluster
+
+
+def statuses_after_wiping(count, size, has_members):
+    with after_wiping(count, size, has_members) as cluster:
         return [node.status() for node in cluster.nodes.values()]
 
 
@@ -48,3 +57,31 @@ def test_a_wiped_majority_needs_a_recovery_whichever_node_answers_first(count, s
 def test_one_wiped_node_is_removed_and_joins_again():
     for status in statuses_after_wiping(1, 3, has_members=True):
         assert "raft member remove n1" in advice([status])
+
+
+@pytest.mark.parametrize("has_members", [True, False])
+def test_a_wiped_node_names_its_cause_everywhere_until_it_is_removed(has_members):
+    with capturedLogs() as events, after_wiping(1, 3, has_members) as cluster:
+        node = cluster.nodes["n1"]
+        status, errors = node.status(), []
+        for reason in (status["leaderless_reason"], node.unready()):
+            assert "wiped" in reason
+            assert "raft member remove n1" in reason
+        (problem,) = status["problems"]
+        assert (problem["kind"], "wiped" in problem["effect"]) == ("refused", True)
+        node.write("x", 1).addErrback(errors.append)
+        cluster.advance(2)
+        assert "has lost its data" in errors[0].getErrorMessage()
+        assert not [each for each in events if "before it bootstraps" in each["log_format"]]
+        leader = cluster.nodes[cluster.leader]
+        left = [each for each in leader.context.server.configuration.members if each.id != "n1"]
+        cluster.run(leader.set_configuration(left, replace=True))
+        cluster.advance(3)
+        assert "wiped" not in node.status()["leaderless_reason"]
+
+
+def test_a_client_of_a_wiped_node_is_not_told_of_an_election():
+    with after_wiping(1, 1, has_members=False) as cluster:
+        written = cluster.client().write("x", timeout=1)
+        with pytest.raises(Timeout, match="n1 belongs to no cluster, because it is new or has"):
+            cluster.run(written)

@@ -27,6 +27,7 @@ from raft.ops import http
 from raft.ops.metrics import DERIVED, GAUGES, HISTOGRAMS
 from raft.ops.process_usage import own_usage
 from raft.ops.status_keys import KEYS as STATUS_KEYS
+from raft.transport.rejections import PeerRefusal, Rejection, RejectionKind
 from tests.node.running import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(60)]
@@ -146,6 +147,17 @@ async def test_a_node_without_a_leader_is_not_healthy(
     waiting = make_node(first_members=(), cluster_id="")
     answer = await fetch(waiting, "/health")
     assert (answer.status, answer.json["reason"]) == (503, "it knows no leader")
+
+
+async def test_a_wiped_node_gives_the_probes_its_cause(
+    make_node: Callable[..., RaftService], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wiped = make_node(first_members=(), cluster_id="")
+    refusal = PeerRefusal(Rejection(RejectionKind.STALE_DIRECTORY, "wiped"), is_by_peer=True)
+    monkeypatch.setattr(wiped.network, "stale_refusal", lambda: refusal)
+    for path in ("/health", "/health/ready"):
+        answer = await fetch(wiped, path)
+        assert (answer.status, "raft member remove n1" in answer.json["reason"]) == (503, True)
 
 
 async def test_a_node_that_failed_says_so_as_long_as_its_process_lives(node: RaftService) -> None:

@@ -110,7 +110,8 @@ class BootstrapWatch:
             self._warning.cancel()
 
     def _warn(self) -> None:
-        if awaited := self.awaited:
+        # A member that refuses this node has answered, and `outlived` has logged the remedy.
+        if (awaited := self.awaited) and self.standing is not Standing.OUTLIVED:
             _log.warn(
                 "{id} is waiting for {awaited} before it bootstraps the cluster, because a "
                 "missing node may have data that this node has lost. Start it. If the cluster has "

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from raft.core.events import Standing
+from raft.core.founding import has_history
 from raft.core.outputs import Refusal
+from raft.core.server import Server
 from raft.errors import (
     BadConfiguration,
     ConfigurationInProgress,
@@ -13,6 +16,7 @@ from raft.errors import (
     RaftError,
 )
 from raft.node.context import NodeContext
+from raft.transport.rejections import IN_NO_CLUSTER
 
 
 def elsewhere(context: NodeContext) -> str:
@@ -28,6 +32,18 @@ def elsewhere(context: NodeContext) -> str:
     return near[int(server.now) % len(near)] if near else ""
 
 
+def _no_leader(server: Server) -> ElectionInProgress:
+    """Return the error of a node without a leader, which says so if no election would help it."""
+    if not server.configuration.members:
+        return ElectionInProgress(f"{server.id} {IN_NO_CLUSTER}")
+    if server.standing is Standing.OUTLIVED and not has_history(server):
+        return ElectionInProgress(
+            f"{server.id} has lost its data, and must join the cluster again; ask another node, "
+            "and see `raft status`"
+        )
+    return ElectionInProgress()
+
+
 def refusal(context: NodeContext, reason: Refusal) -> RaftError:
     """Return the error that the callers of a node get for the core's `reason`."""
     match reason:
@@ -35,7 +51,7 @@ def refusal(context: NodeContext, reason: Refusal) -> RaftError:
             server, leader = context.server, context.server.leader_id
             if leader is None or leader == server.id:
                 address = elsewhere(context)
-                return NotLeader(None, address) if address else ElectionInProgress()
+                return NotLeader(None, address) if address else _no_leader(server)
             member = server.configuration.member(leader)
             return NotLeader(leader, context.client_address(member) if member else None)
         case Refusal.OVERLOADED:

@@ -31,6 +31,7 @@ from raft.transport.peer.stalled_writes import StalledWrites
 from raft.transport.rejections import (
     PeerRefusal,
     Rejection,
+    RejectionKind,
 )
 from raft.transport.tls.node_side import NodeTls
 from raft.transport.unauthenticated import pace_accepts, surplus_unauthenticated
@@ -314,6 +315,12 @@ class PeerNetwork:
         """Return why this node or `peer` refused their last connection, or None."""
         link = self._links.get(peer)
         return link.refusal if link is not None else None
+
+    def stale_refusal(self) -> PeerRefusal | None:
+        """Return the refusal of a peer that knows this node by another data directory, or None."""
+        refusals = (link.refusal for link in self._links.values())
+        stale = (it for it in refusals if it and it.rejection.kind is RejectionKind.STALE_DIRECTORY)
+        return next((each for each in stale if each.is_by_peer), None)
 
     def redial(self, peer: str) -> None:
         """Abort the connection to `peer`, if there is one, so that its address is dialled again.
