@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from twisted.internet.defer import CancelledError
 
 from raft.codec import PLAIN, Codec
 from raft.errors import (
@@ -225,7 +226,7 @@ def test_a_cancelled_read_is_forgotten() -> None:
     node = single()
     asked = node.read(0)
     asked.deferred.cancel()
-    assert isinstance(asked.value, NotAppended)
+    assert isinstance(asked.value, CancelledError)
     node.world.run(0.1)
 
 
