@@ -49,7 +49,7 @@ replica             canonical codec core errors formats interfaces internal_inte
 replica             scanning
 transport           codec core errors formats interfaces internal_interfaces numbering runtime
 transport           security
-batching            core errors interfaces numbering transport
+batching            core errors interfaces numbering runtime transport
 machines            codec errors interfaces replica scanning
 objects             canonical codec errors interfaces internal_interfaces machines replica runtime
 objects             isolation scanning

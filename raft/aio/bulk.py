@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final, TypeVar
 
-from raft.batching.iterators import BulkWrite, UnstartedWrites, Wait
+from raft.batching.iterators import AsyncBulkWrite, UnstartedWrites, Wait
 from raft.batching.pipeline import Pipeline, require_session
 from raft.bridge.remote import ClientOptions, RemoteClient
 from raft.bridge.thread import Call
@@ -38,7 +38,9 @@ class BulkClient(RemoteClient):
         return Call(self.thread(), method, undo, False, self)
 
 
-def write_many(remote: BulkClient, commands: Iterable[object], timeout: float | None) -> BulkWrite:
+def write_many(
+    remote: BulkClient, commands: Iterable[object], timeout: float | None
+) -> AsyncBulkWrite:
     """Return the bulk write. The iterable and the codec run in the caller's thread."""
     remote.unstarted.check()
     require_session(remote.has_sessions)
@@ -56,4 +58,6 @@ def write_many(remote: BulkClient, commands: Iterable[object], timeout: float | 
         return wait
 
     typed = remote.codec.written if remote.codec.is_typed else None
-    return BulkWrite(Pipeline(commands, remote.codec.encode, elapsed_seconds, seconds, typed), send)
+    return AsyncBulkWrite(
+        Pipeline(commands, remote.codec.encode, elapsed_seconds, seconds, typed), send
+    )

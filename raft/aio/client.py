@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from raft.aio import bulk
-from raft.batching.iterators import BulkWrite
+from raft.batching.iterators import AsyncBulkWrite
 from raft.bridge.remote import ClientOptions
 from raft.client.cluster_requests import (
     BACKUP_SECONDS,
@@ -80,7 +80,9 @@ class AsyncClient:
         result = await remote.call(lambda client: client.write_indexed(plain, timeout)).wait_async()
         return remote.codec.written(result) if remote.codec.is_typed else result
 
-    def write_many(self, commands: Iterable[object], timeout: float | None = None) -> BulkWrite:
+    def write_many(
+        self, commands: Iterable[object], timeout: float | None = None
+    ) -> AsyncBulkWrite:
         """Apply each of `commands` exactly once, in their order; see `RaftClient.write_many`.
 
         Nothing is written until the result is awaited, or iterated with `async for`. If it never

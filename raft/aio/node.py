@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 from zope.interface import provider
 
 from raft.aio.bulk import REMEDY
-from raft.batching.iterators import BulkWrite, UnstartedWrites
+from raft.batching.iterators import AsyncBulkWrite, UnstartedWrites
 from raft.codec import Codec
 from raft.errors import NodeStopped
 from raft.runtime.clock import elapsed_seconds
@@ -145,7 +145,9 @@ class AsyncNode:
             node.write_once(command) if timeout is None else node.write_once(command, timeout)
         )
 
-    def write_many(self, commands: Iterable[object], timeout: float | None = None) -> BulkWrite:
+    def write_many(
+        self, commands: Iterable[object], timeout: float | None = None
+    ) -> AsyncBulkWrite:
         """Apply each of `commands` exactly once, in their order; see `AsyncClient.write_many`."""
         node = self._for_call()
         lazy = node.components.write_once.write_lazily(commands, node.checked_seconds(timeout))

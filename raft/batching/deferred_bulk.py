@@ -7,8 +7,9 @@ next turn of the reactor.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
-from typing import Any
+import weakref
+from collections.abc import Callable, Generator, Iterable
+from typing import Any, Final
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.python.failure import Failure
@@ -16,6 +17,12 @@ from twisted.python.failure import Failure
 from raft.batching.iterators import BulkWrite, Wait
 from raft.batching.pipeline import Pipeline
 from raft.errors import BulkWriteStopped
+
+CHECK_SECONDS: Final = 0.01
+"""How often a bulk write that waits for the previous one is checked for a callback."""
+
+Previous = weakref.ref["DeferredBulkWrite"] | None
+"""The reference is weak, because a loop that is left early never ends its bulk write."""
 
 
 class DeferredBulkWrite(BulkWrite, Deferred[list[Any]]):
@@ -34,7 +41,6 @@ class DeferredBulkWrite(BulkWrite, Deferred[list[Any]]):
         self._is_iterated = self._is_awaited = False
         self._outcomes: list[Any] = []
         """What the Deferred has fired with, for an iteration that begins only afterwards."""
-        self._ended: Deferred[None] = Deferred()
 
     def _start(self) -> None:
         """Write for the Deferred, unless it has ended or something else is writing."""
@@ -50,18 +56,14 @@ class DeferredBulkWrite(BulkWrite, Deferred[list[Any]]):
             self._outcomes = result
         elif isinstance(result.value, BulkWriteStopped):
             self._outcomes = list(result.value.outcomes)
-        self._fire(result)
-
-    def _fire(self, result: list[Any] | Failure) -> None:
         self.callback(result)
-        self._ended.callback(None)
 
     def _cancel(self) -> None:
         self.stop()
         if self._collector is not None:
             self._collector.cancel()
         if not self.called:
-            self._fire(Failure(CancelledError()))
+            self.callback(Failure(CancelledError()))
 
     def _interrupted(self) -> None:
         # An iteration that takes over from the collector cancels its wait, but not the writes.
@@ -101,12 +103,12 @@ class DeferredBulkWrite(BulkWrite, Deferred[list[Any]]):
         except Exception:
             # While chunks are in flight, the iteration may continue after this exception.
             if not self._waits and not self.called:
-                self._fire(Failure())
+                self.callback(Failure())
                 # The loop raises it, so Twisted must not log it as unhandled.
                 self.addErrback(lambda _: None)
             raise
         if not self.called:
-            self._fire([])
+            self.callback([])
         elif not self._is_awaited:
             # It has ended before the iteration. A timeout or a failure must not pass for success.
             self._is_awaited = True
@@ -114,34 +116,58 @@ class DeferredBulkWrite(BulkWrite, Deferred[list[Any]]):
         return False
 
 
+def as_of_now(commands: Iterable[object]) -> Iterable[object]:
+    """Copy a list, which its caller may clear or fill again as soon as the call has returned."""
+    return commands.copy() if isinstance(commands, list) else commands
+
+
 class BulkWrites:
     """Starts the bulk writes of one client or node.
 
-    Those of one reactor turn run one after the other. So they keep their order in a program that
-    makes several, and only then awaits or iterates each.
+    A program may make several, and only then await or iterate each, so that they are written in
+    that order. One that nothing waits for therefore starts only after the previous one of its turn.
     """
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
-        self._new: list[DeferredBulkWrite] = []
+        self._unstarted: dict[DeferredBulkWrite, Previous] = {}
+        self._newest: Previous = None
+        """The last one that was made in this turn."""
         self._call: Any = None
 
     def add(self, pipeline: Pipeline, send: Callable[[list[bytes]], Wait]) -> DeferredBulkWrite:
         """Return a new bulk write, and schedule its start."""
-        if not self._new:
-            self._call = self._reactor.callLater(0, self.start)
-        self._new.append(DeferredBulkWrite(pipeline, send))
-        return self._new[-1]
+        bulk = DeferredBulkWrite(pipeline, send)
+        if self._newest is None:
+            self._check_after(0)
+        self._unstarted[bulk], self._newest = self._newest, weakref.ref(bulk)
+        return bulk
 
-    def start(self) -> None:
-        """Start those of this turn. An owner that has closed calls this, so that they fail now."""
-        new, self._new = self._new, []
-        if new and self._call.active():
+    def close(self) -> None:
+        """Start all that are left. Their owner has closed, so they fail now."""
+        self._unstarted = dict.fromkeys(self._unstarted)
+        self._check()
+
+    def _check_after(self, seconds: float | None) -> None:
+        if self._call is not None and self._call.active():
             self._call.cancel()
-        Deferred.fromCoroutine(_run_in_order(new))
+        self._call = None if seconds is None else self._reactor.callLater(seconds, self._check)
+
+    def _check(self) -> None:
+        self._newest = None
+        due = [each for each, previous in self._unstarted.items() if _is_due(each, previous)]
+        for each in due:
+            del self._unstarted[each]
+        self._check_after(CHECK_SECONDS if self._unstarted else None)
+        for each in due:
+            each._start()
 
 
-async def _run_in_order(bulks: list[DeferredBulkWrite]) -> None:
-    for each in bulks:
-        each._start()
-        await each._ended
+def _is_due(bulk: DeferredBulkWrite, previous: Previous) -> bool:
+    earlier = None if previous is None else previous()
+    if earlier is None or earlier.called or bulk.called or bulk._is_iterated:
+        return True
+    # That module imports OpenSSL, which most clients do not need.
+    from raft.runtime.twisted_internals import has_callbacks
+
+    return has_callbacks(bulk)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import warnings
 from collections import deque
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable, Coroutine, Generator
 from typing import Any, Self, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -26,6 +26,8 @@ class _Progress:
         self._ready = pipeline.ready
         self._unstarted: UnstartedWrites | None = None
         self._call_site = ""
+        self._is_used = False
+        """Whether a loop has begun, which may end before its first step, as `zip` does."""
 
     @property
     def taken(self) -> int:
@@ -47,7 +49,7 @@ class _Progress:
 
     @property
     def _is_unstarted(self) -> bool:
-        return not self._pipeline.taken and not self._pipeline.is_stopped
+        return not (self._is_used or self._pipeline.taken or self._pipeline.is_stopped)
 
     def __del__(self) -> None:
         if self._is_unstarted:
@@ -125,12 +127,8 @@ class BulkWrite(_Progress):
         self._is_waiting = False
         self._adapted: Callable[[Any], Awaitable[list[Any]]] = lambda waiting: waiting
 
-    def _through(self, adapted: Callable[[Any], Awaitable[list[Any]]]) -> Self:
-        """Wrap each wait with `adapted`, so that another kind of event loop can await it."""
-        self._adapted = adapted
-        return self
-
     def __aiter__(self) -> Self:
+        self._is_used = True
         return self
 
     async def __anext__(self) -> Any:
@@ -181,6 +179,45 @@ class BulkWrite(_Progress):
         self._pipeline.stop()
 
 
+class AsyncBulkWrite(BulkWrite, Coroutine[Any, Any, list[Any]]):
+    """A `BulkWrite` that is also a coroutine, as the other calls for asyncio are.
+
+    So `create_task` takes it, and a task that is cancelled before its first step stops it.
+    """
+
+    _steps: Coroutine[Any, Any, list[Any]] | None = None
+
+    def _through(self, adapted: Callable[[Any], Awaitable[list[Any]]]) -> Self:
+        """Wrap each wait with `adapted`, so that another kind of event loop can await it."""
+        self._adapted = adapted
+        return self
+
+    def send(self, value: Any, /) -> Any:
+        """See `Coroutine`."""
+        return self._step(lambda steps: steps.send(value))
+
+    def throw(self, *error: Any) -> Any:
+        """See `Coroutine`."""
+        self.stop()
+        return self._step(lambda steps: steps.throw(*error))
+
+    def close(self) -> None:
+        """See `Coroutine`."""
+        self.stop()
+        steps, self._steps = self._steps, None
+        if steps is not None:
+            steps.close()
+
+    def _step(self, step: Callable[[Coroutine[Any, Any, list[Any]]], Any]) -> Any:
+        self._steps = self._steps or self._collect()
+        try:
+            return step(self._steps)
+        except BaseException:
+            # The coroutine has ended. Another task may wait for the outcomes that are left.
+            self._steps = None
+            raise
+
+
 class BlockingBulkWrite(_Progress):
     """The outcomes of `BlockingClient.write_many`, for a `for` loop in one thread.
 
@@ -199,6 +236,7 @@ class BlockingBulkWrite(_Progress):
         self._write, self._post = write, _post
 
     def __iter__(self) -> Self:
+        self._is_used = True
         return self
 
     def __next__(self) -> Any:

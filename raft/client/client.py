@@ -15,7 +15,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raft.batching.batches import AnswerOptions, BatchDeadlines, Request, RequestBatch
-from raft.batching.deferred_bulk import BulkWrites, DeferredBulkWrite
+from raft.batching.deferred_bulk import BulkWrites, DeferredBulkWrite, as_of_now
 from raft.batching.iterators import Wait
 from raft.batching.pipeline import Pipeline, require_session
 from raft.batching.request_queues import Hooks, ReadQueue, RequestQueue, WriteQueue
@@ -264,7 +264,8 @@ class RaftClient:
         unknown.
 
         Args:
-            commands: any iterable. It runs in the reactor's thread, and must not block.
+            commands: any iterable. A list is copied. Any other is read later, in the reactor's
+                thread, and must not block.
             timeout: the timeout of each command in seconds, counted from when it is taken. The
                 default is `timeout_seconds`.
 
@@ -276,7 +277,7 @@ class RaftClient:
         require_session(self.has_sessions)
         seconds = self._timeout_seconds if timeout is None else checked_timeout(timeout)
         typed = self._codec.written if self._codec.is_typed else None
-        pipeline = Pipeline(commands, self._codec.encode, self._seconds, seconds, typed)
+        pipeline = Pipeline(as_of_now(commands), self._codec.encode, self._seconds, seconds, typed)
         return self._bulk_writes.add(pipeline, partial(self._write_chunk, seconds=seconds))
 
     def _write_chunk(self, payloads: list[bytes], seconds: float) -> Wait:
@@ -740,7 +741,7 @@ class RaftClient:
                 task.cancel()
             self._writes.close(self._closed)
             self._reads.close(self._closed)
-            self._bulk_writes.start()
+            self._bulk_writes.close()
             if self._spread is not None:
                 self._spread.close(self._closed)
             if self._recording is not None:

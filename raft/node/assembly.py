@@ -55,7 +55,7 @@ from raft.node.members.known_members import KnownMembers
 from raft.node.members.relocation import Relocation
 from raft.node.recovery.backups import Backups
 from raft.node.recovery.migration_backup import MigrationBackup
-from raft.node.recovery.restorations import Restorations
+from raft.node.recovery.restorations import Restorations, holds_state
 from raft.node.requests.evaluation.migration_task import MigrationLimits
 from raft.node.requests.evaluation.migration_wait import MigrationSupport
 from raft.node.requests.pending import PendingRequests
@@ -82,7 +82,7 @@ from raft.storage.directory import hints
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.directory.starts import PeerStartHistories
 from raft.storage.repair.plan import recover
-from raft.transport.handshake import SKIPPED_LIMIT, Handshake, Identity
+from raft.transport.handshake import ADDRESS_BYTES, SKIPPED_LIMIT, Handshake, Identity, if_sendable
 from raft.transport.peer.interfaces import IHandshakePolicy, IPeerEvents
 from raft.transport.peer.network import PeerNetwork
 from raft.transport.rejections import (
@@ -199,6 +199,7 @@ def _identity(node: Components, directory: DataDirectory) -> Identity:
         schema=schemas.fingerprint(node.replica.schemas.schema) if node.replica.schemas else "",
         command_bytes=node.replica.codec.limit_bytes,
         release=VERSION,
+        machine=if_sendable(str(getattr(node.replica.machine, "machine_name", ""))),
         abilities=schemas.fingerprint(getattr(node.replica.class_machine, "abilities", b"")),
         validators=schemas.fingerprint(getattr(node.replica.class_machine, "validators", b"")),
         engine=getattr(IChecksummedStateMachine(node.replica.machine, None), "engine", ""),
@@ -347,7 +348,7 @@ def _build_membership(
     said = {each.id: each.peer_address for each in node.settings.first_members}
     node.relocation = Relocation(context, network, partial(directory.write_hint, hints.ADDRESSES))
     context.client_address = node.relocation.client_address
-    node.connections = Connections(context, network, said)
+    node.connections = Connections(context, network, said, is_moved=node.relocation.is_moved)
     node.members = KnownMembers(
         context,
         network,
@@ -441,7 +442,8 @@ def _build_health_checks(node: Components) -> None:
         node.rehearsal,
         node.indexing,
     )
-    node.newcomers = Newcomers(context, node.reports, node.divergence, limit)
+    has_state = partial(holds_state, context, node.log)
+    node.newcomers = Newcomers(context, node.reports, node.divergence, limit, has_state)
     context.server.awaits_fitness = True
     node.directory_watch = DirectoryWatch(context)
     _build_transfers(node, outages)
@@ -528,6 +530,7 @@ class HandshakePolicy:
             identity,
             term=durable_term(server),
             committed=has_committed(server),
+            client_address=if_sendable(self.node.advertised_client_address, ADDRESS_BYTES),
             member_index=self.node.members.own_index,
             is_new=self.node.founding.is_open,
             new_cluster=self.node.upgrades.new_cluster.is_new,
@@ -541,6 +544,7 @@ class HandshakePolicy:
         if reason is None:
             self.node.turn.log.encoding.skips.heard(handshake.skipped)
             self.node.upgrades.heard(handshake)
+            self.node.relocation.heard(handshake)
         return reason
 
     def excluded_index(self, handshake: Handshake) -> int:

@@ -240,7 +240,8 @@ class RaftService(Service):
         for` yields them one by one. See `RaftClient.write_many`.
 
         Args:
-            commands: any iterable. It runs in the reactor's thread, and must not block.
+            commands: any iterable. A list is copied. Any other is read later, in the reactor's
+                thread, and must not block.
             timeout: in seconds, for each command from the time that it is read. The default is that
                 of `write`.
 

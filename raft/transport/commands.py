@@ -237,6 +237,8 @@ class Hello(Question):
       its own connection to the sender too.
     - `new_cluster`: as far as the sender knows, only its own release has run the cluster, which
       has no first version or schema yet. Manual upgrades do not hold those back.
+    - `machine`: the `machine_name` of the sender's state machine, if it has one.
+    - `client_address`: the sender's own client address, which may differ from that in the log.
     - `token`: a client's access token, in place of a certificate. It is only read from the first
       box.
     - `forwards`: the sender is a member that forwards client requests. Each of its later boxes has
@@ -279,6 +281,8 @@ class Hello(Question):
         (b"is_new", _OPTIONAL_BOOLEAN),
         (b"unanswered", _OPTIONAL_BOOLEAN),
         (b"new_cluster", _OPTIONAL_BOOLEAN),
+        (b"machine", _OPTIONAL_UNICODE),
+        (b"client_address", _OPTIONAL_UNICODE),
         (b"token", _OPTIONAL_UNICODE),
         (b"forwards", _OPTIONAL_BOOLEAN),
     ]
@@ -310,6 +314,8 @@ class Hello(Question):
         (b"reports", _OPTIONAL_BOOLEAN),
         (b"unanswered", _OPTIONAL_BOOLEAN),
         (b"relays", _OPTIONAL_BOOLEAN),
+        (b"machine", _OPTIONAL_UNICODE),
+        (b"client_address", _OPTIONAL_UNICODE),
     ]
 
 

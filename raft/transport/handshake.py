@@ -107,6 +107,7 @@ def _read_starts(box: Box, _key: bytes) -> StartHistory:
 
 
 _TEXT = _WireForm(lambda key, text: [(key, text.encode())], _text)
+_ADDRESS = _WireForm(_TEXT.write, partial(_text, limit_bytes=ADDRESS_BYTES))
 _WORDS = _WireForm(
     lambda key, words: [(key, " ".join(words).encode())],
     lambda box, key: tuple(_text(box, key).split()),
@@ -151,6 +152,8 @@ class _Description:
     unanswered: bool = field(default=False, metadata=_sent(_FLAG))
     relays: bool = field(default=False, metadata=_sent(_FLAG, in_request=False))
     new_cluster: bool = field(default=False, metadata=_sent(_FLAG))
+    machine: str = field(default="", metadata=_sent(_TEXT))
+    client_address: str = field(default="", metadata=_sent(_ADDRESS))
 
 
 @frozen
@@ -186,6 +189,11 @@ class Handshake(_Description):
     role: str = "peer"
     target: str = ""
     address: str = ""
+
+
+def if_sendable(text: str, limit_bytes: int = NAME_BYTES) -> str:
+    """Return `text`, or "" if a peer would refuse a handshake that has it."""
+    return text if text.isprintable() and len(text.encode()) <= limit_bytes else ""
 
 
 def encode_handshake(identity: Identity, role: str, target: str, ask: bytes) -> bytes:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from twisted.internet import defer
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, DeferredList, gatherResults
 from twisted.internet.task import Clock, LoopingCall
 
 from raft.batching.pipeline import FLIGHT_COMMANDS
@@ -59,13 +59,31 @@ def test_several_that_are_made_first_and_used_later_keep_their_order(cluster, wr
     assert stored(cluster) == list(range(90))
 
 
-def test_an_abandoned_loop_holds_up_none_of_a_later_turn(cluster, writer):
+def test_a_loop_that_is_left_holds_up_no_other(cluster, writer):
     endless = writer.write_many(["set", "k", each] for each in count())
-    cluster.run(iterated(endless, [], 3))
-    taken = endless.taken
     writer.write_many(appends(range(9)))
+    yielded_later = writer.write_many([["set", "other", 1]])
+    cluster.run(iterated(endless, [], 3))
+    cluster.run(gatherResults([yielded_later]))
+    assert stored(cluster) == []
+    del endless
     cluster.advance(0.5)
-    assert (stored(cluster), endless.taken) == (list(range(9)), taken)
+    assert stored(cluster) == list(range(9))
+
+
+def test_those_that_are_waited_for_do_not_wait_for_each_other(cluster):
+    client, began = cluster.client(timeout_seconds=1), cluster.seconds
+    cluster.cut_off(client)
+    ends = DeferredList([client.write_many([1]) for _ in range(4)], consumeErrors=True)
+    assert [each.type for _, each in cluster.run(ends)] == [BulkWriteStopped] * 4
+    assert cluster.seconds - began < 2
+
+
+def test_a_list_may_be_used_again_after_the_call(cluster, writer):
+    buffer = list(appends(range(9)))
+    many = writer.write_many(buffer)
+    buffer.clear()
+    assert cluster.run(many) == list(range(1, 10))
 
 
 def test_a_looping_call_waits_for_each(cluster, writer):

@@ -36,3 +36,11 @@ def test_the_addresses_are_recorded_as_their_hash():
     with Deployment(Adder, nodes=1) as cluster:
         expected = sha256(b"tcp:127.0.0.1:7001 tcp:127.0.0.1:7101").hexdigest()
         assert (cluster.directory("n1") / "addresses").read_text() == f"{expected}\n"
+
+
+def test_an_unconfirmed_move_lasts_until_the_log_has_the_addresses():
+    with Deployment(Adder, nodes=1) as cluster:
+        (hint := cluster.directory("n1") / "addresses").write_bytes(b"moved\n")
+        cluster.install("n1")
+        assert cluster.nodes["n1"].relocation.is_unconfirmed
+        cluster.until(lambda: hint.read_bytes() != b"moved\n")

@@ -197,6 +197,7 @@ def test_a_blocking_client_reports_one_that_was_never_iterated(three: ProcessClu
         with pytest.raises(errors.Refused, match=UNUSED):
             call()
     client.write_many([["set", "unused", 1]]).stop()
+    assert list(zip([], client.write_many([]), strict=False)) == []
     later = client.write_many([["delete", "unused"]])
     assert client.read(GET) is None
     assert list(later) == [False]
@@ -212,6 +213,9 @@ def test_asyncio_reports_one_that_was_never_awaited(kind, three, tmp_path) -> No
     async def use(writer: Any, kept: list[Any]) -> None:
         async with writer:
             await writer.write(["delete", "unused"], 60)
+            assert await asyncio.create_task(writer.write_many([["delete", "unused"]])) == [False]
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(writer.write_many([["set", "unused", 1]]), 0)
             running = writer.write_many([["delete", "unused"]] * 50, 60)
             await anext(running)
             with pytest.warns(RuntimeWarning, match="wrote nothing"):

@@ -19,8 +19,8 @@ from twisted.internet.defer import CancelledError, Deferred, fail, maybeDeferred
 from twisted.python.failure import Failure
 
 from raft.batching.batches import BatchDeadlines, RequestBatch
-from raft.batching.deferred_bulk import BulkWrites, DeferredBulkWrite
-from raft.batching.iterators import BulkWrite, Wait
+from raft.batching.deferred_bulk import BulkWrites, DeferredBulkWrite, as_of_now
+from raft.batching.iterators import AsyncBulkWrite, Wait
 from raft.batching.pipeline import Pipeline
 from raft.batching.request_queues import Hooks, RequestQueue
 from raft.batching.session_writes import ClientSession, SessionWriteQueue
@@ -105,13 +105,13 @@ class WriteOnce:
 
     def write_many(self, commands: Iterable[object], seconds: float) -> DeferredBulkWrite:
         """See `RaftService.write_many`."""
-        pipeline = Pipeline(commands, self.codec.encode, self.context.clock, seconds)
+        pipeline = Pipeline(as_of_now(commands), self.codec.encode, self.context.clock, seconds)
         return self._bulk_writes.add(pipeline, partial(self.write_chunk, seconds=seconds))
 
-    def write_lazily(self, commands: Iterable[object], seconds: float) -> BulkWrite:
+    def write_lazily(self, commands: Iterable[object], seconds: float) -> AsyncBulkWrite:
         """See `AsyncNode.write_many`."""
         pipeline = Pipeline(commands, self.codec.encode, self.context.clock, seconds)
-        return BulkWrite(pipeline, partial(self.write_chunk, seconds=seconds))
+        return AsyncBulkWrite(pipeline, partial(self.write_chunk, seconds=seconds))
 
     def write_chunk(self, payloads: list[bytes], seconds: float) -> Wait:
         """Begin to write encoded commands; return the function that waits for their outcomes."""
@@ -146,7 +146,7 @@ class WriteOnce:
     def close(self) -> None:
         """Fail all unanswered writes, and cancel all timers."""
         self._queue.close(self.serving.refusal())
-        self._bulk_writes.start()
+        self._bulk_writes.close()
         self.flush()
         self._deadlines.stop()
         if self._backoff is not None:

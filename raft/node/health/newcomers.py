@@ -9,6 +9,7 @@ releases send too. A newcomer that stops sends its error in a last health report
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from attrs import Factory, define
@@ -16,10 +17,12 @@ from attrs import Factory, define
 from raft.core import events as ev
 from raft.core import membership
 from raft.core.roles import Leader
+from raft.errors import NotAppended
 from raft.node.context import NodeContext
 from raft.node.health.reports import NodeReport, Reports
 from raft.node.integrity.divergence import DivergenceWatch
 from raft.node.upgrades.apply_limit import ApplyLimit
+from raft.node.upgrades.machine_versions import another_machine
 
 _DIVERGED: Final = (
     "it got other results from the log than the cluster, so it runs another state machine or "
@@ -36,7 +39,7 @@ class _Applying:
     index: int
     moved_at: float
     """When its reports last showed progress."""
-    last_applied: int | None = None
+    last_applied: int = 0
 
 
 @define(eq=False)
@@ -47,6 +50,8 @@ class Newcomers:
     reports: Reports
     divergence: DivergenceWatch
     limit: ApplyLimit
+    holds_state: Callable[[], bool]
+    """Whether a command has been applied, so that another machine has another digest."""
     _applying: dict[str, _Applying] = Factory(dict)
     _unfit: set[str] = Factory(set)
 
@@ -73,6 +78,14 @@ class Newcomers:
     def _fault(self, id: str) -> str:
         """Return why newcomer `id` will not apply the log, or ""."""
         report = self.reports.newest.get(id, NodeReport())
+        handshake, own = self.reports.network.handshake_of(id), self.context.identity.machine
+        # A class without a name may get one in a new release, so its digest decides if it can.
+        if (
+            handshake
+            and handshake.machine not in ("", own)
+            and (own or self._is_without_commands())
+        ):
+            return another_machine(handshake.machine, own)
         if id in self.divergence.diverged:
             return _DIVERGED
         # A node that is connected again was restarted, perhaps with corrected code.
@@ -83,6 +96,13 @@ class Newcomers:
         if report.condition.machine_held:
             return "it runs with --hold and applies nothing; restart it without"
         return ""
+
+    def _is_without_commands(self) -> bool:
+        try:
+            return not self.holds_state()
+        except NotAppended:
+            # An entry cannot be read at the moment, which must not stop the leader.
+            return False
 
     def _await_digest(self, id: str) -> None:
         context, server = self.context, self.context.server
@@ -98,20 +118,29 @@ class Newcomers:
             self.divergence.ask(applied)
         handshake = self.reports.network.handshake_of(id)
         has_no_digests = handshake is not None and handshake.digests != context.identity.digests
-        if has_no_digests or self.divergence.has_applied(id, index):
+        self._follow_reports(id, applying)
+        # Under load it can pass the entry, and stay further behind than this node keeps digests.
+        is_too_far_behind = index <= applying.last_applied < context.replica.rolling.oldest
+        if has_no_digests or is_too_far_behind or self.divergence.has_applied(id, index):
             context.turns.post(ev.Fit(id))
-        elif self._is_stuck(id, applying):
+        elif context.clock() - applying.moved_at >= (
+            seconds := server.options.join_timeout_seconds
+        ):
             reason = (
                 "it has stored the log, but has not applied it with the cluster's results within "
-                f"{server.options.join_timeout_seconds:g} s; its own log says why"
+                f"{seconds:g} s; its own log says why"
             )
             context.turns.post(ev.Unfit(id, reason))
 
-    def _is_stuck(self, id: str, applying: _Applying) -> bool:
-        now, report = self.context.clock(), self.reports.newest.get(id, NodeReport())
+    def _follow_reports(self, id: str, applying: _Applying) -> None:
+        """Record the newcomer's progress towards the entry, and compare where it is beyond that."""
+        report = self.reports.newest.get(id, NodeReport())
+        before, applied = applying.last_applied, report.last_applied or 0
+        applying.last_applied = applied
         # The restore of a large snapshot is a backlog that does not change `last_applied`.
-        is_working = report.has_backlog and self.reports.is_near(id)
-        is_behind = (applying.last_applied or 0) < applying.index
-        if is_working or (is_behind and report.last_applied != applying.last_applied):
-            applying.moved_at, applying.last_applied = now, report.last_applied
-        return now - applying.moved_at >= self.context.server.options.join_timeout_seconds
+        is_working = applied > before or (report.has_backlog and self.reports.is_near(id))
+        if is_working and before < applying.index:
+            applying.moved_at = self.context.clock()
+        if applied > before and applied >= applying.index:
+            # The periodic comparisons are of the leader's newest entries, which it may never reach.
+            self.divergence.ask(applied)

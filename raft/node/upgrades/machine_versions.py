@@ -61,6 +61,15 @@ Span = tuple[int, int]
 """The oldest and the newest version that a node's state machine supports."""
 
 
+def another_machine(theirs: str, own: str) -> str:
+    """Return why a node whose `machine_name` is `theirs` cannot join."""
+    ours = repr(own) if own else "one without a machine_name"
+    return (
+        f"it runs another state machine, {theirs!r}, and the cluster runs {ours}; correct "
+        "node.machine in its file, and let it join with an empty data directory"
+    )
+
+
 def _numbers(engine: str) -> list[int]:
     return [int(each) for each in re.findall("[0-9]+", engine)]
 
@@ -136,11 +145,14 @@ class MachineVersions:
         configuration = self.context.server.configuration
         if handshake.versions[1] >= self.required or configuration.is_voter(handshake.server_id):
             return None
-        reason = self._mismatch(handshake.versions)
+        reason = self._mismatch(handshake)
         self._give_up(handshake.server_id, reason)
         return Rejection(RejectionKind.OTHER, reason)
 
-    def _mismatch(self, span: Span) -> str:
+    def _mismatch(self, handshake: Handshake) -> str:
+        span, own = handshake.versions, self.network.identity.machine
+        if handshake.machine != own and own and handshake.machine:
+            return another_machine(handshake.machine, own)
         can = f"{span[0]} to {span[1]}" if span[0] < span[1] else f"{span[1]}"
         remedy = "upgrade it" if span[1] < self.required else "start an older release of it first"
         return (
@@ -315,9 +327,9 @@ class MachineVersions:
 
     def _check_newcomers(self, newcomers: tuple[str, ...]) -> None:
         for newcomer in newcomers:
-            span = self.span_of(newcomer)
-            if span is not None and not span[0] <= self.required <= span[1]:
-                self._give_up(newcomer, self._mismatch(span))
+            found = self.network.handshake_of(newcomer)
+            if found is not None and not found.versions[0] <= self.required <= found.versions[1]:
+                self._give_up(newcomer, self._mismatch(found))
 
     @property
     def _knows_members(self) -> bool:

@@ -7,11 +7,14 @@ from collections.abc import Iterator
 
 import pytest
 from attrs import evolve
+from twisted.internet.task import LoopingCall
 
 from raft import Member
 from raft.errors import ConfigurationAbandoned
+from raft.machines.kv import KeyValueStore
 from raft.node.bounds import Bounds
 from raft.node.health.self_check import SelfCheck
+from raft.node.integrity import divergence
 from raft.storage.memory import MemoryStorage
 from tests.node.deployment import Adder, Deployment
 
@@ -22,6 +25,10 @@ class Doubler(Adder):
     step = 2
 
 
+class Named(Adder):
+    machine_name = "adder"
+
+
 class Unreadable(Adder):
     def restore(self, chunks):
         raise ValueError("this is not my snapshot")
@@ -30,14 +37,16 @@ class Unreadable(Adder):
 class Growing(Deployment):
     """A cluster of n1 alone, as after a recovery, and the empty host of n2."""
 
-    def __init__(self) -> None:
-        super().__init__(Adder, nodes=2, bounds=Bounds(trailing_entries=0))
+    def __init__(self, code=Adder, commands=("add",)) -> None:
+        super().__init__(code, nodes=2, bounds=Bounds(trailing_entries=0))
         if self.leader != "n1":
             self.run(self.caller.transfer_leadership("n1"))
         self.run(self.caller.remove("n2"))
         self._settings |= {"first_members": (), "cluster_id": ""}
         self.first = self.nodes["n1"]
-        self.write("add")
+        self.advance(1.5)
+        for command in commands:
+            self.write(command)
 
     def start_empty(self, code, hold=False) -> None:
         self.crash("n2")
@@ -99,6 +108,21 @@ def test_one_with_another_machine_gets_no_vote(cluster, route):
     assert (cluster.voters, cluster.write("add")) == ({"n1"}, 2)
 
 
+@pytest.mark.parametrize(
+    ("own", "other"), [(Adder, KeyValueStore), (Named, KeyValueStore), (KeyValueStore, Named)]
+)
+def test_the_name_tells_another_machine_before_the_first_command(own, other):
+    with Growing(own, ()) as cluster:
+        cluster.start_empty(other)
+        with pytest.raises(ConfigurationAbandoned, match=f"machine, '{other.machine_name}'"):
+            cluster.run(adding(cluster))
+
+
+def test_a_new_release_may_give_a_machine_its_name(cluster):
+    cluster.start_empty(Named)
+    cluster.run(adding(cluster))
+
+
 def test_the_change_fails_with_the_error_that_has_stopped_it(cluster):
     cluster.compact()
     cluster.start_empty(Unreadable)
@@ -131,8 +155,9 @@ def test_one_that_is_held_gets_no_vote_until_it_is_restarted(cluster):
     assert cluster.voters == {"n1", "n2"}
 
 
-@pytest.mark.parametrize("is_working", [False, True])
-def test_the_timeout_counts_only_while_it_applies_nothing(cluster, is_working, monkeypatch):
+@pytest.mark.parametrize(("is_working", "oldest"), [(False, 0), (True, 0), (True, 1000)])
+def test_the_timeout_counts_only_while_it_applies_nothing(cluster, is_working, oldest, monkeypatch):
+    """`oldest` is the first entry whose digest the leader still has, if it has forgotten any."""
     server = cluster.first.context.server
     server.options = evolve(server.options, join_timeout_seconds=2.5)
     for _ in range(20):
@@ -149,7 +174,15 @@ def test_the_timeout_counts_only_while_it_applies_nothing(cluster, is_working, m
     monkeypatch.setattr(type(applying), "has_backlog", lambda _: False)
     # A node that has entries left to apply asks for its next turn at once.
     monkeypatch.setattr(type(applying.limit), "awaits_majority", lambda it: it is applying.limit)
+    if oldest:
+        monkeypatch.setattr(divergence.DivergenceWatch, "ask", lambda *_: None)
+        monkeypatch.setattr(type(cluster.first.replica.rolling), "oldest", oldest)
     if is_working:
+        # The leader's periodic comparisons stay far ahead of the newcomer.
+        monkeypatch.setattr(divergence, "MOST_COMPARED", 2)
+        load = LoopingCall(lambda: cluster.first.write("add"))
+        load.clock = cluster.first.reactor
+        load.start(0.02)
         cluster.run(adding(cluster))
         assert cluster.seconds - began > 5
     else:

@@ -12,7 +12,7 @@ from pytest_twisted import ensureDeferred
 
 from raft import Member, RaftClient
 from raft.core.options import Options
-from raft.errors import NotLeader
+from raft.errors import NotLeader, Timeout
 from raft.node.members import connections
 from tests.node.running import Nodes, outcome, until
 
@@ -94,9 +94,36 @@ async def test_copies_beside_their_original_keep_their_clients(root, ids, logged
     leader = await staging.leader()
     await leader.set_configuration([each for each in staging.members if each.id == leader.id])
     assert await staging.named() == staging.addresses
+    await staging.stop()
+    staging.all.clear()
+    assert await staging.start_all(leader.id).named() <= staging.addresses
     assert await production.all["a"].read(["get", "k"], retry=True) == "paid"
     await staging.stop()
     await production.stop()
+
+
+@ensureDeferred
+async def test_a_copy_does_not_take_the_place_of_an_original_that_is_down(root):
+    production = await original(root)
+    await production.all.pop("a").stopService()
+    shutil.copytree(root / "old" / "a", root / "copy" / "a")
+    staging = Site(root / "copy", root / "s", root / "s").start_all("a")
+    await production.settled()
+    assert isinstance(await outcome(staging.all["a"].write_once(["set", "k", 1], 1)), Timeout)
+    assert await staging.named() <= staging.addresses
+    await staging.stop()
+    await production.start_all("a").settled()
+    await production.stop()
+
+
+@ensureDeferred
+async def test_nodes_whose_client_addresses_alone_have_changed_still_redirect(root):
+    await (await original(root)).stop()
+    renamed = Site(root / "old", root / "o", root / "n").start_all()
+    await renamed.write_by_each(1)
+    for node in renamed.all.values():
+        await node.write_once(["set", "k", 2], 15)
+    await renamed.stop()
 
 
 @ensureDeferred
@@ -126,8 +153,25 @@ async def test_a_node_that_has_moved_alone_still_redirects_to_its_cluster(root):
     site = await original(root)
     id = site.others(await site.leader())[0].id
     await site.all[id].stopService()
-    alone = Site(root / "old", root / "n", root / "n").start_all(id)
+    alone = Site(root / "old", root / "n", root / "n")
+    pairs = zip(alone.members, site.members, strict=True)
+    alone.members = tuple(new if new.id == id else old for new, old in pairs)
+    alone.start_all(id)
     await alone.all[id].write_once(["set", "k", 1], 15)
+    await alone.stop()
+    await site.stop()
+
+
+@ensureDeferred
+async def test_a_node_whose_move_is_logged_is_found_despite_outdated_members_in_its_file(root):
+    site = await original(root)
+    id = site.others(leader := await site.leader())[0].id
+    await site.all[id].stopService()
+    alone = Site(root / "old", root / "n", root / "n")
+    await leader.set_configuration([each for each in alone.members if each.id == id])
+    node = alone.start_all(id).all[id]
+    await node.write_once(["set", "k", 1], 15)
+    await until(lambda: not node.relocation.is_unconfirmed)
     await alone.stop()
     await site.stop()
 
