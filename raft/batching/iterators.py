@@ -49,11 +49,11 @@ class _Progress:
 
     @property
     def _is_unstarted(self) -> bool:
-        return not (self._is_used or self._pipeline.taken or self._pipeline.is_stopped)
+        return not self._pipeline.taken and not self._pipeline.is_stopped
 
     def __del__(self) -> None:
         if self._is_unstarted:
-            if self._unstarted is not None:
+            if self._unstarted is not None and not self._is_used:
                 self._unstarted.dropped.append(self._call_site)
             message = "write_many wrote nothing, because its result was never iterated or awaited"
             warnings.warn(message, RuntimeWarning, stacklevel=2)
@@ -97,7 +97,7 @@ class UnstartedWrites:
         """Do what `check` does, and count all that have not started, because they never can."""
         # Unlike an iteration, `keyrefs` is safe while another thread adds one.
         for reference in self._alive.keyrefs():
-            if (bulk := reference()) is not None and bulk._is_unstarted:
+            if (bulk := reference()) is not None and bulk._is_unstarted and not bulk._is_used:
                 bulk.stop()
                 self.dropped.append(bulk._call_site)
         self.check()

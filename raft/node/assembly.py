@@ -348,7 +348,7 @@ def _build_membership(
     said = {each.id: each.peer_address for each in node.settings.first_members}
     node.relocation = Relocation(context, network, partial(directory.write_hint, hints.ADDRESSES))
     context.client_address = node.relocation.client_address
-    node.connections = Connections(context, network, said, is_moved=node.relocation.is_moved)
+    node.connections = Connections(context, network, said)
     node.members = KnownMembers(
         context,
         network,

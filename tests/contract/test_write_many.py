@@ -197,7 +197,8 @@ def test_a_blocking_client_reports_one_that_was_never_iterated(three: ProcessClu
         with pytest.raises(errors.Refused, match=UNUSED):
             call()
     client.write_many([["set", "unused", 1]]).stop()
-    assert list(zip([], client.write_many([]), strict=False)) == []
+    with pytest.warns(RuntimeWarning, match="wrote nothing"):
+        assert list(zip([], client.write_many([]), strict=False)) == []
     later = client.write_many([["delete", "unused"]])
     assert client.read(GET) is None
     assert list(later) == [False]

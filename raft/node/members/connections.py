@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 from attrs import Factory, define
 from twisted.logger import Logger
@@ -28,8 +28,6 @@ class Connections:
         said: by node id, the address that the node announced, or that this node's file gives.
         foreign_nodes: by node id, the address of each non-member that has dialled this node.
         addresses: by node id, the address of each member and of other nodes that are still needed.
-        is_moved: returns whether a node must not be dialled at its logged address. The assembly
-            sets it to that of `Relocation`.
     """
 
     context: NodeContext
@@ -37,12 +35,9 @@ class Connections:
     said: dict[str, str] = Factory(dict)
     foreign_nodes: dict[str, str] = Factory(dict)
     addresses: dict[str, str] = Factory(dict)
-    is_moved: Callable[[str], bool] = frozenset[str]().__contains__
     _detour: dict[str, str] = Factory(dict)
     """The alternative address in use for each node that did not answer at its logged one."""
     _unreached_since: dict[str, float] = Factory(dict)
-    _must_dial: bool = False
-    """Whether a node that is dialled only at its announced address has announced another."""
     _check_at: float = -math.inf
     """The time at which the unreachable members are checked again."""
 
@@ -52,8 +47,6 @@ class Connections:
         For a non-member, the address is also added to `foreign_nodes`, so that it can get replies.
         """
         if handshake.address:
-            is_news = self.said.get(handshake.server_id) != handshake.address
-            self._must_dial |= is_news and self.is_moved(handshake.server_id)
             self.said[handshake.server_id] = handshake.address
             if not is_member:
                 # A node that bootstraps or extends a cluster connects first, and this node needs an
@@ -70,8 +63,7 @@ class Connections:
     def _dial(self) -> None:
         addresses = self.addresses or self.foreign_nodes
         detour = {id: address for id, address in self._detour.items() if id in addresses}
-        moved = {id: self.said[id] for id in addresses if self.is_moved(id)}
-        self.network.set_peers(_dialable(addresses | detour | moved))
+        self.network.set_peers(_dialable(addresses | detour))
 
     def try_other_addresses(self) -> None:
         """Alternate between an unreachable node's logged and announced addresses [RULES M7].
@@ -90,7 +82,7 @@ class Connections:
             return
         self._check_at = now + DETOUR_SECONDS / 4
         self.network.renew_silent(now)
-        turned, self._must_dial = self._must_dial, False
+        turned = False
         for id, address in (self.addresses or self.foreign_nodes).items():
             if id == self.context.id or self.network.is_connected(id):
                 if self._unreached_since.pop(id, None) is not None:

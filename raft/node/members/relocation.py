@@ -2,6 +2,10 @@
 
 Such a node was moved, or it is a copy of a host that still runs. In a copy's log, the addresses are
 those of the original cluster, and a client that followed them would write there.
+
+Only a node whose own addresses have changed since its last start is affected. A file can be
+outdated for years, so a difference from the log alone says nothing. For the same reason this does
+not decide which peers are dialled: a copy that can reach its original may still replace it.
 """
 
 from __future__ import annotations
@@ -22,7 +26,7 @@ from raft.transport.peer.network import PeerNetwork
 _log = Logger()
 
 MOVED: Final = "moved"
-"""The hint of a node whose new peer address is not confirmed."""
+"""The hint of a node whose new addresses are not confirmed."""
 
 
 def _differs(own: str, logged: str) -> bool:
@@ -49,29 +53,24 @@ class Relocation:
     network: PeerNetwork
     store: Callable[[str], None]
     is_unconfirmed: bool = False
-    _has_new_peer_address: bool = False
     _own: Member = Member("")
-    _announced: dict[str, str] = Factory(dict)
+    _met: dict[str, Member] = Factory(dict)
+    """The addresses that each member has announced since this node's start."""
 
     def begin(self, client_address: str, stored: str) -> None:
         """Compare the node's addresses with those in its log, and with the hint `stored`."""
         context = self.context
         own = self._own = Member(context.id, "", context.identity.address, client_address)
         if stored == self._hint:
-            # If the log differs, then it has changed and the node has not, so this is no copy.
             return
         logged = self._logged(own)
-        self._has_new_peer_address = stored == MOVED or _differs(
-            own.peer_address, logged.peer_address
-        )
-        # Earlier releases wrote no hint. Another client address alone is then no sign of a move.
-        self.is_unconfirmed = self._has_new_peer_address or bool(stored)
-        if not self.is_unconfirmed:
-            self.store(self._hint)
-        elif self._has_new_peer_address and stored != MOVED:
-            # The log may get this node's move first. A restart must still wait for the others'.
-            self.store(MOVED)
-        if self.is_unconfirmed and _is_elsewhere(own, logged):
+        # Without a hint, as after an upgrade, the node is not known to have changed.
+        is_elsewhere = bool(stored) and _is_elsewhere(own, logged)
+        # The log may get this node's move first. A restart must still wait for the others'.
+        self.is_unconfirmed = is_elsewhere or stored == MOVED
+        if stored != MOVED:
+            self.store(MOVED if is_elsewhere else self._hint)
+        if is_elsewhere:
             _log.warn(
                 "{id} is at {own}, but its log has {logged}. In case it is a copy, it sends "
                 "clients only to members that it has met since its start. If it has moved, run "
@@ -94,38 +93,29 @@ class Relocation:
         found = (each for each in self.context.settings.first_members if each.id == id)
         return next(found, Member(id))
 
-    def update(self) -> None:
-        """Confirm the move once the log has it, and that of each other member that has moved."""
-        if not self.is_unconfirmed or _is_elsewhere(self._own, self._logged(self._own)):
-            return
-        for logged in self.context.server.configuration.members:
-            if logged.id == self._own.id or not _is_elsewhere(self._given(logged.id), logged):
-                continue
-            # `[[members]]` is outdated if the member itself is at its logged addresses.
-            announced = self._announced.get(logged.id, "")
-            if not self._is_at(logged) or _differs(announced, logged.client_address):
-                return
-        self.is_unconfirmed = self._has_new_peer_address = False
-        self.store(self._hint)
-
-    def is_moved(self, id: str) -> bool:
-        """Return whether the file has a new peer address for this node, and for member `id` too.
-
-        The original of that member would take this copy for a node of its cluster that is down.
-        """
-        given = self._given(id)
-        return self._has_new_peer_address and _differs(
-            given.peer_address, self._logged(given).peer_address
-        )
-
     def _is_at(self, member: Member) -> bool:
         """Return whether this node is connected to `member` at that peer address."""
         return is_same(self.network.address_of(member.id), member.peer_address)
 
     def heard(self, handshake: Handshake) -> None:
-        """Remember the client address that an accepted member has announced."""
-        if self.is_unconfirmed and self.context.server.configuration.member(handshake.server_id):
-            self._announced[handshake.server_id] = handshake.client_address
+        """Remember the addresses that an accepted member has announced."""
+        id = handshake.server_id
+        if self.is_unconfirmed and self.context.server.configuration.member(id):
+            # Only the side that dials announces its peer address.
+            peer_address = handshake.address or self._met.get(id, Member(id)).peer_address
+            self._met[id] = Member(id, "", peer_address, handshake.client_address)
+
+    def update(self) -> None:
+        """Confirm the move once the log has it, and that of each other member that has moved."""
+        if not self.is_unconfirmed or _is_elsewhere(self._own, self._logged(self._own)):
+            return
+        for logged in self.context.server.configuration.members:
+            is_listed_elsewhere = _is_elsewhere(self._given(logged.id), logged)
+            # `[[members]]` is outdated if the member answers at its logged address.
+            if logged.id != self._own.id and is_listed_elsewhere and not self._is_at(logged):
+                return
+        self.is_unconfirmed = False
+        self.store(self._hint)
 
     def client_address(self, member: Member) -> str:
         """Return the address that clients may be given for `member` of the log, or ""."""
@@ -133,6 +123,19 @@ class Relocation:
             return member.client_address
         if member.id == self._own.id:
             return self._own.client_address
-        # A member of an earlier release announces none, and nor does one that does not know it.
-        known = filter(self._is_at, (member, self._given(member.id)))
-        return self._announced.get(member.id) or next(known, Member(member.id)).client_address
+        met, given = self._met.get(member.id, Member(member.id)), self._given(member.id)
+        if not (found_at := self.network.address_of(member.id) or met.peer_address):
+            return ""
+        if not is_same(found_at, member.peer_address):
+            # It has moved too. A node of an earlier release announces no client address.
+            is_as_listed = is_same(found_at, given.peer_address)
+            return met.client_address or (given.client_address if is_as_listed else "")
+        own, logged = self._own, self._logged(self._own)
+        if _differs(own.peer_address, logged.peer_address):
+            # If the file lists it elsewhere, this may be its original, which has accepted a copy.
+            is_listed_elsewhere = _differs(given.peer_address, member.peer_address)
+            return "" if is_listed_elsewhere else member.client_address
+        if _differs(own.client_address, logged.client_address):
+            # Copies in a network of their own may all have kept their peer addresses.
+            return met.client_address or member.client_address
+        return member.client_address

@@ -9,7 +9,7 @@ A hint is one line of ASCII. One that is missing or cannot be read counts as emp
     upgrades     `manual`, if the node took that setting over when it joined
     last-backup  when the last complete backup from this node was taken, in seconds since 1970
     addresses    the SHA-256, in hex, of the node's peer address, a space and its client address,
-                 as last confirmed; or `moved`, while a new peer address is not confirmed
+                 as last confirmed; or `moved`, while new ones are not confirmed
 """
 
 from __future__ import annotations

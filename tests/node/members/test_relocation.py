@@ -7,12 +7,11 @@ from itertools import permutations
 from pathlib import Path
 
 import pytest
-from attrs import evolve
 from pytest_twisted import ensureDeferred
 
 from raft import Member, RaftClient
 from raft.core.options import Options
-from raft.errors import NotLeader, Timeout
+from raft.errors import NotLeader
 from raft.node.members import connections
 from tests.node.running import Nodes, outcome, until
 
@@ -103,16 +102,15 @@ async def test_copies_beside_their_original_keep_their_clients(root, ids, logged
 
 
 @ensureDeferred
-async def test_a_copy_does_not_take_the_place_of_an_original_that_is_down(root):
+async def test_a_copy_that_its_original_has_accepted_sends_no_client_there(root):
     production = await original(root)
     await production.all.pop("a").stopService()
     shutil.copytree(root / "old" / "a", root / "copy" / "a")
     staging = Site(root / "copy", root / "s", root / "s").start_all("a")
-    await production.settled()
-    assert isinstance(await outcome(staging.all["a"].write_once(["set", "k", 1], 1)), Timeout)
+    await staging.all["a"].when_leader(15)
+    assert isinstance(await outcome(staging.all["a"].write_once(["set", "k", 1], 5)), NotLeader)
     assert await staging.named() <= staging.addresses
     await staging.stop()
-    await production.start_all("a").settled()
     await production.stop()
 
 
@@ -170,23 +168,28 @@ async def test_a_node_whose_move_is_logged_is_found_despite_outdated_members_in_
     alone = Site(root / "old", root / "n", root / "n")
     await leader.set_configuration([each for each in alone.members if each.id == id])
     node = alone.start_all(id).all[id]
-    await node.write_once(["set", "k", 1], 15)
     await until(lambda: not node.relocation.is_unconfirmed)
+    await node.write_once(["set", "k", 1], 15)
     await alone.stop()
     await site.stop()
 
 
 @pytest.mark.parametrize("has_hint", [True, False])
 @ensureDeferred
-async def test_an_address_that_only_the_log_has_changed_is_named_after_a_restart(root, has_hint):
+async def test_files_that_a_move_in_the_log_has_outdated_change_nothing(root, has_hint):
+    """As after a move without a pause: the nodes listen at new addresses, and announce the old."""
     site = await original(root)
-    public = [evolve(each, client_address=f"unix:{root}/public{each.id}") for each in site.members]
-    await (await site.leader()).set_configuration(public)
-    index = (await site.leader()).context.server.log.configuration_index
+    moved = Site(root / "old", root / "n", root / "n")
+    for new, old in zip(moved.members, site.members, strict=True):
+        for key in ("peer_address", "client_address"):
+            link, target = (getattr(each, key).removeprefix("unix:") for each in (new, old))
+            Path(link).symlink_to(target)
+    await (leader := await site.leader()).set_configuration(moved.members)
+    index = leader.context.server.log.configuration_index
     await until(lambda: all(each.replica.last_applied >= index for each in site.all.values()))
     await site.stop()
     for each in () if has_hint else root.glob("old/*/addresses"):
         each.unlink()
     await site.start_all().settled()
-    assert await site.named() == {each.client_address for each in public}
+    assert await site.named() == moved.addresses
     await site.stop()
