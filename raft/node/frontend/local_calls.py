@@ -326,11 +326,19 @@ class LocalReads:
             payload = self.context.replica.codec.encode(query)
         except RaftError as error:
             return fail(error)
-        deferred: Deferred[Any] = Deferred(lambda _: batch.abandon())
+        is_cancelled = False
+
+        def cancel(_: object) -> None:
+            nonlocal is_cancelled
+            is_cancelled = True
+            # The answer also ends what was started for the batch, such as a long query.
+            batch.finish(NotAppended("cancelled"))
+
+        deferred: Deferred[Any] = Deferred(cancel)
 
         def answer(result: list[Outcome] | RaftError) -> None:
-            # An earlier answer of the same turn may have cancelled this read.
-            if deferred.called:
+            if is_cancelled:
+                # Twisted fails the Deferred with `CancelledError`.
                 return
             if isinstance(result, RaftError):
                 deferred.errback(result)

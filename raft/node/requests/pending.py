@@ -187,7 +187,13 @@ class PendingRequests:
 
     def confirmed_index(self, deadline: float) -> Deferred[int]:
         """Fire with a locally applied index that covers all writes acknowledged so far."""
-        confirmed: Deferred[int] = Deferred(lambda _: batch.abandon())
+
+        def cancel(_: object) -> None:
+            # A batch without queries has started nothing that its answer would have to end.
+            if not batch.answered:
+                batch.close()
+
+        confirmed: Deferred[int] = Deferred(cancel)
 
         def answer(result: list[Outcome] | RaftError) -> None:
             if confirmed.called:

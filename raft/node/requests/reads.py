@@ -75,11 +75,6 @@ class ReadBatch:
         if not self.answered:
             self.close()(result)
 
-    def abandon(self) -> None:
-        """End the batch without calling its callback, because the caller has cancelled it."""
-        if not self.answered:
-            self.close()
-
 
 @define(eq=False)
 class Reads:
