@@ -362,6 +362,8 @@ class CommandError(Refused):
     code = "COMMAND_ERROR"
     facts = ("reason", "detail")
     _template = "the state machine refused the command: {}"
+    _raft_classes = ""
+    """For a `Refusal` of a `Durable` class, the JSON that describes its class and bases."""
 
     def __init__(self, reason: str, detail: str = "") -> None:
         """Record the state machine's short `reason` code and a sentence of `detail`.
@@ -382,6 +384,11 @@ class CommandError(Refused):
         """
         given, (sentence, _) = _given(self), _documented(type(self))
         return f"{sentence} ({given})" if given else sentence
+
+    def to_wire(self) -> dict[str, Fact]:
+        """Add `classes` only if there are any, because the size of the facts is replicated."""
+        named = super().to_wire()
+        return named | {"classes": self._raft_classes} if self._raft_classes else named
 
 
 class CommandFailed(Refused):
@@ -658,9 +665,12 @@ def from_wire(code: str, facts: Mapping[str, object]) -> RaftError:
     if not kind.facts:
         return kind(*([str(message)] if message else []))
     try:
-        return _with_facts(kind, named, str(message or ""))
+        error = _with_facts(kind, named, str(message or ""))
     except (TypeError, ValueError):
         return OutcomeUnknown(f"the node answered {code} with malformed details")
+    if isinstance(error, CommandError) and isinstance(classes := facts.get("classes"), str):
+        error._raft_classes = classes
+    return error
 
 
 def _with_facts(kind: type[RaftError], named: dict[str, object], message: str) -> RaftError:

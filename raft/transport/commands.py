@@ -513,6 +513,11 @@ class Write(Question):
     response is replaced by `OUTCOME_UNKNOWN` instead; retry that command to get its result. An
     error of the whole request applies to all its commands.
 
+    For a `Refusal` of a `Durable` class, the facts include `classes`, which nodes up to 0.5.0 omit.
+    It is a string of JSON: `[module of the Durable class, whether the refusal has fields, [[name,
+    path, paths of other refusals with that name, paths of those in the class's modules], ...]]`,
+    for the raised class and then its bases below `Refusal`. A path is `module:qualified name`.
+
     A command that is not appended within `timeout_ms` (3,000 if missing) is dropped. With
     `with_index` the response has the log index of the last command.
 

@@ -10,7 +10,8 @@ from twisted.internet.defer import Deferred
 
 from raft import RaftClient
 from raft.errors import BadConfiguration, Timeout
-from raft.objects import BlockingProxy, Durable, Table
+from raft.node.requests.answers import error_of
+from raft.objects import BlockingProxy, Durable, Refusal, Table
 from raft.replica import chain
 from raft.testing import InProcessCluster
 from raft.transport.ports import address_of
@@ -102,6 +103,20 @@ def test_a_part_that_a_snapshot_has_staged_takes_effect_with_the_last_entry():
     last = chain.decode(b"\x97\x06\x92\x01\x05\x90\x90\x00\xc4\x00\x01")
     assert entries.apply(last, bench.context, {}.get, None)
     assert bench.proxy.takings() == 7
+
+
+def test_the_classes_of_a_stored_refusal_are_read():
+    class Conflict(Refusal): ...
+
+    class App(Durable):
+        Refused = Conflict
+
+    facts = (
+        b'\x83\xa6reason\xa5Taken\xa6detail\xae{"args":["a"]}\xa7classes\xd9\x4d'
+        b'["app",false,[["Taken","b:Taken",["a:Taken"],[]],["Conflict","app:C",[],[]]]]'
+    )
+    error = App._raft_plan().typed(error_of(("COMMAND_ERROR", facts)))
+    assert (type(error), error.args) == (Conflict, ("a",))
 
 
 def test_the_trusted_date_is_read_from_an_entry_and_a_snapshot():

@@ -3,6 +3,7 @@
 The detail of an attrs class or a dataclass is an object with its fields. That of any other class
 has its `args` as strings, and its public attributes under `scalars` and `attributes`. This is the
 form of `Replicated` too, so that nodes and clients can change their base class one by one.
+The error also carries a `Lineage`, of which `Replicated` and releases up to 0.5.0 know nothing.
 """
 
 from __future__ import annotations
@@ -13,12 +14,13 @@ import math
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import attrs
 import msgspec
 
 from raft.errors import BadConfiguration, CommandError
+from raft.objects.durable.methods.lineage import Ancestor, Lineage, path_of
 from raft.objects.durable.values import check, json_forms
 from raft.objects.durable.values.annotations import first_name, node_of
 from raft.objects.durable.values.hints import hint_of, hints_of_method
@@ -31,6 +33,15 @@ _INFINITE: Final = (math.inf, -math.inf)
 _SCALARS: Final = (type(None), bool, int, float, str)
 
 
+class UnknownRefusal(CommandError, Refusal):
+    """The state machine refused the command.
+
+    This process has neither the class of the refusal nor one of its bases.
+    """
+
+    _raft_name = "$unknown"
+
+
 class RefusalType:
     """Encodes and decodes the exceptions of one subclass of `Refusal`."""
 
@@ -38,11 +49,11 @@ class RefusalType:
         """Raise `Misfit` if one of its fields cannot be sent."""
         self.kind, self.stored_name = kind, _name_of(kind, renamed)
         self._renamed = renamed
-        self._has_fields = attrs.has(kind) or dataclasses.is_dataclass(kind)
+        self.has_fields = attrs.has(kind) or dataclasses.is_dataclass(kind)
         self._fields: dict[str, Node] = {}
         self._parameters: dict[str, str] = {}
         listed: Any = attrs.fields if attrs.has(kind) else dataclasses.fields
-        for each in listed(kind) if self._has_fields else ():
+        for each in listed(kind) if self.has_fields else ():
             try:
                 self._fields[each.name] = node_of(hint_of(kind, each.name), renamed)
             except Misfit as error:
@@ -59,7 +70,7 @@ class RefusalType:
                 found[name] = json_forms.to_json(node, value)
             except Misfit as error:
                 raise error.within(f".{name}") from None
-        if not self._has_fields:
+        if not self.has_fields:
             found |= {"args": [*map(_text, refusal.args)]} if refusal.args else {}
             numbers = {at: each for at, each in enumerate(refusal.args) if _is_number(each)}
             found |= {"numbers": numbers} if numbers else {}
@@ -92,11 +103,15 @@ class RefusalType:
             return node_of(hint, self._renamed)
         return Anything()
 
-    def made(self, detail: str) -> Refusal:
-        """Return the exception for a `detail`. That of another class may raise anything."""
+    def made(self, detail: str, has_fields: bool = False) -> Refusal:
+        """Return the exception for a `detail`. That of another class may raise anything.
+
+        `has_fields` says that the raised class has fields, which this base of it may lack.
+        """
         plain = msgspec.json.decode(detail)
         refusal: Refusal
-        if not self._has_fields:
+        if not self.has_fields:
+            plain = {"args": plain.values(), "attributes": plain} if has_fields else plain
             texts, numbers = enumerate(plain.get("args", ())), plain.get("numbers", {})
             refusal = self._with_args(tuple(numbers.get(str(at), each) for at, each in texts))
             vars(refusal).update(plain.get("scalars", {}))
@@ -153,6 +168,8 @@ class Refusals:
         modules = [sys.modules.get(each.__module__) for each in kind.__mro__]
         spaces = [getattr(each, "__dict__", {}) for each in (*kind.__mro__, *modules)]
         self.visible: dict[str, RefusalType] = {}
+        self._module: str = kind.__module__
+        self._lineages: dict[type, str] = {}
         for each in (it for space in spaces for it in list(space.values())):
             # `isinstance` would evaluate a lazy object, such as Django's settings.
             if issubclass(type(each), type) and issubclass(each, Refusal) and each is not Refusal:
@@ -161,26 +178,59 @@ class Refusals:
                 except Misfit as error:
                     raise BadConfiguration(error.at(each.__name__)) from error
                 self.visible.setdefault(found.stored_name, found)
+        self._all_visible = frozenset(self._types)
 
     def _type_of(self, kind: type) -> RefusalType:
         if kind not in self._types:
             self._types[kind] = RefusalType(kind, self._renamed)
         return self._types[kind]
 
+    def _named(self, name: str) -> list[type]:
+        return [each for each in subclasses() if _name_of(each, self._renamed) == name]
+
     def error_for(self, refusal: Refusal) -> CommandError:
         """Return the error that carries a refusal; raise `Misfit` if a field cannot be sent."""
-        found = self._type_of(type(refusal))
-        return CommandError(found.stored_name, found.detail(refusal))
+        found = self._type_of(kind := type(refusal))
+        if kind not in self._lineages:
+            bases = [it for it in kind.__mro__ if issubclass(it, Refusal) and it is not Refusal]
+            lineage = Lineage(self._module, found.has_fields, [*map(self._ancestor, bases)])
+            self._lineages[kind] = msgspec.json.encode(lineage).decode()
+        error = CommandError(found.stored_name, found.detail(refusal))
+        error._raft_classes = self._lineages[kind]
+        return error
+
+    def _ancestor(self, kind: type) -> Ancestor:
+        named = self._named(name := _name_of(kind, self._renamed))
+        namesakes = {*map(path_of, named)} - {path_of(kind)}
+        visible = {path_of(each) for each in named if each in self._all_visible}
+        return Ancestor(name, path_of(kind), sorted(namesakes), sorted(visible))
 
     def typed(self, error: CommandError) -> Exception:
-        """Return the `Refusal` that a node has encoded in `error`, or else `error` itself."""
-        kinds = [self.visible[error.reason].kind] if error.reason in self.visible else []
-        kinds += [
-            each
-            for each in reversed([*subclasses()] if not kinds else [])
-            if _name_of(each, self._renamed) == error.reason
-        ]
-        for kind in kinds:
+        """Return the `Refusal` that a node has encoded in `error`, or else `error` itself.
+
+        Its class is the raised one, or the nearest base that this process has and can build.
+        """
+        try:
+            lineage = msgspec.json.decode(error._raft_classes, type=Lineage)
+        except msgspec.DecodeError:
+            return self._typed_by_name(error)
+        known = filter(None, (self._class_for(it, lineage) for it in lineage.ancestors))
+        # A method that raises `Refusal` itself has no ancestors to send.
+        for kind in known if lineage.ancestors else [Refusal]:
+            with suppress(Exception):
+                return self._type_of(kind).made(error.detail, lineage.has_fields)
+        return UnknownRefusal(error.reason, error.detail)
+
+    def _class_for(self, ancestor: Ancestor, lineage: Lineage) -> type | None:
+        own = self.visible[ancestor.name].kind if ancestor.name in self.visible else None
+        if own is not None and path_of(own) == ancestor.path:
+            return cast("type", own)
+        return ancestor.among(self._named(ancestor.name), own, lineage.module != self._module)
+
+    def _typed_by_name(self, error: CommandError) -> Exception:
+        """Serve the nodes that send no lineage."""
+        own = self.visible.get(error.reason)
+        for kind in [own.kind] if own else reversed(self._named(error.reason)):
             with suppress(Exception):
                 return self._type_of(kind).made(error.detail)
         return error
