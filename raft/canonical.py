@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
+from raft.encoding import safe_encoder
 from raft.scanning import header
 
 Encoder = Callable[[object], bytes]
@@ -34,7 +35,7 @@ def canonical_encoder(hook: Callable[[Any], Any] | None) -> Encoder:
     For plain values the bytes are MessagePack. `hook` is msgspec's `enc_hook`.
     """
     # This encoder sorts sets, and dicts with only string keys. Other dicts raise TypeError.
-    quick = msgspec.msgpack.Encoder(enc_hook=hook, order="deterministic").encode
+    quick = safe_encoder(msgspec.msgpack.Encoder(enc_hook=hook, order="deterministic"))
 
     def encode(value: object) -> bytes:
         try:

@@ -30,6 +30,7 @@ import msgspec
 
 from raft import scanning
 from raft.canonical import canonical_encoder
+from raft.encoding import FIRST_BUFFER_BYTES, encode_within, safe_encoder
 from raft.errors import BadCommand, CommandTooLarge
 from raft.interfaces import Value
 from raft.scanning import CONTAINERS, Cursor, header
@@ -88,8 +89,6 @@ WIDE_BYTES: Final = 32 << 10
 OUTLINED_BYTES: Final = 256
 """`outline` leaves a list or dict encoded if it has more bytes than this."""
 
-_FIRST_BUFFER_BYTES: Final = 2 << 10
-
 
 class Codec:
     """Encodes and decodes commands, queries and results.
@@ -118,7 +117,7 @@ class Codec:
 
     __slots__ = (
         *("_decode_result", "decode_trusted", "depth_limit", "encode_canonical", "encode_result"),
-        *("_encode_into", "has_result_type", "keeps_nothing", "limit_bytes"),
+        *("_encode_into", "_encode_small", "has_result_type", "keeps_nothing", "limit_bytes"),
     )
 
     def __init__(
@@ -138,7 +137,8 @@ class Codec:
         self.keeps_nothing = command_type is None
         """Whether decoded values never refer to the bytes they came from, as `msgspec.Raw` does."""
         encoder = msgspec.msgpack.Encoder(enc_hook=encode_hook)
-        self.encode_result: Callable[[object], bytes] = encoder.encode
+        self.encode_result: Callable[[object], bytes] = safe_encoder(encoder)
+        self._encode_small = encoder.encode
         self._encode_into = encoder.encode_into
         self.encode_canonical = canonical_encoder(encode_hook)
         self.decode_trusted: Callable[[bytes | memoryview], Value] = _decoder(
@@ -156,7 +156,7 @@ class Codec:
             BadCommand: the value cannot be encoded, or is nested too deeply.
             CommandTooLarge: the encoded value exceeds `limit_bytes`.
         """
-        size, encode, may_nest = 0, self.encode_result, self.depth_limit < 1
+        size, encode, may_nest = 0, self._encode_small, self.depth_limit < 1
         # Estimate the size first. Nearly every command is a list of a few strings and numbers.
         for each in value if type(value) is list and len(value) <= FEW_VALUES else (value,):
             kind = type(each)
@@ -181,15 +181,9 @@ class Codec:
 
         The bound is needed because a small value can refer to one large object many times.
         """
-        size, most = _FIRST_BUFFER_BYTES, 2 * self.limit_bytes
-        while (payload := self._encode_within(value, size)) is None:
-            if size < most:
-                size = min(8 * size, most)
-            elif self._encode_within(None, _FIRST_BUFFER_BYTES) is None:
-                # This version of msgspec cannot write into a fixed-size buffer at all.
-                return self.encode_result(value)
-            else:
-                raise self._too_large(size, is_exact=False)
+        most_bytes = max(2 * self.limit_bytes, FIRST_BUFFER_BYTES)
+        if (payload := encode_within(self._encode_into, value, most_bytes)) is None:
+            raise self._too_large(most_bytes, is_exact=False)
         return payload
 
     def _too_large(self, size: int, is_exact: bool) -> CommandTooLarge:
@@ -199,16 +193,6 @@ class Codec:
         text = f"{size} bytes; {LIMIT_OF_NODES}" if self is ANY_SIZE else error.args[0]
         error.args = (text if is_exact else f"more than {text}",)
         return error
-
-    def _encode_within(self, value: object, size: int) -> bytes | None:
-        buffer = bytearray(size)
-        try:
-            # A buffer cannot grow while there is a view of it.
-            with memoryview(buffer):
-                self._encode_into(value, buffer)
-        except BufferError:
-            return None
-        return bytes(buffer)
 
     def check(self, payload: bytes) -> None:
         """Refuse a command or query that is too large or too deeply nested to be decoded.

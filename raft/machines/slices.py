@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
+from raft.encoding import encode_msgpack
 from raft.interfaces import Value
 
 SLICE_BYTES: Final = 256 * 1024
@@ -22,7 +23,6 @@ SLICE_VALUES: Final = 4000
 """The most values in a slice: 2,000 keys and their values, which take under a millisecond."""
 
 _LENGTH = struct.Struct("<I")
-_encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(list[object]).decode
 
 
@@ -40,7 +40,7 @@ def packed(values: Iterable[Value]) -> Iterator[bytes]:
             chunk.append(value)
         elif kind is list or kind is dict:
             # The size of a container is known only once it is encoded, so keep that encoding.
-            content = _encode(value)
+            content = encode_msgpack(value)
             size += len(content)
             chunk.append(msgspec.Raw(content))
         else:
@@ -53,7 +53,7 @@ def packed(values: Iterable[Value]) -> Iterator[bytes]:
 
 
 def _slice(chunk: list[object]) -> bytes:
-    content = _encode(chunk)
+    content = encode_msgpack(chunk)
     return _LENGTH.pack(len(content)) + content
 
 

@@ -28,6 +28,7 @@ from typing import Any, Final
 import msgspec
 from attrs import Factory, define
 
+from raft.encoding import encode_msgpack, safe_encoder
 from raft.errors import CommandError
 from raft.internal_interfaces import MOST_CLASS_TIMERS
 from raft.objects.table import Table
@@ -46,8 +47,7 @@ SKIPPED: Final = "Skipped"
 SCANNED_TIMERS: Final = 2000
 """The most timers that one search for due ones examines."""
 
-_encode_as_given: Final = msgspec.msgpack.Encoder().encode
-_encode_sorted: Final = msgspec.msgpack.Encoder(order="deterministic").encode
+_encode_sorted: Final = safe_encoder(msgspec.msgpack.Encoder(order="deterministic"))
 _BEFORE_ALL: Final = (-math.inf, "")
 _decode_name: Final = msgspec.msgpack.Decoder(tuple[str, msgspec.Raw]).decode
 
@@ -58,7 +58,7 @@ def encoded(plain: Any) -> bytes:
         return _encode_sorted(plain)
     except TypeError:
         # msgspec sorts only keys that are strings.
-        return _encode_as_given(_sorted(plain))
+        return encode_msgpack(_sorted(plain))
 
 
 def _sorted(value: Any) -> Any:

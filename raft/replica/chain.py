@@ -48,6 +48,7 @@ from typing import Final, NamedTuple
 import msgspec
 from attrs import Factory, define
 
+from raft.encoding import encode_msgpack
 from raft.errors import CommandError
 from raft.formats.records import Kind, Record, SessionLimits
 from raft.interfaces import Context
@@ -88,7 +89,7 @@ class Entry(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     schema: bytes = b""
 
 
-encode: Final = msgspec.msgpack.Encoder().encode
+encode: Final = encode_msgpack
 decode: Final = msgspec.msgpack.Decoder(Entry).decode
 _decode_writes: Final = msgspec.msgpack.Decoder(list[Write]).decode
 _decode_head: Final = msgspec.msgpack.Decoder(tuple[Link, bytes, int]).decode

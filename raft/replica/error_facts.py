@@ -13,6 +13,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from raft.encoding import encode_msgpack
 from raft.errors import CommandError, CommandFailed, RaftError, Refused, SessionExpired, from_wire
 
 HOST_ERRORS: Final = (MemoryError, KeyboardInterrupt, SystemExit)
@@ -21,7 +22,6 @@ HOST_ERRORS: Final = (MemoryError, KeyboardInterrupt, SystemExit)
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-f]+>")
 """The memory address in a default `repr`, which differs between nodes."""
 
-_encode: Final = msgspec.msgpack.Encoder().encode
 
 Read = TypeVar("Read")
 
@@ -58,7 +58,7 @@ def _read(read: Callable[[], Read]) -> Read | None:
 
 
 def _declared_facts(error: RaftError) -> bytes:
-    return _encode(
+    return encode_msgpack(
         {
             name: fact if fact is None or isinstance(fact, (bool, int)) else str(fact)
             for name, fact in error.to_wire().items()
@@ -91,7 +91,7 @@ def _readable_facts(error: Any) -> bytes:
     if detail is None:
         # An attrs class or a dataclass has no detail, so its fields are used instead.
         detail = _text(lambda: ": ".join(map(str, error.args or vars(error).values())))
-    return _encode({"reason": reason_of(error), "detail": detail or ""})
+    return encode_msgpack({"reason": reason_of(error), "detail": detail or ""})
 
 
 def reason_of(error: Any) -> str:

@@ -30,6 +30,7 @@ from zope.interface import Attribute, Interface
 
 from raft.codec import UNREADABLE
 from raft.core.configuration import Configuration
+from raft.encoding import encode_msgpack
 from raft.errors import RaftError, StateMachineFailed
 from raft.formats.records import (
     SESSION_ID_BYTES,
@@ -104,7 +105,6 @@ class _SessionNote(msgspec.Struct, array_like=True, frozen=True):
     kept_from: int
 
 
-_encode = msgspec.msgpack.Encoder().encode
 _decode_progress = msgspec.msgpack.Decoder(ReplicaProgress).decode
 _decode_session = msgspec.msgpack.Decoder(_SessionNote).decode
 _decode_digest = msgspec.msgpack.Decoder(tuple[int, int, int]).decode
@@ -226,7 +226,7 @@ class MachineNotes:
         """
         notes: dict[bytes, bytes | None] = {
             PROGRESS_KEY: _encode_progress(progress),
-            _DIGEST_KEY: _encode((progress.last_applied, *digest)),
+            _DIGEST_KEY: encode_msgpack((progress.last_applied, *digest)),
         }
         for ended in self.ended:
             if ended in self._stored:
@@ -246,7 +246,7 @@ class MachineNotes:
         self._order, self._skipped, self._is_begun = self.sessions.newest_order, skipped, False
 
     def _note(self, session: Session, notes: dict[bytes, bytes | None]) -> None:
-        notes[_SESSION + session.id] = _encode(
+        notes[_SESSION + session.id] = encode_msgpack(
             _SessionNote(session.order, session.touched_us, session.low_mark, session.kept_from)
         )
         stored = self._stored.setdefault(session.id, set())
@@ -254,7 +254,7 @@ class MachineNotes:
         for sequence in stored - results.keys():
             notes[_result_key(session.id, sequence)] = None
         for sequence in results.keys() - stored:
-            notes[_result_key(session.id, sequence)] = _encode(results[sequence])
+            notes[_result_key(session.id, sequence)] = encode_msgpack(results[sequence])
         self._stored[session.id] = set(results)
 
 
@@ -298,7 +298,7 @@ def progress_of(
 
 def _encode_progress(progress: ReplicaProgress) -> bytes:
     fields = msgspec.structs.astuple(progress)
-    return _encode(fields[: len(fields) + progress.version - _RECOVERED_VERSION])
+    return encode_msgpack(fields[: len(fields) + progress.version - _RECOVERED_VERSION])
 
 
 def _result_key(session: bytes, sequence: int) -> bytes:

@@ -25,6 +25,7 @@ from twisted.logger import Logger
 
 from raft.canonical import NAN
 from raft.codec import DECODE_ERRORS, RESULT_DEPTH_LIMIT, Codec, nests_deeper
+from raft.encoding import AnswerTooLarge, encode_answer, too_large
 from raft.errors import (
     BadCommand,
     CommandError,
@@ -90,6 +91,23 @@ class Outcomes:
             return self._unencodable(result, class_name(error))
         if nests_deeper(content, RESULT_DEPTH_LIMIT):
             return self._unencodable(result, "too deeply nested")
+        return "", content
+
+    def encoded_answer(self, answer: Value) -> Result:
+        """Return the outcome of a query's answer; raise one of `HOST_ERRORS`.
+
+        A query applies nothing, so an answer that cannot be encoded is a failure.
+        """
+        try:
+            content = encode_answer(answer, self._codec._encode_into)
+        except AnswerTooLarge:
+            return encoded_error(too_large())
+        except HOST_ERRORS:
+            raise
+        except BaseException as error:
+            return CommandFailed.code, self._unencodable(answer, class_name(error))[1]
+        if nests_deeper(content, RESULT_DEPTH_LIMIT):
+            return CommandFailed.code, self._unencodable(answer, "too deeply nested")[1]
         return "", content
 
     def _unencodable(self, result: object, cause: str) -> Result:

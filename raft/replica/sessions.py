@@ -51,6 +51,7 @@ from attrs import Factory, define, field
 from twisted.logger import Logger
 
 from raft.codec import UNREADABLE
+from raft.encoding import encode_msgpack
 from raft.errors import InvariantViolated, ResultDropped, StaleSequence, StateMachineFailed
 from raft.formats.records import (
     Kind,
@@ -463,7 +464,7 @@ class SessionsView:
         if not forms:
             self.close()
             raise StopIteration
-        return _encode(forms)
+        return encode_msgpack(forms)
 
     def close(self) -> None:
         """Release the view, so that sessions no longer need to be copied for it."""

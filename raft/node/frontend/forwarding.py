@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-import msgspec
 from attrs import Factory, define
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from raft.encoding import encode_msgpack
 from raft.errors import NotAppended, OutcomeUnknown, Overloaded, RaftError, Timeout, cause_of
 from raft.interfaces import Stated, StatedAnswer
 from raft.node.context import NodeContext
@@ -291,7 +291,7 @@ def _stated(results: Results) -> bytes | Stated:
 
 
 def _packed(result: Any) -> bytes | RaftError:
-    return result if isinstance(result, RaftError) else msgspec.msgpack.encode(result)
+    return result if isinstance(result, RaftError) else encode_msgpack(result)
 
 
 def _error(failure: Failure) -> RaftError:

@@ -88,7 +88,9 @@ class HttpCalls:
             terms = ReadTerms("linearizable" if needs_leader else consistency)
             deadline = once.context.clock() + once.serving.seconds_of(seconds)
             answered: Deferred[Any] = Deferred()
-            self.read_batch(ReadBatch([payload], deadline, answered.callback, terms))
+            self.read_batch(
+                ReadBatch([payload], deadline, answered.callback, terms, is_limited=False)
+            )
             return answered.addCallback(_only)
 
         return once.serving.call(timeout, partial(once.retries.retried, read))

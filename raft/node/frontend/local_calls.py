@@ -346,6 +346,6 @@ class LocalReads:
                 index = batch.index if indexed else None
                 fire(self.context, deferred, result[0], index, batch.age_seconds, BadCommand)
 
-        batch = ReadBatch([payload], deadline, answer, terms)
+        batch = ReadBatch([payload], deadline, answer, terms, is_limited=False)
         read_batch(batch)
         return deferred

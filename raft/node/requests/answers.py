@@ -16,11 +16,11 @@ from attrs import Factory, define
 from twisted.logger import Logger
 
 from raft.codec import PLAIN
-from raft.errors import CommandError, RaftError, ResultDropped, from_wire
+from raft.encoding import LARGEST_ANSWER_BYTES, too_large
+from raft.errors import RaftError, ResultDropped, from_wire
 from raft.replica.outcomes import NOTHING as NOTHING
 from raft.replica.outcomes import encoded_error
 from raft.transport.arguments import pack_array
-from raft.transport.client.boxes import ANSWER_BYTES
 
 _log = Logger()
 
@@ -33,16 +33,14 @@ Answered = Callable[[list[Outcome] | RaftError], None]
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
-LARGEST_BYTES: Final = ANSWER_BYTES - (1 << 20)
+LARGEST_BYTES: Final = LARGEST_ANSWER_BYTES
 """The maximum size of the results in one box, which leaves space for the box's other fields."""
 FRAME_BYTES: Final = 64
 """An upper bound on the encoding overhead of one result."""
 NO_FACTS: Final = b"\x80"
 DROPPED: Final[Outcome] = (ResultDropped.code, NO_FACTS)
 """The outcome that replaces a command's result if that does not fit into the response."""
-TOO_LARGE: Final[Outcome] = encoded_error(
-    CommandError("too-large", f"the answer has more than {LARGEST_BYTES} bytes; ask for less")
-)
+TOO_LARGE: Final[Outcome] = encoded_error(too_large())
 """The outcome that replaces a query's result if that does not fit into the response."""
 
 

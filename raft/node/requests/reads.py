@@ -42,6 +42,8 @@ class ReadBatch:
     """The `Reads` whose `waiting_bytes` include this batch."""
     caller: object = None
     """The callback that a client connection passed to `IClientService.read_batch`."""
+    is_limited: bool = True
+    """The value of `ANSWER_IS_LIMITED` for its queries."""
 
     @property
     def is_abandoned(self) -> bool:
@@ -209,6 +211,7 @@ class Reads:
                 index=batch.index,
                 valid_until=batch.valid_until,
                 caller=batch.caller,
+                is_limited=batch.is_limited,
             )
             for at, each in enumerate(queries)
         ]

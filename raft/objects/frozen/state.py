@@ -27,6 +27,7 @@ import msgspec
 from attrs import Factory, define
 from zlib_ng.zlib_ng import crc32
 
+from raft.encoding import encode_msgpack
 from raft.errors import BadConfiguration
 from raft.machines.slices import packed
 from raft.objects.changes import Key
@@ -52,7 +53,6 @@ Savepoint = tuple[int, tuple[Any, ...], list[tuple[list[Any], list[Any]]]]
 """The length of the undo log, the values of all fields, and each list among them with a copy."""
 
 _assign: Final = object.__setattr__
-_encode: Final = msgspec.msgpack.Encoder().encode
 _decode_pair: Final = msgspec.msgpack.Decoder(tuple[msgspec.Raw, msgspec.Raw]).decode
 _decode_rows: Final = msgspec.msgpack.Decoder(tuple[bytes, ...]).decode
 
@@ -151,7 +151,7 @@ class TableStorage(Storage):
         for key, row in self.rows.forwards(MISSING):
             self._state.progress += 1
             plain = to_plain(key) if self.has_times else key
-            found = crc32(_encode((plain, canonical(row))), found)
+            found = crc32(encode_msgpack((plain, canonical(row))), found)
         return found
 
     def drop_unknown_fields(self) -> None:
@@ -398,7 +398,9 @@ class State:
                 raise BadValue("it must return None; a coroutine or a generator would not run")
             effects = self.commit()[1]
             tables = sorted(each.field.stored_name for each in written.tables if each.is_active)
-            return effects + _encode([(it, self._tables[it].checksum(during)) for it in tables])
+            return effects + encode_msgpack(
+                [(it, self._tables[it].checksum(during)) for it in tables]
+            )
         except BaseException:
             self._values = values
             self.put_back_fields()
@@ -449,7 +451,7 @@ class State:
                     effects.append((field.stored_name, None, content))
         # A command may go through a set, and so write the same rows in another order on each node.
         effects.sort()
-        content = _encode(effects) if effects else b""
+        content = encode_msgpack(effects) if effects else b""
         if finish is not None:
             content += finish()
         self._values = self._read(instance) if is_replaced else current
@@ -493,12 +495,12 @@ class State:
         tables = {name: each.rows.frozen() for name, each in self._tables.items() if each.is_active}
 
         def slices() -> Iterator[bytes]:
-            yield from packed([FORMAT, _encode(head)])
+            yield from packed([FORMAT, encode_msgpack(head)])
             for name, converter, value in scalars:
                 yield from packed([name, converter.for_snapshot(value)])
             for name, leaves in tables.items():
                 for keys, rows in _batches(*leaves):
-                    yield from packed([name, _encode([to_plain(keys), rows])])
+                    yield from packed([name, encode_msgpack([to_plain(keys), rows])])
             yield from packed([END])
 
         return slices()
@@ -611,7 +613,7 @@ class State:
             if (name := each.stored_name) in fields and name not in tolerated:
                 content = self._converters[name].encode(value)
                 found[name] = crc32(canonical_form(fields[name].shape, ignores_order=True)(content))
-        return _encode(sorted(found.items()))
+        return encode_msgpack(sorted(found.items()))
 
     def replace(
         self, active: Schema, tables: dict[str, SortedRows], scalars: dict[str, Any]

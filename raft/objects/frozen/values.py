@@ -26,6 +26,7 @@ from msgspec.structs import replace
 from twisted.logger import Logger
 
 from raft.canonical import NAN
+from raft.encoding import encode_msgpack, safe_encoder
 from raft.errors import CommandError
 from raft.objects.frozen.equal_forms import canonical_form
 from raft.objects.frozen.shapes import (
@@ -84,8 +85,8 @@ _PARSED: Final = (
 )
 _MINUTE: Final = timedelta(minutes=1)
 _to_builtins: Final = msgspec.to_builtins
-encode_as_given: Final = msgspec.msgpack.Encoder().encode
-encode_sorted: Final = msgspec.msgpack.Encoder(order="deterministic").encode
+encode_as_given: Final = encode_msgpack
+encode_sorted: Final = safe_encoder(msgspec.msgpack.Encoder(order="deterministic"))
 
 
 class BadValue(TypeError, ValueError):

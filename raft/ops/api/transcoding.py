@@ -14,6 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from raft.codec import DEPTH_LIMIT, PLAIN, WIDE_BYTES, is_wide
+from raft.encoding import encode_json
 from raft.scanning import RUN_BYTES, Cursor, Steps, header
 
 
@@ -145,7 +146,7 @@ def _write(cursor: Cursor, parts: list[bytes]) -> Steps[None]:
 
 def _json_of(payload: bytes | memoryview) -> bytes:
     value = PLAIN.decode_trusted(payload)
-    text = msgspec.json.encode(value)
+    text = encode_json(value)
     if b"null" in text:
         require_finite(value)
     return text

@@ -12,9 +12,9 @@ from functools import cached_property
 from inspect import Parameter
 from typing import Any, Final
 
-import msgspec
 from attrs import define
 
+from raft.encoding import AnswerTooLarge, encode_answer, encode_json, too_large
 from raft.errors import BadCommand, CommandError
 from raft.internal_interfaces import NO_CALL
 from raft.objects.base import BAD_ARGUMENT, renamed_in_bases
@@ -271,6 +271,8 @@ class Operation:
                     return content
         try:
             return check.packed(result) if is_plain else check.encoded(self.result, result)
+        except MemoryError:
+            raise
         except Exception as error:
             raise bad_value(f"the result of {self.name}()", error) from error
 
@@ -287,7 +289,12 @@ class Operation:
             how.has_marks = self.gives_marks
         try:
             dump = self._dump_result if keeper is None else None
-            return check.plain_of(self.result, result, how, dump)
+            encode = pack if self.is_command else encode_answer
+            return check.plain_of(self.result, result, how, dump, encode)
+        except AnswerTooLarge:
+            raise too_large() from None
+        except MemoryError:
+            raise
         except Exception as error:
             raise bad_value(f"the result of {self.name}()", error) from error
 
@@ -311,7 +318,7 @@ class Operation:
     def json_of_result(self, content: bytes) -> bytes:
         """Return the JSON of an encoded result; raise ValueError if it is unreadable."""
         value = self.decode_result(unpack(content), UNMARKED)
-        return msgspec.json.encode(json_forms.to_json(self.result, value))
+        return encode_json(json_forms.to_json(self.result, value))
 
 
 def _hint_for(parameter: Parameter, hint: Any) -> Any:

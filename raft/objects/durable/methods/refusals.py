@@ -19,6 +19,7 @@ from typing import Any, Final, cast
 import attrs
 import msgspec
 
+from raft.encoding import encode_json
 from raft.errors import BadConfiguration, CommandError
 from raft.objects.durable.methods.lineage import Ancestor, Lineage, path_of
 from raft.objects.durable.values import check, json_forms
@@ -76,7 +77,7 @@ class RefusalType:
             found |= {"numbers": numbers} if numbers else {}
             for part, name, each in self._attributes(refusal):
                 found.setdefault(part, {})[name] = each
-        return msgspec.json.encode(found).decode()
+        return encode_json(found).decode()
 
     def _attributes(self, refusal: Refusal) -> Iterator[tuple[str, str, Any]]:
         """Yield those that can be sent. The others must not hide the refusal from its caller."""

@@ -43,6 +43,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from raft.encoding import encode_msgpack
 from raft.internal_interfaces import TYPES as TYPES
 from raft.internal_interfaces import Write as Write
 from raft.machines.slices import SLICE_BYTES, one_by_one, packed, unpacked
@@ -57,7 +58,6 @@ ROW_OVERHEAD_BYTES: Final = 110
 SLICE_ROWS: Final = 512
 CHUNK_BYTES: Final = 1 << 20
 
-_encode: Final = msgspec.msgpack.Encoder().encode
 _decode_rows: Final = msgspec.msgpack.Decoder(tuple[tuple[bytes, ...], tuple[bytes, ...]]).decode
 
 
@@ -187,7 +187,7 @@ class Store(dict[str, SortedRows]):
     def snapshot(self, head: Head) -> Iterator[bytes]:
         """Return the chunks of the present state, which do not depend on where leaves end."""
         tables = {name: rows.frozen() for name, rows in sorted(self.items())}
-        slices = chain(packed([MARK, _encode(head)]), _slices(tables))
+        slices = chain(packed([MARK, encode_msgpack(head)]), _slices(tables))
         return (it[at : at + CHUNK_BYTES] for it in slices for at in range(0, len(it), CHUNK_BYTES))
 
     def loading(self, slices: Iterator[list[Any]]) -> Iterator[None]:
@@ -215,8 +215,8 @@ def _slices(tables: dict[str, tuple[list[Any], list[Any]]]) -> Iterator[bytes]:
             rows.append(row)
             size_bytes += len(key) + len(row)
             if len(keys) == SLICE_ROWS or size_bytes >= SLICE_BYTES:
-                yield from packed([name, _encode([keys, rows])])
+                yield from packed([name, encode_msgpack([keys, rows])])
                 keys, rows, size_bytes = [], [], 0
         if keys:
-            yield from packed([name, _encode([keys, rows])])
+            yield from packed([name, encode_msgpack([keys, rows])])
     yield from packed([END])

@@ -7,7 +7,7 @@ that NaN or a time in the repeated hour of daylight saving time equals its copy.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime
 from decimal import Decimal
@@ -53,10 +53,10 @@ def content_of(node: Node, value: Any, how: Dumping, old: Any = None) -> bytes:
         return packed(dumped(node, value, how, old))
 
 
-def packed(plain: Any) -> bytes:
+def packed(plain: Any, encode: Callable[[Any], bytes] = pack) -> bytes:
     """Encode a plain form; raise `Misfit` for a part that MessagePack cannot hold."""
     try:
-        return pack(plain)
+        return encode(plain)
     except RecursionError:
         raise Misfit(_TOO_DEEP, "refer to other rows by their keys") from None
     except ENCODE_ERRORS as error:
@@ -82,13 +82,19 @@ def encoded(node: Node, value: Any, machine_version: int = MACHINE_VERSION) -> b
     return content
 
 
-def plain_of(node: Node, value: Any, how: Dumping, dump: Dump | None = None) -> Any:
+def plain_of(
+    node: Node,
+    value: Any,
+    how: Dumping,
+    dump: Dump | None = None,
+    encode: Callable[[Any], bytes] = pack,
+) -> Any:
     """Return the plain form of a value that comes back equal, or raise `Misfit`.
 
-    `dump` is a generated equivalent of `node.dump`.
+    `dump` is a generated equivalent of `node.dump`, and `encode` may limit the size.
     """
     plain = dumped(node, value, how, None, dump)
-    content = packed(plain)
+    content = packed(plain, encode)
     if how.is_doubtful and not how.has_marks:
         encoded(node, value)
     elif how.is_doubtful:

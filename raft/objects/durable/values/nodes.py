@@ -9,6 +9,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
+from raft.encoding import encode_msgpack
 from raft.objects.durable.values.job_names import JobNames
 from raft.objects.durable.values.placeholders import placeholder
 from raft.objects.durable.values.shapes import Misfit, Release, Shape
@@ -18,7 +19,7 @@ MACHINE_VERSION: Final = 2
 TAG: Final = "$type"
 VALUE: Final = "$value"
 
-pack: Final = msgspec.msgpack.Encoder().encode
+pack: Final = encode_msgpack
 unpack: Final = msgspec.msgpack.Decoder().decode
 
 

@@ -1,0 +1,128 @@
+"""Encoding stops at the limit of an answer, and a lack of memory does not end the process."""
+
+import subprocess
+import sys
+
+import msgspec
+import pytest
+from zope.interface import implementer
+
+from raft import encoding
+from raft.errors import CommandError, CommandFailed
+from raft.interfaces import IStateMachine
+from raft.node.requests import answers
+from raft.objects import Durable, command, query
+from raft.testing import InProcessCluster
+from raft.transport.client.boxes import ANSWER_BYTES
+
+LIMIT_BYTES = 100_000
+WITHOUT_MEMORY = """
+import resource
+from raft import encoding
+from raft.codec import PLAIN
+from raft.machines import slices
+from raft.objects.durable.values import pack
+from raft.objects.frozen.values import encode_as_given, encode_sorted
+from raft.replica import chain
+
+def snapshot(value):
+    return list(slices.packed([value]))
+
+pages = int(open("/proc/self/statm").read().split()[5])
+resource.setrlimit(resource.RLIMIT_DATA, (pages * resource.getpagesize() + (20 << 20), -1))
+for encode in (
+    *(pack, chain.encode, PLAIN.encode_result, PLAIN.encode_canonical, snapshot),
+    *(encode_as_given, encode_sorted, encoding.encode_json, encoding.encode_answer),
+):
+    try:
+        encode(["x" * 100_000] * 1000)
+    except MemoryError:
+        print("refused")
+"""
+
+
+class Texts(Durable):
+    @query
+    def texts(self, count: int) -> list[str]:
+        return ["x" * 1000] * count
+
+    @command
+    def written(self, count: int) -> list[str]:
+        return self.texts(count)
+
+
+@implementer(IStateMachine)
+class PlainTexts:
+    def apply(self, command, context):
+        return self.query(command)
+
+    def query(self, query):
+        return ["x" * 1000] * query[1]["count"]
+
+    def snapshot(self):
+        return []
+
+    def restore(self, chunks):
+        pass
+
+
+@pytest.mark.parametrize("size", [0, 2045, 2046, 20_000, 1_100_000])
+def test_a_value_is_returned_if_and_only_if_it_fits(size):
+    into, value = msgspec.msgpack.Encoder().encode_into, bytes(size)
+    content = msgspec.msgpack.encode(value)
+    assert encoding.encode_msgpack(value) == content
+    assert encoding.encode_within(into, value, len(content)) == content
+    if len(content) > encoding.FIRST_BUFFER_BYTES:
+        assert encoding.encode_within(into, value, len(content) - 1) is None
+
+
+def test_the_largest_answer_leaves_space_in_its_box():
+    assert answers.LARGEST_BYTES == ANSWER_BYTES - (1 << 20)
+
+
+@pytest.mark.parametrize("machine", [Texts, PlainTexts])
+def test_only_the_answers_to_clients_are_limited(machine, monkeypatch):
+    monkeypatch.setattr(encoding, "LARGEST_ANSWER_BYTES", LIMIT_BYTES)
+    with InProcessCluster(machine, nodes=1) as cluster:
+        client, node = cluster.client(), cluster.nodes["n1"]
+        assert len(cluster.run(client.read(["texts", {"count": 99}]))) == 99
+        assert len(cluster.run(node.read(["texts", {"count": 100}]))) == 100
+        with pytest.raises(CommandError, match=r"too-large: .* 100000 bytes; ask for less"):
+            cluster.run(client.read(["texts", {"count": 100}]))
+        assert len(cluster.run(client.write(["written", {"count": 100}]))) == 100
+
+
+def test_the_check_of_an_answer_stops_at_the_limit_too(monkeypatch):
+    class Unfit(Durable):
+        @query
+        def texts(self) -> list[str]:
+            # An encoder that reached the last one would refuse it.
+            return ["x" * LIMIT_BYTES, "\ud800"]
+
+    monkeypatch.setattr(encoding, "LARGEST_ANSWER_BYTES", LIMIT_BYTES)
+    with InProcessCluster(Unfit, nodes=1) as cluster, pytest.raises(CommandError, match="too-l"):
+        cluster.run(cluster.client().read(["texts", {}]))
+
+
+@pytest.mark.parametrize("machine", [Texts, PlainTexts])
+def test_a_query_fails_alone_if_its_answer_does_not_fit_into_memory(machine, monkeypatch):
+    def fail(*_):
+        raise MemoryError
+
+    with InProcessCluster(machine, nodes=1) as cluster:
+        client = cluster.client()
+        monkeypatch.setattr(encoding, "encode_within", fail)
+        with pytest.raises(CommandFailed, match="MemoryError"):
+            cluster.run(client.read(["texts", {"count": 1}]))
+        monkeypatch.undo()
+        assert len(cluster.run(client.read(["texts", {"count": 1}]))) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.integration
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc and RLIMIT_DATA")
+def test_the_encoders_of_application_data_survive_a_failed_allocation():
+    ran = subprocess.run(
+        [sys.executable, "-c", WITHOUT_MEMORY], capture_output=True, text=True, check=False
+    )
+    assert (ran.returncode, ran.stdout) == (0, "refused\n" * 9), ran.stderr
