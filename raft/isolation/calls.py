@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import math
 import sys
-import sysconfig
 import traceback
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import suppress
@@ -23,6 +22,7 @@ import msgspec
 from twisted.logger import Logger
 
 from raft.errors import CommandError, CommandFailed
+from raft.isolation.libraries import is_application
 from raft.runtime.application_log import report_call
 
 _log = Logger()
@@ -38,7 +38,6 @@ _LOCKING_MODULES: Final = (
     *("multiprocessing.queues", "multiprocessing.synchronize"),
 )
 _NO_LINE: Final = "its end"
-_LIBRARIES: Final = (*map(sysconfig.get_path, ("stdlib", "purelib", "platlib")), "<")
 
 T = TypeVar("T")
 Argument = TypeVar("Argument")
@@ -227,27 +226,24 @@ def may_raise_in(frame: FrameType, is_overdue: bool) -> bool:
     )
 
 
-def is_application(module: str, file: str, own_module: str) -> bool:
-    """Return whether a module is in the package of `own_module`, or else in no library."""
-    package = module.partition(".")[0]
-    is_library = package == "raft" or file.startswith(_LIBRARIES)
-    return package == own_module.partition(".")[0] or not is_library
-
-
 def within_call(lines: Iterable[Line]) -> Iterator[Line]:
     """Yield `lines`, the innermost first, up to those of the program that has made the call."""
     return takewhile(lambda line: line[0].f_code is not CallSite.run.__code__, lines)
 
 
 def application_line(lines: Iterable[Line], module: str, default: str = _NO_LINE) -> str:
-    """Return the first of `lines` that is in the package of `module`, or else in no library."""
-    found = default
+    """Return the first of `lines` that is in the package of `module`, or else in no library.
+
+    A line of another package may be a library's, so the line of `module`'s package follows it.
+    """
+    found, inner = default, ""
     for frame, number in within_call(lines):
-        file = frame.f_code.co_filename
-        if package_of(frame) != "raft":
+        file, package = frame.f_code.co_filename, package_of(frame)
+        if package == module.partition(".")[0] != "raft":
+            return f"{inner}, called from {file}:{number}" if inner else f"{file}:{number}"
+        if package != "raft" and not inner:
             found = f"{file}:{number}"
-            if is_application(package_of(frame), file, module):
-                break
+            inner = found if is_application(package, file, module) else ""
     return found
 
 

@@ -25,8 +25,9 @@ import msgspec
 from twisted.logger import Logger
 
 from raft.errors import CommandError
-from raft.isolation.calls import TOO_LONG, Call, is_application
+from raft.isolation.calls import TOO_LONG, Call
 from raft.isolation.crashes import TIMERS_MODULE, CrashFiles, frames_in
+from raft.isolation.libraries import is_application
 
 _log = Logger()
 
@@ -120,9 +121,10 @@ class Pauses:
                 self._methods[Path(code.co_filename).name, code.co_name] = name
         for name, each in sorted(sys.modules.copy().items()):
             file = vars(each).get("__file__") if type(each) is type(sys) else None
-            if file and is_application(name, file, module):
+            # The compiled module of an unknown library may be very large.
+            if str(file).endswith((".py", ".pyc")) and is_application(name, str(file), module):
                 with suppress(OSError):
-                    self._release = crc32(Path(file).read_bytes(), self._release)
+                    self._release = crc32(Path(str(file)).read_bytes(), self._release)
 
     def start(self) -> None:
         """Count the call in which the last process has ended, if any."""

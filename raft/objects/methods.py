@@ -318,8 +318,8 @@ def query(
     Args:
         function: the method.
         thread: with True, each call on a `Durable` class runs in a thread, beside other calls.
-            With False, none does. By default a long call does, if it can change nothing outside
-            the fields.
+            Give that to a report. With False, none does. By default a long call does, if its
+            source shows that it changes nothing outside the fields.
     """
     if isinstance(function, bool) or not isinstance(thread, bool | None):
         raise TypeError("write @query, @query(thread=True) or @query(thread=False)")

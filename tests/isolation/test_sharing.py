@@ -207,6 +207,7 @@ def search(body, change=lambda module: None):
         "log.info('%s', COLUMNS); rows = [COLUMNS]; rows.append([]); return {'rows': rows}",
         "return plan_of(name, plans=PLANS)['seats'], re.search(re.escape(name), 'text')",
         "return [it['seats'] for _, (_, it) in enumerate(sorted(PLANS.items()))]",
+        "return self.hooked[1]",
         "return dict.fromkeys(COLUMNS, 0), ','.join(COLUMNS), sorted(name, key=str.lower)",
     ],
 )
@@ -262,7 +263,7 @@ def test_an_ordinary_report_may_move(body):
         ("self.noisy[1].seen.append(1)", "Noisy.seen"),
         ("self.noisy[1].counted()", "count"),
         ("Mark(1).note()", "noted"),
-        ("return self.hooked[1]", "CACHE"),
+        ("return Hooked()", "CACHE"),
         ("self.filled(CACHE)", "CACHE"),
         ("return self.cached_total()", "cached_total"),
         ("return first_of(self.orders)", "first_of"),
@@ -320,6 +321,11 @@ def test_a_file_that_was_replaced_since_its_import_is_not_trusted():
         lines[:] = [each.replace("CACHE[name] = 7", "pass") for each in lines]
 
     assert "has changed" in search("CACHE[name] = 7", replace)[1].obstacle
+
+
+def test_a_query_stays_if_the_other_methods_are_too_large_to_examine(monkeypatch):
+    monkeypatch.setattr("raft.objects.durable.sharing.search.MOST_STEPS", 10)
+    assert "beside methods that are too large" in search("return 1")[1].obstacle
 
 
 def test_the_keyword_is_true_or_false():

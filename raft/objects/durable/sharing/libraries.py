@@ -6,6 +6,7 @@ import ast
 import enum
 import os
 import re
+import sys
 import types
 from collections import Counter, OrderedDict
 from collections.abc import Iterable
@@ -43,9 +44,10 @@ _STATEFUL: Final = _words(
     setcontext setfirstweekday tzset"""
 )
 _PLAIN_BASES: Final = _words(
-    """abc argparse.Namespace argparse._AttributeHolder builtins.float builtins.int builtins.object
-    builtins.str builtins.tuple collections.abc enum msgspec pydantic.main pydantic.root_model
-    pydantic_settings raft.objects.base raft.objects.durable types.SimpleNamespace typing"""
+    """abc argparse.Namespace argparse._AttributeHolder builtins.bytes builtins.float builtins.int
+    builtins.object builtins.str builtins.tuple collections.abc datetime decimal.Decimal enum
+    msgspec pydantic.main pydantic.root_model pydantic_settings raft.objects.base
+    raft.objects.durable sqlmodel.main.SQLModel types.SimpleNamespace typing"""
 )
 """The base classes whose objects can change only through their attributes."""
 _CONSTANT_MODULES: Final = _words(
@@ -59,12 +61,16 @@ _CONSTANTS: Final = (
     *(Logger, LoggerAdapter, itemgetter, UnionType),
     type(NotImplemented),
 )
-DESCRIPTORS: Final = (
+_DESCRIPTORS: Final = (
     *(types.MemberDescriptorType, types.GetSetDescriptorType, types.MethodDescriptorType),
     *(types.WrapperDescriptorType, types.ClassMethodDescriptorType, enum.property),
     type(vars(DecimalTuple)["sign"]),
 )
 """The members of classes that run no code of the application. The last is a named tuple's field."""
+_FIELD_DECLARATIONS: Final = _words(
+    "pydantic.fields.FieldInfo sqlalchemy.orm.attributes.InstrumentedAttribute"
+)
+"""What the fields of a pydantic dataclass and of a SQLModel table leave in their class."""
 FUNCTIONS: Final = (types.FunctionType, types.BuiltinFunctionType, types.MethodDescriptorType)
 MAPPINGS: Final = (dict, OrderedDict, Counter, MappingProxyType, type(os.environ))
 MUTABLE_COLLECTIONS: Final = (*MAPPINGS, list, set)
@@ -85,6 +91,12 @@ INSPECTING_FUNCTIONS: Final = _words(
     warning"""
 )
 """These pass on nothing of an argument."""
+REBUILDING_FUNCTIONS: Final = _words("copy deepcopy evolve replace validate")
+REBUILDING_METHODS: Final = _words(
+    """__attrs_post_init__ __post_init__ __replace__ construct from_orm model_construct
+    model_validate model_validate_json model_validate_strings parse_obj parse_raw validate"""
+)
+"""These, and those functions, may run the constructor or the validators of a given record."""
 REFLECTING_ATTRIBUTES: Final = _words(
     """__base__ __bases__ __closure__ __defaults__ __func__ __globals__ __kwdefaults__ __mro__
     __self__ __subclasses__ __wrapped__ f_globals f_locals mro"""
@@ -116,7 +128,20 @@ def is_of_txraft(function: object) -> bool:
 
 def is_plain_base(kind: type) -> bool:
     """Return whether a library's class gives an object no state besides its attributes."""
-    return _is_listed(kind.__module__, kind.__name__, _PLAIN_BASES)
+    return issubclass(kind, enum.Enum) or _is_listed(kind.__module__, kind.__name__, _PLAIN_BASES)
+
+
+def is_plain_descriptor(member: object) -> bool:
+    """Return whether a member of a class only reads or sets a value of the object itself."""
+    kind = type(member)
+    return kind in _DESCRIPTORS or _is_listed(kind.__module__, kind.__name__, _FIELD_DECLARATIONS)
+
+
+def has_known_methods(kind: type) -> bool:
+    """Return whether the objects of a class that is not searched can be a query's own values."""
+    package = kind.__module__.partition(".")[0]
+    is_standard = package == "raft" or package in sys.stdlib_module_names
+    return is_standard or is_plain_base(kind) or is_stateless(kind.__module__, kind.__name__)
 
 
 def is_constant(value: Any) -> bool:

@@ -9,7 +9,13 @@ import os
 from collections.abc import Iterator
 from contextlib import suppress
 from enum import Enum
-from types import MemberDescriptorType
+from types import (
+    BuiltinFunctionType,
+    GetSetDescriptorType,
+    MemberDescriptorType,
+    MethodDescriptorType,
+    WrapperDescriptorType,
+)
 from typing import Any, Final, get_args
 
 from raft.objects.durable.sharing import libraries
@@ -20,13 +26,14 @@ CONSTRUCTORS: Final = frozenset(
 )
 _NEVER_IN_CALLS: Final = ("__annotate", "__init_subclass__", "__set_name__", "__new_member__")
 _INTERNAL_PREFIXES: Final = (
-    *("_abc_", "_raft_", "_renamed", "_retired", "_class_plan"),
+    *("_abc_", "_raft_", "_sa_", "_renamed", "_retired", "_class_plan"),
     *("_field", "_asdict", "_make", "_replace", "model_"),
 )
-_VALIDATORS: Final = (
-    *("validators", "field_validators", "root_validators", "model_validators"),
-    *("field_serializers", "model_serializers", "computed_fields"),
-)
+_VALIDATORS: Final = ("validators", "field_validators", "root_validators", "model_validators")
+_SERIALIZERS: Final = ("field_serializers", "model_serializers", "computed_fields")
+_NATIVE_MEMBERS: Final = (GetSetDescriptorType, MethodDescriptorType, WrapperDescriptorType)
+_HEAP_TYPE: Final = 1 << 9
+_IMMUTABLE_TYPE: Final = 1 << 8
 
 
 def variables_of(value: Any) -> dict[str, Any]:
@@ -85,13 +92,44 @@ def used_in_calls(kind: type) -> list[tuple[str, Any]]:
 
 def special_methods(kind: type) -> Iterator[tuple[str, Any]]:
     """Yield the methods of a class itself that Python or pydantic call without naming them."""
-    decorators = vars(kind).get("__pydantic_decorators__")
-    validators = {name for each in _VALIDATORS for name in getattr(decorators, each, ())}
+    decorated = _decorated_names(kind, (*_VALIDATORS, *_SERIALIZERS))
     for name, each in used_in_calls(kind):
-        is_special = name.startswith("__") or name in (*CONSTRUCTORS, *validators, "_missing_")
+        is_special = name.startswith("__") or name in (*CONSTRUCTORS, *decorated, "_missing_")
         is_method = callable(each) or isinstance(each, classmethod | property)
         if is_special and is_method:
             yield name, each
+
+
+def _decorated_names(kind: type, groups: tuple[str, ...]) -> set[str]:
+    decorators = vars(kind).get("__pydantic_decorators__")
+    return {name for each in groups for name in getattr(decorators, each, ())}
+
+
+def constructing_names(kind: type) -> set[str]:
+    """Return the names of the methods that run when a record is made, but not when it is read."""
+    validators = {name for each in kind.__mro__ for name in _decorated_names(each, _VALIDATORS)}
+    return {*CONSTRUCTORS, *validators} - {"model_post_init"}
+
+
+def validates_assignments(kind: type) -> bool:
+    """Return whether an assignment to a record's field may run a validator or a converter."""
+    configs = (getattr(kind, each, {}) for each in ("model_config", "__pydantic_config__"))
+    is_hooked = any(vars(each).get("__attrs_own_setattr__") for each in kind.__mro__)
+    return is_hooked or any(each.get("validate_assignment") for each in configs)
+
+
+def is_compiled(kind: type) -> bool:
+    """Return whether a class is of an extension module, and so may have state and code unseen."""
+    if kind.__flags__ & (_HEAP_TYPE | _IMMUTABLE_TYPE) != _HEAP_TYPE:
+        return True
+    for name, each in vars(kind).items():
+        if type(each) is BuiltinFunctionType and each.__self__ is kind:
+            return True
+        # A class statement makes these two descriptors, and those of its slots.
+        is_native = type(each) in _NATIVE_MEMBERS and name not in ("__dict__", "__weakref__")
+        if is_native and each.__objclass__ is kind:
+            return True
+    return False
 
 
 def field_options(kind: type) -> Iterator[Any]:

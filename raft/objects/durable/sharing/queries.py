@@ -34,7 +34,7 @@ class Searches:
         return Scope(served.instance, served.kind, fields)
 
     @cached_property
-    def _written(self) -> Container[Place]:
+    def _written(self) -> Container[Place] | None:
         return written_by(self._scope, [each.function for each in self._served.operations])
 
 
