@@ -8,6 +8,7 @@ finds the cause: the command runs with the former value in the arguments. If the
 it is a copy. Otherwise the command resets the field on purpose.
 
 The call is refused if a value would be lost, and it is not certain which argument should have it.
+That includes a nested record which differs from the stored one, since it may be a new record.
 
 A repeated run counts only if the record has its former value afterwards. Otherwise the command runs
 with the argument as it was sent. The call is refused if another record would get that value too,
@@ -29,6 +30,8 @@ from raft.objects.durable.callers.tracing import (
     comparable,
     content_in,
     dumping_with,
+    maps_in,
+    nested_records,
     value_in,
 )
 from raft.objects.durable.methods.description import Gap, path_of
@@ -91,8 +94,8 @@ class LackedFields:
             return True
         if not (self._defaults or self._values):
             return False
-        stored = [each for each in stored if each.node.cls in self._names]
         former = _Predecessors(stored, arguments, self._names)
+        stored = [each for each in stored if each.node.cls in self._names]
         if self._first is None:
             self._first = {each.address: each for each in stored}
         return self._find_values(arguments, stored, former) or self._check(
@@ -217,8 +220,7 @@ class LackedFields:
 def _would_reset(node: Record, name: str) -> CommandError:
     return CommandError(
         "newer-field",
-        f"this call would reset {path_of(node, name)}, which the caller lacks; deploy the caller, "
-        "or let it change in place the record that it has loaded",
+        f"this call would reset {path_of(node, name)}, which the caller lacks; deploy this caller",
     )
 
 
@@ -226,11 +228,13 @@ class _Predecessors:
     """Finds the map that each stored record replaces, in `maps`.
 
     An item of a list has no key. It replaces the former item that looks the same to the caller.
+    A nested record has none either, so it must look the same as the one in its place.
     """
 
     def __init__(
-        self, stored: list[Stored], arguments: Mapping[int, Argument], names: dict[type, list[str]]
+        self, records: list[Stored], arguments: Mapping[int, Argument], names: dict[type, list[str]]
     ) -> None:
+        stored = [each for each in records if each.node.cls in names]
         self.maps = {each.address: each.old for each in stored if each.old is not None}
         self._stored = stored
         self._as_caller = dumping_with(_Hiding(names))
@@ -244,6 +248,29 @@ class _Predecessors:
             former = [it for it in row.records if it.node is node and it.old is None]
             if former := [it for it in former if id(it.displaced) not in taken]:
                 self._match_list(items, former, arguments)
+        self._doubtful = {at: self.maps.pop(at) for at in self._in_changed_records(records)}
+
+    def _in_changed_records(self, records: list[Stored]) -> set[Address]:
+        """Return the records in `maps` that are, or are within, a nested one that has changed."""
+        by_place = defaultdict(list)
+        for each in self._stored:
+            if each.address in self.maps:
+                by_place[id(each.displaced if each.old is None else each.old)].append(each.address)
+        found: set[Address] = set()
+        for each in nested_records(records):
+            within = [at for it in maps_in(each.old) for at in by_place.get(id(it), ())]
+            if within and not self._looks_same(each):
+                found.update(within)
+        return found
+
+    def _looks_same(self, stored: Stored) -> bool:
+        node = stored.node
+        # A command may replace a record that this release cannot read.
+        with suppress(Misfit):
+            both = stored.record, node.load(stored.old, READING)
+            new, old = (comparable(pack(node.dump(it, self._as_caller, None))) for it in both)
+            return new == old
+        return False
 
     def _match_list(
         self, items: list[Stored], former: list[Stored], arguments: Mapping[int, Argument]
@@ -285,9 +312,11 @@ class _Predecessors:
             return value_in(record.node, record.plain, name)
 
         for each in self._stored:
-            if each.node.cls is cls and each.address in self.maps and value(each) in defaults:
-                content = _kept(each.node, self.maps[each.address], name) or value(each)
-                yield each.address, Claim(content, comparable(content) != value(each), True)
+            old = self.maps.get(each.address, self._doubtful.get(each.address))
+            if each.node.cls is cls and old is not None and value(each) in defaults:
+                content = _kept(each.node, old, name) or value(each)
+                is_lost = comparable(content) != value(each)
+                yield each.address, Claim(content, is_lost, each.address in self.maps)
         for items, former in self._unmatched:
             gone = Counter(map(value, former)) - Counter(map(value, items))
             lost = next((each for each in gone if each and each not in defaults), b"")

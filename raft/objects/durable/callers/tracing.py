@@ -11,7 +11,15 @@ from raft.errors import CommandError
 from raft.objects.durable.methods.description import Gap
 from raft.objects.durable.rows.fields import Field
 from raft.objects.durable.values.marks import without_marks
-from raft.objects.durable.values.nodes import Dumping, Loading, Node, pack, unpack
+from raft.objects.durable.values.nodes import (
+    VALUE,
+    Dumping,
+    Loading,
+    Node,
+    is_wrapper,
+    pack,
+    unpack,
+)
 from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.unknown_fields import UnknownFields
 
@@ -127,6 +135,17 @@ class _FormerTracer(Tracer):
 
     def _equal_items(self, node: Node, values: Any, old: list[Any]) -> dict[int, Any]:
         return {}
+
+
+def nested_records(records: list[Stored]) -> list[Stored]:
+    """Return those that replace a map, but are neither a whole row nor a value of a dict."""
+    replacing = [each for each in records if each.old is not None]
+    replaced = {id(each.old) for each in replacing}
+    rows = [each.plain for each in {it.row for it in replacing}]
+    dicts = (it for it in maps_in(rows) if id(it) not in replaced and not is_wrapper(it))
+    keyed = (*rows, *(value for each in dicts for value in each.values()))
+    with_keys = {id(each[VALUE] if is_wrapper(each) else each) for each in keyed}
+    return [each for each in replacing if id(each.old) not in with_keys]
 
 
 def dumping_with(keeper: UnknownFields) -> Dumping:
