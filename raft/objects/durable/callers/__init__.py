@@ -9,4 +9,5 @@ node's own description, nothing else in this package runs.
     lacked_fields    the rule for fields that only the node has
     access           what a caller can do with a field that only it has
     deleted_fields   the rule for fields that only the caller has
+    replaced_fields  what a caller without a description can no longer send
 """

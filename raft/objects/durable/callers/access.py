@@ -40,7 +40,7 @@ def accesses_of(served: Served, difference: Difference, version: int) -> Accesse
         for each in nodes_in(field.node):
             if isinstance(each, Record):
                 places[each.cls].append((field, each))
-    migrated, mentioned = _migrated_fields(served, difference.version, version)
+    migrated, mentioned = migrated_fields(served, difference.version, version)
     # The code may no longer have all migrations since the caller's version.
     is_unknown = difference.version < version and all(
         each > difference.version + 1 for each in served.plan.migrations
@@ -68,7 +68,7 @@ def accesses_of(served: Served, difference: Difference, version: int) -> Accesse
     return found
 
 
-def _migrated_fields(served: Served, since: int, now: int) -> tuple[list[Field], set[str]]:
+def migrated_fields(served: Served, since: int, now: int) -> tuple[list[Field], set[str]]:
     """Return the fields whose former rows a migration after the version `since` may have read.
 
     Only those rows show it a deleted field. The second result has the keys that its code names.

@@ -6,7 +6,7 @@ import copy
 import inspect
 import math
 import time
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Container, Iterable, Mapping
 from contextlib import suppress
 from functools import cached_property
 from inspect import Parameter
@@ -300,10 +300,13 @@ class Operation:
 
     # What the HTTP server does.
 
-    def request_from_json(self, body: bytes, deleted: Collection[str] = ()) -> list[Any]:
+    def request_from_json(
+        self, body: bytes, deleted: Collection[str] = (), replaced: Container[str] = ()
+    ) -> list[Any]:
         """Return the request for arguments in JSON; raise `BadCommand` for a bad one."""
         found, name, reader = {}, "", json_forms.JsonInput()
         reader.deleted = deleted
+        reader.replaced = replaced if self.is_command else ()
         try:
             self._check_names(given := reader.decode_json(body))
             for name, each in given.items():

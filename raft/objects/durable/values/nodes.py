@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Container, Iterable
 from functools import lru_cache
 from typing import Any, Final, Protocol
 
@@ -60,6 +60,7 @@ class Loading:
         carries: whether records remember their unknown fields, to send them back as arguments.
         has_inline_extras: whether the unknown keys of a model are its extra fields.
         deleted: the fields, as "Class.field", that an older caller may still give.
+        replaced: those that it must not give, because a migration has moved their values.
         received: is called for each record of an input, with the converter, the record, the map
             that was sent, and that map with the stored names.
     """
@@ -77,6 +78,7 @@ class Loading:
         "keeps_given",
         "received",
         "refuses_ambiguity",
+        "replaced",
         "retired",
         "unknown",
     )
@@ -93,6 +95,7 @@ class Loading:
         self.has_inline_extras = is_json
         self.is_lenient = False
         self.deleted: Collection[str] = ()
+        self.replaced: Container[str] = ()
         self.received: Callable[[Any, object, object, dict[str, Any]], None] | None = None
 
     def decode_json(self, text: str | bytes) -> Any:

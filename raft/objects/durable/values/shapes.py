@@ -12,7 +12,8 @@ The row of `$types` is a MessagePack map. Here and within it, a key with an empt
     accepted   that name -> the fingerprints of its shapes, in the order of their releases;
                under the empty name, those of the sets of all names; under "$commands", those of the
                commands' signatures; under "$before:" and a name, those that the field had before a
-               restore, if the backup lacked any of them
+               restore, if the backup lacked any of them; under "$replaced", the fields of records
+               that migrations have replaced, as "Class.field"
 
 A *part* describes a field of the class or of a record:
 
