@@ -39,6 +39,7 @@ class AsyncClient:
     def __init__(self, endpoints: str | Iterable[str], **options: Unpack[ClientOptions]) -> None:
         """Create the client without connecting; raise `BadConfiguration` for a bad argument."""
         self._remote = bulk.BulkClient(endpoints, options)
+        self._may_resume = options.get("session") is not None
 
     async def __aenter__(self) -> Self:
         return self
@@ -267,7 +268,13 @@ class AsyncClient:
         It is None while no session is open, or queued writes have no sequence number yet. Pass it
         as `session` to the client of the restarted program.
         """
+        self._may_resume = True
         return self._remote.fetch(lambda client: client.session)
+
+    async def _write_apart(self, command: object, timeout: float | None = None) -> Any:
+        """See `RaftClient._write_apart`."""
+        sent = self._remote.call(lambda client: client._write_apart(command, timeout))
+        return await sent.wait_async()
 
     @property
     def has_sessions(self) -> bool:
@@ -281,6 +288,7 @@ class AsyncClient:
 
     async def open_session(self, timeout: float | None = None) -> SavedSession:
         """Open a session unless one is open already; return the value of `session`."""
+        self._may_resume = True
         return await self._remote.call(lambda client: client.open_session(timeout)).wait_async()
 
     async def close(self, keep_session: bool = False) -> None:

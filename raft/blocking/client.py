@@ -51,6 +51,7 @@ class _ProcessState:
     writes: SessionWrites
     reads: dict[str, SharedReads]
     cluster: ClusterRequests
+    writes_apart: SessionWrites
 
 
 class _Deadline:
@@ -170,6 +171,12 @@ class BlockingClient:
                     batches.write_without_session(state.channels, payload, indexed, remaining)
                 )
         return self._codec.written(result) if self._codec.is_typed else result
+
+    def _write_apart(self, command: object, timeout: float | None = None) -> Any:
+        """Write exactly once, without taking a number of the session that the program saves."""
+        payload, writes = self._codec.encode(command), self._state.writes_apart
+        with self._time(timeout, "write") as remaining:
+            return writes.write(payload, self._is_monotonic, remaining).value
 
     def write_many(
         self, commands: Iterable[object], timeout: float | None = None
@@ -442,6 +449,8 @@ class BlockingClient:
         try:
             if not (keep_session or was_closed):
                 state.writes.close()
+            if not was_closed:
+                state.writes_apart.close()
         finally:
             state.channels.close()
 
@@ -465,4 +474,5 @@ class BlockingClient:
         channels = self._new_channels()
         writes = SessionWrites(channels, session)
         reads = {each: SharedReads(channels, each) for each in batches.PLAIN_READS}
-        return _ProcessState(os.getpid(), channels, writes, reads, ClusterRequests(channels.search))
+        cluster, apart = ClusterRequests(channels.search), SessionWrites(channels, None)
+        return _ProcessState(os.getpid(), channels, writes, reads, cluster, apart)

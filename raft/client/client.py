@@ -188,6 +188,9 @@ class RaftClient:
         self._probes = Probes(self._reactor, self._links, self._search, self._is_needed, self._run)
         self._query_waiters: dict[bool, QueryWaiter] = {}
         self._twins: list[RaftClient] = []
+        self._may_resume = session is not None
+        """Whether the program has given or taken the session, and so relies on its numbers."""
+        self._apart: RaftClient | None = None
         self._bulk_writes = BulkWrites(self._reactor)
         hooks = self._hooks()
         self._reads = ReadQueue(limit_bytes, hooks)
@@ -658,6 +661,7 @@ class RaftClient:
         It is None if there is no session yet, or if queued commands have no sequence number yet, so
         that the next number is not certain.
         """
+        self._may_resume = True
         return self._session_keeper.saved if self._session_keeper is not None else None
 
     @property
@@ -690,6 +694,11 @@ class RaftClient:
         """Return a twin with a session of its own, and the timeouts of this client."""
         return self._twin(self._timeout_seconds, self._links.dial, True)
 
+    def _write_apart(self, command: object, timeout: float | None = None) -> Deferred[Any]:
+        """Write exactly once, without taking a number of the session that the program saves."""
+        self._apart = self._apart or self._second_session()
+        return self._apart.write(command, timeout)
+
     def _twin(self, timeout_seconds: float, dial: Dial, sessions: bool) -> RaftClient:
         twin = RaftClient(
             self._search.addresses,
@@ -717,6 +726,7 @@ class RaftClient:
         """
         if self._session_keeper is None:
             return fail(BadConfiguration("sessions: open_session requires sessions=True"))
+        self._may_resume = True
         return self._start(timeout, self._session_keeper.open)
 
     def close(self, keep_session: bool = False) -> Deferred[None]:

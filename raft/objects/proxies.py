@@ -12,6 +12,9 @@ A `Durable` class needs another form only before the switch from a former base c
 proxy asks its node about that, and sends the right form at once.
 
 The same commands, and all queries, are repeated while they wait for a migration.
+
+If the nodes have a query as a command, a proxy sends it again as a write, without the conditions of
+`using`. If its client's session is saved, that write has a second session.
 """
 
 from __future__ import annotations
@@ -38,6 +41,7 @@ from raft.errors import (
     RaftError,
     ResultDropped,
     Timeout,
+    Unauthorized,
 )
 from raft.interfaces import Value
 from raft.internal_interfaces import NO_CALL
@@ -45,8 +49,9 @@ from raft.objects import migration_retry
 from raft.objects.base import PLAIN_ERRORS, ClassPlan, ClusterObject, PlannedCall, PlannedMethod
 from raft.objects.changes import QUERY, Change
 from raft.objects.durable.base import Durable
-from raft.objects.durable.methods.operations import Call
+from raft.objects.durable.methods.operations import Call, Operation
 from raft.objects.methods import Refusal, Remote, ReturnsCoroutines, ReturnsDeferreds
+from raft.replica.call_types import is_a_command
 
 PAUSE_SECONDS: Final = 0.1
 """The backoff of `next_change` while the cluster has no leader."""
@@ -115,6 +120,19 @@ def _runs_former_engine(node: Any) -> bool:
     """Return whether the switch to `Durable` is still ahead of an embedded node."""
     replica = getattr(node, "replica", None)
     return not getattr(getattr(replica, "machine", None), "logs_outcomes", False)
+
+
+def _is_saved(via: Any) -> bool:
+    """Return whether a program relies on the sequence numbers of its client's session."""
+    return bool(getattr(via, "_may_resume", False))
+
+
+def _explained(error: Unauthorized, operation: PlannedMethod, call: PlannedCall) -> Unauthorized:
+    """Return an error that says why a query needs more than the role reader, if it does."""
+    if type(call) is not Call or not call.is_written:
+        return error
+    reason = str(error).removeprefix("unauthorized: ")
+    return Unauthorized(f"{operation.name}() is a command in the nodes' release, and {reason}")
 
 
 def _is_limit(name: str) -> bool:
@@ -253,6 +271,9 @@ class _Proxy(Remote):
         conditions = (
             self._raft_conditions() if self._is_conditional and operation.is_command else None
         )
+        if type(call) is Call and call.is_written:
+            write = self._via._write_apart if _is_saved(self._via) else self._write
+            return write(call.as_command(cast("Operation", operation)), *self._options)
         if type(call) is Call and call.asking:
             if not operation.is_command:
                 call.is_hashed = self._raft_queries_to_describe <= 0
@@ -268,21 +289,26 @@ class _Proxy(Remote):
         proofs = [each.proof for each in (self._using_hold, self._using_item) if each is not None]
         return {"if": proofs, "then": [] if self._using_item is None else [self._using_item.finish]}
 
-    def _decode_result(self, result: object, operation: PlannedMethod) -> Any:
+    def _decode_result(self, result: object, operation: PlannedMethod, call: PlannedCall) -> Any:
         if self._using_item is not None and operation.is_command:
             self._using_item._settle()  # type: ignore[attr-defined]
         try:
             return operation.decode_result(result)
         except PLAIN_ERRORS as error:
-            kind = ResultDropped if operation.is_command else BadCommand
+            is_applied = operation.is_command or (type(call) is Call and call.is_written)
+            kind = ResultDropped if is_applied else BadCommand
             text = f"the result of {operation.name}() does not fit this code: {error}"
             raise kind(text) from error
 
     def _rewrite_call(self, error: CommandError, call: PlannedCall) -> None:
         """Prepare a refused call to be sent in another form, or raise its typed error."""
-        if type(call) is Call and call.is_hashed and error.reason == "unknown-query":
-            self._raft_queries_to_describe = _DESCRIBED_QUERIES
-            return
+        if type(call) is Call and error.reason == "unknown-query" and not call.is_written:
+            call.is_written = error.detail == is_a_command(call.request[0])
+            if call.is_written:
+                return
+            if call.is_hashed:
+                self._raft_queries_to_describe = _DESCRIBED_QUERIES
+                return
         if call.try_another_form(error):
             return
         if self._is_conditional and (error.reason, error.detail) == ("bad-command", NO_CALL):
@@ -312,7 +338,9 @@ class _Proxy(Remote):
             proxy = self if left is None else _Proxy.using(self, timeout=left)
             try:
                 sent: Awaitable[Any] = proxy._send(operation, call)
-                return self._decode_result(await sent, operation)
+                return self._decode_result(await sent, operation, call)
+            except Unauthorized as error:
+                raise _explained(error, operation, call) from None
             except CommandError as error:
                 left = None if operation.is_command else self._raft_retry.next_timeout(error, began)
                 if left is None:
@@ -394,7 +422,7 @@ class DeferredProxy(_Proxy, ReturnsDeferreds):
         sent: Deferred[Any] = self._send(operation, call)
         arguments = operation, call, 0.0 if operation.is_command else self._raft_retry.clock()
         return sent.addCallbacks(
-            self._decode_result, self._failed, (operation,), errbackArgs=arguments
+            self._decode_result, self._failed, (operation, call), errbackArgs=arguments
         )
 
     async def _repeat_query(
@@ -408,7 +436,9 @@ class DeferredProxy(_Proxy, ReturnsDeferreds):
     def _failed(
         self, failure: Failure, operation: PlannedMethod, call: PlannedCall, began: float
     ) -> Any:
-        if not isinstance(error := failure.value, CommandError):
+        if isinstance(error := failure.value, Unauthorized):
+            raise _explained(error, operation, call)
+        if not isinstance(error, CommandError):
             return failure
         if not operation.is_command and (left := self._raft_retry.next_timeout(error, began)):
             return Deferred.fromCoroutine(self._repeat_query(operation, call, began, left))
@@ -492,13 +522,15 @@ class BlockingProxy(_Proxy):
         return result
 
     def _send_call(self, operation: PlannedMethod, args: Any, named: Any) -> Any:
-        may_repeat = not getattr(self._via, "_may_resume", False)
+        may_repeat = not _is_saved(self._via)
         call = operation.call(args, named, may_repeat)
         began = self._raft_retry.clock()
         proxy = self
         while True:
             try:
-                return self._decode_result(proxy._send(operation, call), operation)
+                return self._decode_result(proxy._send(operation, call), operation, call)
+            except Unauthorized as error:
+                raise _explained(error, operation, call) from None
             except CommandError as error:
                 left = self._raft_retry.next_timeout(error, began)
                 if left and (may_repeat or not operation.is_command):

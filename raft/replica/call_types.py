@@ -52,6 +52,14 @@ def without_hash(name: str) -> str:
     return name.partition(":")[0]
 
 
+def is_a_command(name: str) -> str:
+    """Return the text with which a node refuses to read a command. Proxies compare it."""
+    return (
+        f"{name[:100]}() is a command in this release, and no query; deploy this caller, or send "
+        "the call as a write"
+    )
+
+
 def with_description(arguments: dict[str, Any], description: bytes) -> dict[Any, Any]:
     """Return arguments, of which there must be some, that are encoded with the description."""
     return {_second_key(next(iter(arguments))): description, **arguments}

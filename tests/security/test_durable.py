@@ -10,11 +10,13 @@ from itertools import product
 import jsonschema_rs
 import pytest
 from pydantic import BaseModel
+from twisted.internet.threads import deferToThread
 
 from raft import RaftClient
+from raft.blocking import BlockingClient
 from raft.cli import main as cli
 from raft.errors import Unauthorized
-from raft.objects import DeferredProxy, Durable, Refusal, Table, command, query
+from raft.objects import BlockingProxy, DeferredProxy, Durable, Refusal, Table, command, query
 from raft.security.keys import Keyring
 from raft.transport.ports import address_of
 from tests.node.running import LOOPBACK, until
@@ -175,3 +177,65 @@ async def test_a_writer_cannot_run_a_renamed_command_through_any_node(nodes):
     assert (await post(older, "/v1/write", ["set", "a", 1], context=context))[0] == 200
     context = nodes.standard_context("admin/x")
     assert (await post(older, "/v1/write", ["erase"], context=context))[0] == 200
+
+
+class Keys(Durable):
+    @query
+    def check(self) -> int:
+        return 0
+
+    @query
+    def clear(self) -> int:
+        return 0
+
+    role_of = Hall.role_of
+
+
+class CountingKeys(Keys):
+    uses: int = 0
+
+    @command
+    def check(self) -> int:
+        self.uses += 1
+        return self.uses
+
+    @command
+    def clear(self) -> int:
+        self.uses = 0
+        return 0
+
+
+class RemoteKeys(DeferredProxy, Keys): ...
+
+
+class BlockingKeys(BlockingProxy, Keys): ...
+
+
+async def test_a_query_that_has_become_a_command_needs_the_role_of_that_command(nodes):
+    options = {"http_endpoint": LOOPBACK, "http_api": True, "forward": True}
+    leader = await nodes.alone(machine=CountingKeys(), **options)
+    reader, writer = (RemoteKeys(nodes.client(each)) for each in ("reader/x", "writer/x"))
+    for call in reader.check, writer.clear:
+        with pytest.raises(Unauthorized, match=r"\(\) is a command in the nodes' release"):
+            await call()
+    assert [await writer.check(), await RemoteKeys(leader).check()] == [1, 2]
+
+    def with_saved_session():
+        with BlockingClient([address_of(leader.client_port)], tls=nodes.issue("writer/x")) as it:
+            return it.open_session(), BlockingKeys(it).check(), it.session
+
+    before, uses, after = await deferToThread(with_saved_session)
+    assert (uses, after) == (3, before)
+
+    older = nodes.start("b", Keys(), **options)
+    await leader.add_learner(nodes.member(older))
+    await until(lambda: older.status()["leader"] == "a")
+    client = RaftClient([address_of(older.client_port)], tls=nodes.issue("writer/x"))
+    with pytest.raises(Unauthorized):
+        await client.write(["clear"])
+    await client.close()
+    _, answer = await post(
+        older, "/v1/write", ["clear"], context=nodes.standard_context("writer/x")
+    )
+    assert answer["reason"] == "unknown-command"
+    assert await writer.check() == 4

@@ -69,7 +69,7 @@ def test_a_command_is_refused_that_would_wait_for_the_migration(send):
 @pytest.mark.parametrize("send", [over_http, plainly])
 def test_a_query_and_a_field_that_is_deleted_later_are_accepted(send):
     (node := second()).migrate()
-    node = node.then(node.source.replace('fax: int = 0', ""))
+    node = node.then(node.source.replace("fax: int = 0", ""))
     assert send(node, "greet", name="b", can_write=False) == "b"
     send(node, "save", name="b", fax=555)
     assert node.see("self.users[1].name") == "b"
@@ -78,7 +78,7 @@ def test_a_query_and_a_field_that_is_deleted_later_are_accepted(send):
 @pytest.mark.parametrize("send", [over_http, plainly])
 @pytest.mark.parametrize("retired", [[], ["User.fax"]])
 def test_a_deleted_field_that_no_migration_names_is_accepted(send, retired):
-    source = SECOND.replace('fax: int = 0', "").replace(', it["fax"]', "")
+    source = SECOND.replace("fax: int = 0", "").replace(', it["fax"]', "")
     (node := second(source, retired=retired)).migrate()
     send(node, "save", name="b", fax=555)
     assert node.see("self.users[1].name") == "b"

@@ -65,6 +65,8 @@ class Call:
     """Its method, if it sends that method's `terms`."""
     is_hashed: bool = False
     """Whether it was last sent under the `hashed_name`, without the terms."""
+    is_written: bool = False
+    """Whether it is a query that the nodes' release has as a command."""
 
     def described(self, method: Operation, conditions: dict[str, Any] | None) -> list[Any]:
         """Return the request with the types of `method`, and with a command's "if" and "then"."""
@@ -74,6 +76,14 @@ class Call:
         if self._may_repeat or method.has_models:
             return [name, arguments, method.terms]
         return [name, with_description(arguments, method.description) if arguments else arguments]
+
+    def as_command(self, method: Operation) -> list[Any]:
+        """Return the request of a query that `is_written`."""
+        return (
+            [*self.request, method.terms | {"if": [], "then": []}]
+            if method.description
+            else self.request
+        )
 
     def try_another_form(self, error: CommandError) -> bool:
         """See `PlannedCall`. Until the switch to `Durable`, the former engine gets the calls."""
