@@ -11,6 +11,7 @@ from raft.cli.all_nodes import Row, gather, members_of
 from raft.cli.cluster_options import DEFAULT_ENDPOINTS, Cluster, cluster_options
 from raft.cli.json_output import to_json
 from raft.cli.tables import print_table, say
+from raft.internal_interfaces import describe_changes
 from raft.ops.call_problems import describe_call
 from raft.ops.problems import left_behind, problems, seen_from_outside, verdict
 from raft.runtime.programs import shell_word
@@ -214,6 +215,8 @@ def _print_problems(rows: Sequence[Row]) -> None:
             is_own = isinstance(member, dict) and member.get("id") == row.id
             if is_own and (seconds := member.get("rehearsal_seconds")) is not None:
                 say(f"{row.id} has rehearsed the migration successfully, in {seconds} s.")
+                if changes := describe_changes(member.get("rehearsal_changes", {}).items()):
+                    say(f"It {changes}.")
             for call in member.get("long_calls", ()) if is_own else ():
                 end = ", and still hangs in its thread" if call["was_interrupted"] else ""
                 say(f"On {row.id}, {describe_call(call)}{end}.")

@@ -79,6 +79,7 @@ KEYS: Final[Mapping[str, str]] = {
     "queries and migrations that are running in threads, each like `slow_call`), `migration` "
     "(rehearsing, rehearsed, running, or empty), `rehearsal_error`, `rehearsal_warning`, "
     "`rehearsal_seconds` (of one that has succeeded, until the switch, or null), "
+    "`rehearsal_changes` (for up to 50 fields, the number of rows that it has changed), "
     "`blocking_queries` (why long ones have lately stayed in the reactor's thread), "
     "`paused_calls` (each with `method`, `calls` and the `seconds` that are left), "
     "`other_callers` (if proxies with other types have called it in the last minute: up to 20 each "

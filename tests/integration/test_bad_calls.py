@@ -213,7 +213,12 @@ def test_with_manual_upgrades_the_first_node_rehearses_and_stays_ready(start):
     assert "ValueError" in shop.problem(second, "rehearsal")
     shop.do("self.prices['water'] = '0'")
     shop.problem(first, "shrinking")
-    assert "has rehearsed the migration successfully" in raft("status", "-e", first.address)
+    status = raft("status", "-e", first.address)
+    assert "has rehearsed the migration successfully" in status
+    assert "It changes prices in 2 rows." in status
+    shop.deploy(migrating(), third)
+    finalized = raft("upgrade", "finalize", "--yes", "-e", first.address)
+    assert "In its rehearsal, the migration changes prices in 2 rows." in finalized
 
 
 def test_reads_go_on_during_a_migration_and_the_state_before_it_can_be_restored(start, tmp_path):

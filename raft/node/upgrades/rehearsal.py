@@ -10,13 +10,13 @@ A14  A node whose peers all run the former version tries its migration on a copy
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from attrs import define
 from twisted.logger import Logger
 
-from raft.internal_interfaces import IOutcomeMachine, Migrated, MigrationFailed
+from raft.internal_interfaces import ChangedField, IOutcomeMachine, Migrated, MigrationFailed
 from raft.node.context import NodeContext
 from raft.node.requests.evaluation.migration_task import MigrationLimits, MigrationTask
 from raft.node.requests.evaluation.notices import Notices
@@ -46,6 +46,7 @@ class Rehearsal:
     is_current: Callable[[], bool]
     error: str = ""
     _shrinking: str = ""
+    _changed_fields: Sequence[ChangedField] = ()
     _seconds: float | None = None
     _task: MigrationTask | None = None
     _began_at: float = 0.0
@@ -75,6 +76,11 @@ class Rehearsal:
     def warning(self) -> str:
         """The tables that will lose or duplicate rows, after a successful rehearsal."""
         return self._shrinking if self.upgrades.has_new_schema else ""
+
+    @property
+    def changed_fields(self) -> Sequence[ChangedField]:
+        """What a successful rehearsal has changed, until the switch."""
+        return self._changed_fields if self.upgrades.has_new_schema else ()
 
     def unready(self) -> str:
         """Return why the node is not ready, or ""."""
@@ -126,6 +132,7 @@ class Rehearsal:
         else:
             self.error = ""
             self._seconds = round(now - self._began_at, 1)
+            self._changed_fields = task.result.changed_fields
             self._shrinking = ", and ".join(
                 str(it) for it in task.result.row_counts if it.is_suspect
             )

@@ -134,19 +134,25 @@ class Durable(ClusterObject):
     def former(self, name: str) -> Iterator[tuple[Any, Any]]:
         """In a migration, yield the keys and the plain rows that a field had before it.
 
-        A record is a dict, and a date or a Decimal a string. A field that is no table has the one
-        key None. The field may be a deleted one. If its type has changed, it begins the migration
-        empty or with its default, and the migration must read all of these rows.
+        A date or a Decimal is a string. A record is a dict with this code's names for its fields,
+        and a look-up also takes their earlier names. A field that is no table has the one key None.
+        The field may be a deleted one. If its type has changed, it begins the migration empty or
+        with its default, and the migration must read all of these rows.
         """
         rows: Iterator[tuple[Any, Any]] = _running(self).former(name)
         return rows
 
 
-def convert_rows(table: Table[K, V], function: Callable[[Any], V]) -> None:
-    """In a migration, replace each row of a table with what `function` returns for it.
+def convert_rows(table: Table[K, V], function: Callable[[Any], V | Mapping[str, Any]]) -> None:
+    """In a migration, change each row of a table as `function` says.
 
-    The function gets the plain row from before the migration, as `Durable.former` yields it. The
-    keys stay as they are, and no row can be left out.
+    The function gets the plain row from before the migration, as `Durable.former` yields it, and
+    returns a dict of the fields that change. All others keep their stored values, and no validator
+    runs. Within that dict, a further dict changes a nested record in the same way, and a list of
+    dicts the items at the same positions. The keys stay as they are, and no row can be left out.
+
+    It may return the whole new row instead, and must do so if the rows are dicts or no records.
+    The migration fails if a rebuilt record has another value in a field that it never names.
     """
     found = binding_of(table)
     if found is None:

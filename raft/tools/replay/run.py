@@ -16,6 +16,7 @@ from raft.codec import Codec
 from raft.errors import BadConfiguration, StorageFailed
 from raft.formats.records import HEADER, HEADER_BYTES, SESSION_HEADER, Kind, session_id
 from raft.interfaces import SnapshotMeta
+from raft.internal_interfaces import describe_changes
 from raft.objects.frozen.schema import Schema
 from raft.replica import Result
 from raft.replica.schemas import check_unfinished_switch
@@ -215,6 +216,8 @@ class _Run:
             f"The switch to this code succeeds; it took {time.monotonic() - began:.1f} s, and "
             f"changes {len(migrated.writes):,} rows."
         )
+        if changes := describe_changes(migrated.changed_fields):
+            self.report.note(f"It {changes}.")
         for each in migrated.row_counts:
             self.report.note(f"{'Warning:' if each.after < each.before else 'With it,'} {each}.")
 

@@ -44,8 +44,8 @@ def module_of(source, keeps_source=False):
 class Release(Bench):
     """A running release. It starts on the state of `earlier`, and leads unless it `follows`."""
 
-    def __init__(self, source, earlier=None, follows=False):
-        self.source, self.module = source, module_of(source)
+    def __init__(self, source, earlier=None, follows=False, keeps_source=False):
+        self.source, self.module = source, module_of(source, keeps_source)
         super().__init__(self.module.App, earlier, follows)
 
     def do(self, code):

@@ -26,6 +26,7 @@ from raft.internal_interfaces import (
     MigrationFailed,
     MigrationWork,
     at_row,
+    describe_changes,
 )
 from raft.isolation.calls import CallAborted
 from raft.isolation.placement import SLOW_SECONDS, NeedsReactor
@@ -93,7 +94,7 @@ class MigrationTask:
         self._is_cancelled = True
 
     def log_result(self, subject: str) -> None:
-        """Log a failure with its row, or the tables whose sizes have changed."""
+        """Log a failure with its row, or the tables and fields that have changed."""
         if isinstance(result := self.result, MigrationFailed):
             row = "" if self.context.settings.log_tracebacks is False else at_row(result.row)
             text = "The {subject} failed, and changed nothing: {error}{row}"
@@ -102,6 +103,8 @@ class MigrationTask:
             for each in result.row_counts:
                 log = _log.warn if each.is_suspect else _log.info
                 log("In the {subject}, {row_count}", subject=subject, row_count=str(each))
+            if changes := describe_changes(result.changed_fields):
+                _log.info("The {subject} {changes}", subject=subject, changes=changes)
             if excess := self.excess_of(result):
                 _log.warn("After the {subject}, {excess}", subject=subject, excess=excess)
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final
+from typing import Any, Final
 
-from raft.objects.durable.rows.fields import Field
+from raft.objects.durable.rows.fields import LARGE_ROW_BYTES, Field
 from raft.objects.durable.rows.unit import KEPT_ROWS, Changed, Place, Row, Unit
 from raft.objects.durable.schema.plain_rows import keep_unset
 from raft.objects.durable.state.store import Store, Write
@@ -27,7 +27,10 @@ class MigrationUnit(Unit):
 
     Attributes:
         last_row: the name of the table and the key of the row that was last read or encoded.
+        last_values: what is wrong with the values of that row, for a message.
         former_row: the row that `former` has last yielded, during a loop over it.
+        former_place: the table and the key of that row.
+        rebuilt: the keys of the rows that were assigned while their former rows were the last ones.
         write_count: how many rows the migrations have assigned or deleted.
         on_scan: called before each loop over a table.
     """
@@ -40,7 +43,10 @@ class MigrationUnit(Unit):
         store.indexes = {}
         self.last_row: tuple[str, bytes] | None = None
         self.write_count = 0
+        self.last_values = ""
         self.former_row: object = None
+        self.former_place: tuple[str, bytes] | None = None
+        self.rebuilt: defaultdict[Field, set[bytes]] = defaultdict(set)
         self.on_scan: Callable[[Field], None] = lambda _: None
         self._stored: defaultdict[Field, dict[bytes, bytes]] = defaultdict(dict)
         self._repeats: Counter[Place] = Counter()
@@ -61,7 +67,27 @@ class MigrationUnit(Unit):
         self.write_count += 1
         if field.has_models:
             keep_unset(value, self.former_row)
+        # A row that is a dict has passed through no constructor.
+        if (field.table, key) == self.former_place and not isinstance(value, dict):
+            self.rebuilt[field].add(key)
         super().write(field, key, value)
+
+    def content_of(self, field: Field, key: bytes) -> Any:
+        """Return the bytes that a row has by now, or `MISSING`; or raise `Misfit`."""
+        if self.rows and (row := self.rows.get((field, key))) is not None:
+            return MISSING if row.value is MISSING else self._checked_content(field, key, row)
+        return self.store[field.table].get(key)
+
+    def put(self, field: Field, key: bytes, content: bytes) -> None:
+        """Assign a row by its bytes; raise `Misfit` if it is too large."""
+        if len(content) + len(key) > LARGE_ROW_BYTES:
+            field.check_size(len(content) + len(key))
+        self.write_count += 1
+        # An object of that row, an index in use, and an inner command all follow assignments only.
+        if (field, key) in (self.rows or ()) or self.watchers or self._live_savepoints():
+            super().write(field, key, field.decode(content))
+        elif self.store[field.table].exchange(key, content)[1] != content:
+            self._stored[field][key] = content
 
     def scan(
         self, field: Field, pairs: Iterable[tuple[bytes, bytes]]
@@ -137,5 +163,6 @@ class MigrationUnit(Unit):
         self.store.clear()
         self.store.indexes = {}
         self._stored.clear()
+        self.rebuilt.clear()
         self._added = {}
         self.on_scan = lambda _: None

@@ -29,7 +29,7 @@ class Comparison:
             old, new = old.items[1], new.items[1]
         taken: list[Shape] = []
         for before in old.alternatives:
-            if (after := _successor(before, new)) is not None:
+            if (after := successor(before, new)) is not None:
                 yield from self._member_problems(before, after, path)
             elif not _is_absorbed(before, new):
                 yield self._lost_member(before, old, new, path, taken)
@@ -117,7 +117,7 @@ def _key_types(shape: Shape) -> object:
     return kind, [_key_types(each) for each in shape.items]
 
 
-def _successor(before: Shape, new: Shape) -> Shape | None:
+def successor(before: Shape, new: Shape) -> Shape | None:
     """Return the member of `new` that reads what the member `before` has stored."""
     for each in new.alternatives:
         if each.kind != before.kind:
@@ -220,7 +220,7 @@ def _are_alike_members(old: Shape, new: Shape) -> bool:
 
 def merged(old: Shape, new: Shape, number: int) -> Shape:
     """Return the shape that covers `old` and `new`, which can read it. `number` is its position."""
-    successors = [(_successor(each, new), each) for each in old.alternatives]
+    successors = [(successor(each, new), each) for each in old.alternatives]
     members = []
     for each in new.alternatives:
         before = next((it for after, it in successors if after is each), None)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import deepcopy
+from functools import partial
 from operator import call
-from typing import Any
+from typing import Any, Self
 
 import msgspec
 
@@ -32,36 +34,97 @@ class _FormerRecord(dict[str, Any]):
     Attributes:
         defaults: the values of the deleted fields that the row lacks.
         unset: the values of the fields that a model has not set.
+        looked_up: the earlier names that were used, in this row or in others.
+        assigned: the values that were in the keys to which the migration has assigned. An earlier
+            name stands for those, so that `row["new"] = row["old"]; del row["old"]` renames.
     """
 
-    __slots__ = ("defaults", "latest", "unset")
+    __slots__ = ("assigned", "defaults", "latest", "looked_up", "unset")
+    assigned: dict[str, Any]
     defaults: dict[str, Any]
     latest: dict[str, str]
+    looked_up: set[str]
     unset: dict[str, Any]
 
+    def _holder(self, name: str) -> tuple[dict[str, Any], str]:
+        """Return the dict and the key under which the value for `name` is, if there is one."""
+        if super().__contains__(name):
+            return self, name
+        if (latest := self.latest.get(name, name)) != name:
+            self.looked_up.add(name)
+            if latest in self.assigned:
+                return self.assigned, latest
+        return self if super().__contains__(latest) else self.defaults, latest
+
     def __missing__(self, name: str) -> Any:
-        latest = self.latest.get(name, name)
-        return self[latest] if super().__contains__(latest) else self.defaults[latest]
+        holder, key = self._holder(name)
+        return holder[key]
 
     def __contains__(self, name: Any) -> bool:
-        latest = self.latest.get(name, name)
-        return super().__contains__(name) or super().__contains__(latest) or latest in self.defaults
+        return dict.__contains__(*self._holder(name))
 
     def get(self, name: str, default: Any = None, /) -> Any:
         return self[name] if name in self else default  # noqa: SIM401
 
     def pop(self, name: str, /, *default: Any) -> Any:
-        key = name if super().__contains__(name) else self.latest.get(name, name)
-        return super().pop(key) if super().__contains__(key) else self.defaults.pop(key, *default)
+        return dict.pop(*self._holder(name), *default)
+
+    def __delitem__(self, name: str) -> None:
+        self.pop(name)
+
+    def __setitem__(self, name: str, value: Any) -> None:
+        if super().__contains__(name):
+            self.assigned = {name: self[name]} | self.assigned
+        super().__setitem__(name, value)
+
+    def update(self, *others: Any, **named: Any) -> None:
+        for name, value in dict(*others, **named).items():
+            self[name] = value
+
+    def __ior__(self, other: Any) -> Self:  # type: ignore[override]
+        self.update(other)
+        return self
+
+    def __or__(self, other: Any) -> _FormerRecord:  # type: ignore[override]
+        return self.copy().__ior__(other)
+
+    def copy(self) -> _FormerRecord:
+        found = _former_record(self, self.latest, self.looked_up, dict(self.defaults), self.unset)
+        found.assigned = dict(self.assigned)
+        return found
+
+    __copy__ = copy
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> _FormerRecord:
+        found = self.copy()
+        dict.update(found, deepcopy(dict(self), memo))
+        return found
+
+
+def _former_record(
+    values: dict[str, Any],
+    latest: dict[str, str],
+    looked_up: set[str],
+    defaults: dict[str, Any],
+    unset: dict[str, Any],
+) -> _FormerRecord:
+    found = _FormerRecord(values)
+    found.latest, found.looked_up, found.defaults, found.unset = latest, looked_up, defaults, unset
+    found.assigned = {}
+    return found
 
 
 Rewrite = Callable[[Any], Any]
 """Returns another form of a plain value, which it may change in place."""
 
 
-def as_last_read(shape: Shape) -> Rewrite:
-    """Give rows as the former release saw them: with its names, and with the fields' defaults."""
-    return _Rewriting(_with_defaults, keeps_tags=False).of(shape, ())
+def as_last_read(shape: Shape, looked_up: set[str] | None = None) -> Rewrite:
+    """Give rows with the latest names in `shape`, and with the fields' defaults.
+
+    `looked_up` gets each earlier name under which a field is then read.
+    """
+    of_record = partial(_with_defaults, set() if looked_up is None else looked_up)
+    return _Rewriting(of_record, keeps_tags=False).of(shape, ())
 
 
 def without_unrecorded(shape: Shape) -> Rewrite:
@@ -69,7 +132,7 @@ def without_unrecorded(shape: Shape) -> Rewrite:
     return _Rewriting(_recorded_only, keeps_tags=True).of(shape, ())
 
 
-def _with_defaults(shape: Shape, inner: dict[str, Rewrite]) -> Rewrite:
+def _with_defaults(looked_up: set[str], shape: Shape, inner: dict[str, Rewrite]) -> Rewrite:
     parts = sorted(shape.fields.items(), key=lambda pair: not pair[1].gone)
     fields = [(name, (name, *part.names)[-1], part) for name, part in parts]
     names = {each: latest for name, latest, part in fields for each in (name, *part.names)}
@@ -82,20 +145,21 @@ def _with_defaults(shape: Shape, inner: dict[str, Rewrite]) -> Rewrite:
             for name, each in nested:
                 plain[name] = each(plain[name])
             return plain
-        found = _FormerRecord({TAG: plain[TAG]} if TAG in plain else {})
-        found.latest, found.defaults, found.unset = names, {}, {}
+        found = {TAG: plain[TAG]} if TAG in plain else {}
+        defaults: dict[str, Any] = {}
+        unset_values = {}
         unset = names_in(plain, UNSET_FIELDS) if UNSET_FIELDS in plain else ()
         for name, latest, part in fields:
             if name in plain:
                 found[latest] = inner[name](plain[name])
             elif part.default:
-                values = found.defaults if part.gone else found
+                values = defaults if part.gone else found
                 values[latest] = inner[name](unpack(part.default))
-            if (name in unset or name not in plain) and dict.__contains__(found, latest):
-                found.unset[latest] = found[latest]
+            if (name in unset or name not in plain) and latest in found:
+                unset_values[latest] = found[latest]
         if EXTRAS in plain:
             found.update(extras_in(plain))
-        return found
+        return _former_record(found, names, looked_up, defaults, unset_values)
 
     return rewrite
 

@@ -235,7 +235,7 @@ class Record(Node):
                 return self.load_other(plain, how)
             raise Misfit(f"expected {self.tag}, got another record")
         if EXTRAS in plain:
-            plain = self._with_declared_extras(plain)
+            plain = self.with_declared_extras(plain)
         if how.job_names is not None:
             plain = self._with_job_names(plain, how.job_names)
         values, count = {}, len(plain)
@@ -267,7 +267,7 @@ class Record(Node):
         """Make a stored record, of whose `values` `plain` is the source."""
         return self.described.restore(values)
 
-    def _with_declared_extras(self, plain: dict[str, Any]) -> dict[str, Any]:
+    def with_declared_extras(self, plain: dict[str, Any]) -> dict[str, Any]:
         """Return `plain` with those of its extra fields as fields that this class has declared."""
         extras = marks.extras_in(plain)
         declared = {
@@ -284,7 +284,7 @@ class Record(Node):
 
     def undeclared_extras(self, plain: dict[str, Any]) -> bytes:
         """Return the extras of `plain` that this class does not read as its fields, encoded."""
-        return marks.content_of(self._with_declared_extras(plain), EXTRAS)
+        return marks.content_of(self.with_declared_extras(plain), EXTRAS)
 
     def _unknown_in(self, plain: dict[str, Any], is_listed: bool = True) -> list[str]:
         """Return the keys that this class lacks. `is_listed` includes the ignorable ones."""

@@ -83,23 +83,29 @@ class Union(Node):
         raise self.misfit(value)
 
     def _dump_as(self, member: Node, value: Any, how: Dumping, old: Any) -> Any:
-        if (tag := self._tags.get(member)) is None:
+        if member not in self._tags:
             plain = member.dump(value, how, old)
             is_text = how.is_json and member.kind == "bytes" and len(self.items) > 1
             return {TAG: "bytes", VALUE: plain} if is_text and self._has_texts() else plain
         if old is not None:
-            former, old = self._member_of(old)
+            former, old = self.member_of(old)
             old = old if former is member else None
         plain = member.dump(value, how, old)
+        # JSON is always read as input, in which a plain string is a `str`.
+        return plain if how.is_json and member.exact is str else self.tagged(member, plain)
+
+    def tagged(self, member: Node, plain: Any) -> Any:
+        """Return a plain value of `member` with its tag, if that member has one."""
+        if (tag := self._tags.get(member)) is None:
+            return plain
         if member.kind == "record" and not self._has_dict:
             return {**plain, TAG: tag}
-        # JSON is always read as input, in which a plain string is a `str`.
-        return plain if how.is_json and member.exact is str else {TAG: tag, VALUE: plain}
+        return {TAG: tag, VALUE: plain}
 
     def _has_texts(self) -> bool:
         return any("str" in each.head().plain_types for each in self.items)
 
-    def _member_of(self, plain: Any) -> tuple[Node | None, Any]:
+    def member_of(self, plain: Any) -> tuple[Node | None, Any]:
         """Return the member that owns a plain value, if one does, and the value without its tag."""
         kind = type(plain)
         owner = self._by_plain.get("list" if kind is tuple else kind.__name__)
@@ -111,7 +117,7 @@ class Union(Node):
 
     def load(self, plain: Any, how: Loading) -> Any:
         """See `Node`."""
-        member, inner = self._member_of(plain)
+        member, inner = self.member_of(plain)
         if member is not None:
             return member.load(inner, how)
         if how.is_lenient:

@@ -1,0 +1,168 @@
+"""The dict form of `convert_rows`: a dict in the place of a record has only its changed fields.
+
+A list or a dict with such dicts changes the stored items under the same positions or keys. Any
+other value replaces the stored one, unless it is what the former row had there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import lru_cache
+from typing import Any, Final
+
+from raft.codec import ENCODE_ERRORS
+from raft.objects.durable.migrations.places import Member, Place, members_of
+from raft.objects.durable.values import check, marks, pack
+from raft.objects.durable.values.marks import EXTRAS
+from raft.objects.durable.values.nodes import TAG, Node, storing
+from raft.objects.durable.values.records import Record
+from raft.objects.durable.values.shapes import Misfit
+from raft.objects.table import MISSING
+
+_ARRAYS: Final = ("list", "set", "deque", "tuple")
+_LATER: Final = "to add or remove items, loop over the table after convert_rows()"
+MOST_LISTED_FIELDS: Final = 20
+
+
+def has_changes(node: Node, given: object) -> bool:
+    """Return whether `given` is, or holds, a dict where `node` has a record that is no dict."""
+    if isinstance(given, dict):
+        records, mappings = _takers_of_dicts(node)
+        if not mappings:
+            return records
+        items = (it.items[1] for it in mappings if it.kind == "dict")
+        return any(has_changes(item, each) for item in items for each in given.values())
+    if not isinstance(given, list | tuple) or hasattr(given, "_fields"):
+        return False
+    items = (item for it in members_of(node) if it.kind in _ARRAYS for item in it.items)
+    return any(has_changes(item, each) for item in items for each in given)
+
+
+@lru_cache(1024)
+def _takers_of_dicts(node: Node) -> tuple[bool, list[Node]]:
+    """Return whether `node` has records, and its members whose values are dicts themselves."""
+    members = members_of(node)
+    mappings = [it for it in members if it.kind == "any" or dict in it.classes]
+    return any(it.kind == "record" for it in members), mappings
+
+
+class Changing:
+    """Applies what the function of `convert_rows` returns, in a cluster of `machine_version`.
+
+    In each method, `stored` is the plain value to change, `former` what the function was given in
+    that place, and `given` what it has returned there. The first two may be `MISSING`.
+    """
+
+    def __init__(self, machine_version: int) -> None:
+        self._machine_version = machine_version
+
+    def changed(self, place: Place, stored: Any, former: Any, given: Any) -> Any:
+        """Return the new plain value, or raise `Misfit`."""
+        if stored is not MISSING and has_changes(place.node, given):
+            member, inner = place.member_of(stored)
+            if isinstance(member.node, Record) and isinstance(given, dict):
+                return self._record(member, member.node, inner, former, given)
+            if member.node and member.node.kind in _ARRAYS and not isinstance(given, dict):
+                return member.tagged(self._array(member, inner, former, given))
+            if member.node and member.node.kind == "dict" and isinstance(given, dict):
+                return member.tagged(self._mapping(member, inner, former, given))
+        elif _is_kept(place, stored, former, given):
+            return place.carried(stored)
+        return self._new(place.node, given)
+
+    def _new(self, node: Node, given: Any) -> Any:
+        if type(given) is node.exact:
+            return given
+        if has_changes(node, given):
+            raise Misfit(
+                "a dict changes a stored record, but no record of this class is stored there",
+                f"return the whole {node.head()}",
+            )
+        return check.plain_of(node, given, storing(self._machine_version))
+
+    def _record(
+        self, member: Member, node: Record, stored: Any, former: Any, given: dict[Any, Any]
+    ) -> Any:
+        former = former if isinstance(former, dict) else {}
+        changes, others = {}, dict(given)
+        for name, stored_name, inner, _ in node.slots:
+            if name not in others:
+                continue
+            each = others.pop(name)
+            values = member.value_in(stored, stored_name), dict.get(former, name, MISSING), each
+            try:
+                if (place := member.fields.get(stored_name)) is None:
+                    changes[stored_name] = self._new(inner, each)
+                elif not _is_kept(place, *values):
+                    changes[stored_name] = self.changed(place, *values)
+            except Misfit as error:
+                raise error.within(f".{name}") from None
+        if others := others and {at: it for at, it in others.items() if not _is_in(former, at, it)}:
+            stored = _with_extras(node, stored, others)
+        return member.record_with(node, stored, changes)
+
+    def _array(self, member: Member, stored: Any, former: Any, given: Any) -> Any:
+        items = member.items_in(stored)
+        if len(given) != len(items):
+            problem = "its dicts change the items at the same positions, but its length differs"
+            raise Misfit(problem, _LATER)
+        if type(former) is not list or len(former) != len(items):
+            former = [MISSING] * len(items)
+        places = member.items if member.stored.kind == "tuple" else member.items * len(items)
+        found: list[Any] = []
+        try:
+            for each in zip(places, items, former, given, strict=True):
+                found.append(self.changed(*each))  # noqa: PERF401
+        except Misfit as error:
+            raise error.within(f"[{len(found)}]") from None
+        return member.with_items(stored, found)
+
+    def _mapping(self, member: Member, stored: Any, former: Any, given: dict[Any, Any]) -> Any:
+        if given.keys() != stored.keys():
+            problem = "its dicts change the items under the former keys, but its keys differ"
+            raise Misfit(problem, _LATER)
+        former = former if isinstance(former, dict) else {}
+        key, item = member.items
+        try:
+            return {
+                key.carried(at): self.changed(item, stored[at], former.get(at, MISSING), each)
+                for at, each in given.items()
+            }
+        except Misfit as error:
+            raise error.within("[...]") from None
+
+
+def _with_extras(node: Record, stored: dict[str, Any], given: dict[Any, Any]) -> dict[str, Any]:
+    """Change the extra fields of a model; raise `Misfit` for any other name."""
+    extras = marks.extras_in(stored) if node.allows_extras else {}
+    if TAG in given:
+        raise Misfit("a dict keeps the class of a record", "return a whole record of the other one")
+    for name in given.keys() - extras.keys():
+        known = ", ".join(each.name for each in node.slots[:MOST_LISTED_FIELDS])
+        raise Misfit(f"{node.head()} has no field {str(name)[:100]}", f"its fields are {known}")
+    return stored | {EXTRAS: check.packed(extras | given)}
+
+
+def _is_kept(place: Place, stored: Any, former: Any, given: Any) -> bool:
+    """Return whether `given` only repeats the former value, such as the string for a date."""
+    if stored is not MISSING and _is_equal(given, former):
+        with suppress(Misfit):
+            place.carried(stored)
+            return True
+    return False
+
+
+def _is_in(former: Mapping[str, Any], name: Any, given: object) -> bool:
+    return name in former and _is_equal(given, former[name])
+
+
+def _is_equal(given: object, former: object) -> bool:
+    """Return whether a value is the plain one, and not only equal to it, as 1.0 is to 1."""
+    if type(given) is not type(former) and not isinstance(given, dict):
+        return False
+    try:
+        # NaN equals nothing, and a Decimal has the bytes of a string.
+        return (given == former or type(given) is float) and pack(given) == pack(former)
+    except ENCODE_ERRORS:
+        return False

@@ -1,0 +1,312 @@
+"""Pairs each place in a stored row with this code's converter, to carry values over to the latter.
+
+A carried value stays plain, so no validator or constructor runs, and no class is chosen anew.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from functools import cached_property
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from raft.objects.durable.schema import compatibility
+from raft.objects.durable.schema.plain_rows import Around, definition_of, owner_of
+from raft.objects.durable.values import check, marks, pack, unpack
+from raft.objects.durable.values.marks import ENUM_VALUES, EXTRAS, UNSET_FIELDS
+from raft.objects.durable.values.nodes import READING, TAG, VALUE, Dumping, Node, is_wrapper
+from raft.objects.durable.values.records import Record, Slot
+from raft.objects.durable.values.shapes import Misfit, Shape
+from raft.objects.durable.values.unions import Union
+from raft.objects.table import MISSING
+
+RETYPED: Final = object()
+"""Stands for a field that cannot be carried, if the `Pairing` is lenient."""
+CONTAINERS: Final = frozenset("list set deque tuple dict pairs".split())
+_RETURN_IT: Final = "let the function of convert_rows() return its new value"
+
+
+class Pairing:
+    """The places of one field's rows.
+
+    Attributes:
+        is_readable: whether this code reads the rows as they are. They then keep all their bytes,
+            including those of deleted fields.
+        is_lenient: whether a field that cannot be carried becomes `RETYPED`, and a new one is left
+            out. Otherwise the first raises `Misfit`, and the second gets its default.
+    """
+
+    def __init__(self, retired: Collection[str], is_readable: bool, is_lenient: bool) -> None:
+        self.retired, self.is_readable, self.is_lenient = retired, is_readable, is_lenient
+        self._places: dict[tuple[int, Node], Place] = {}
+
+    def place(self, stored: Shape, node: Node, around: Around = ()) -> Place:
+        """Return the place whose values were written as `stored`, and are to be read by `node`."""
+        if stored.kind == "union":
+            stored, around = _resolved(stored, around)
+        if (found := self._places.get((id(stored), node))) is None:
+            found = self._places[id(stored), node] = Place(self, stored, node, around)
+        return found
+
+
+class Place:
+    """One annotation, as it was recorded and as it is in this code.
+
+    Attributes:
+        is_same: whether all its values keep their bytes.
+    """
+
+    def __init__(self, pairing: Pairing, stored: Shape, node: Node, around: Around) -> None:
+        self.stored, self.node = stored, node
+        around = (*around, stored) if stored.recursive else around
+        self._members = {id(it): Member(pairing, it, node, around) for it in stored.alternatives}
+        # A reference that has no recorded definition leaves no other choice; see `definition_of`.
+        is_unknown = stored.kind == "union" and bool(stored.back)
+        self.is_same = pairing.is_readable or is_unknown or _is_same(stored, node.shape())
+
+    def member_of(self, plain: Any) -> tuple[Member, Any]:
+        """Return the member that has stored a value, and that value without a tag around it."""
+        members = self.stored.alternatives
+        if self.stored.kind != "union" or self.stored.back:
+            found = members[0]
+        elif is_wrapper(plain):
+            found, plain = next(it for it in members if it.tag == plain[TAG]), plain[VALUE]
+        elif type(plain) in (list, dict):
+            found = owner_of(self.stored, plain)
+        else:
+            name = "list" if type(plain) is tuple else type(plain).__name__
+            untagged = [it for it in members if it.bare or not it.tagged]
+            # A float's member has also stored the ints that a float cannot hold.
+            fitting = (it for at in (name, "float") for it in untagged if at in it.plain_types)
+            found = next(fitting, members[0])
+        return self._members[id(found)], plain
+
+    @property
+    def is_retyped(self) -> bool:
+        """Whether none of its values can be carried."""
+        return not self.is_same and all(each.is_lost for each in self._members.values())
+
+    def retyped_fields(self) -> list[Slot] | None:
+        """Return the retyped fields of a record, or None unless all others are the same."""
+        (member, *others), node = self._members.values(), self.node
+        if others or not isinstance(node, Record) or member.node is not node:
+            return None
+        places = [(it, member.fields.get(it.stored_name)) for it in node.slots]
+        if not all(it is None or it.is_same or it.is_retyped for _, it in places):
+            return None
+        return [slot for slot, it in places if it is not None and it.is_retyped]
+
+    def carried(self, plain: Any) -> Any:
+        """Return a stored value as this code would write it, or raise `Misfit`."""
+        if self.is_same:
+            return plain
+        member, inner = self.member_of(plain)
+        return member.carried(inner)
+
+
+class Member:
+    """A member of a recorded union, or a recorded type that is no union.
+
+    Attributes:
+        node: the converter that reads its values, or None if this code has none of its kind.
+    """
+
+    def __init__(self, pairing: Pairing, stored: Shape, whole: Node, around: Around) -> None:
+        self._pairing, self._whole, self._head = pairing, whole, whole.head()
+        self._reference = stored
+        self.stored, self._around = _resolved(stored, around)
+        self.node: Node | None = None
+        successor = compatibility.successor(stored, self._head)
+        for node, head in zip(members_of(whole), self._head.alternatives, strict=True):
+            if head is successor and len(head.items) == len(stored.items):
+                self.node = node
+        self._readable: dict[object, bool] = {}
+
+    @cached_property
+    def items(self) -> list[Place]:
+        """The places within a container."""
+        pairs = zip(self.stored.items, self.node.items if self.node else (), strict=True)
+        return [self._pairing.place(shape, node, self._around) for shape, node in pairs]
+
+    @cached_property
+    def fields(self) -> dict[str, Place]:
+        """The fields of a record that are both recorded and in this code, by their stored names."""
+        parts, around = self.stored.fields, (*self._around, self.stored)
+        return {
+            it.stored_name: self._pairing.place(parts[it.stored_name].shape, it.node, around)
+            for it in (self.node.slots if isinstance(self.node, Record) else ())
+            if it.stored_name in parts
+        }
+
+    @cached_property
+    def _same_fields(self) -> set[str]:
+        return {name for name, each in self.fields.items() if each.is_same}
+
+    def tagged(self, plain: Any) -> Any:
+        """Return a value of `node` with the tag that this code's union gives it."""
+        if isinstance(self._whole, Union) and self.node is not None:
+            return self._whole.tagged(self.node, plain)
+        return plain
+
+    def carried(self, plain: Any) -> Any:
+        """See `Place.carried`."""
+        if isinstance(self.node, Record):
+            # See `definition_of` for a reference that has no recorded definition.
+            return plain if self.stored.back else self.record_with(self.node, plain, {})
+        if self.node is not None and self.node.kind in CONTAINERS:
+            return self.tagged(self._carried_items(plain))
+        if not self._is_readable(plain):
+            raise Misfit(self._problem, _RETURN_IT)
+        return self._whole.dump((self.node or self._whole).load(plain, READING), Dumping(), None)
+
+    @cached_property
+    def _problem(self) -> str:
+        return f"its type has changed from {self.stored} to {self._head}"
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether this code reads none of its values."""
+        return self.node is None and self.stored.kind != "enum" and not self._is_readable(None)
+
+    def _is_readable(self, plain: Any) -> bool:
+        """Return whether this code reads a scalar as the same value. For an enum, that varies."""
+        stored = self._reference
+        value = (type(plain), plain) if stored.kind == "enum" else None
+        if value not in self._readable:
+            if value is not None:
+                members = {at: it for at, it in stored.members.items() if it == plain}
+                stored = replace(stored, values=(plain,), members=members)
+            problems = compatibility.Comparison("", ()).problems(stored, self._head, "")
+            self._readable[value] = not any(problems)
+        return self._readable[value]
+
+    def _carried_items(self, plain: Any) -> Any:
+        item = self.items[-1]
+        match self.stored.kind:
+            case "dict":
+                return {self.items[0].carried(at): item.carried(it) for at, it in plain.items()}
+            case "pairs":
+                return [[self.items[0].carried(at), item.carried(it)] for at, it in plain]
+            case "tuple":
+                return type(plain)(map(Place.carried, self.items, plain))
+        return self.with_items(plain, map(item.carried, self.items_in(plain)))
+
+    def items_in(self, plain: Any) -> Any:
+        """Return the items of a stored array."""
+        return plain[1] if self.stored.kind == "deque" else plain
+
+    def with_items(self, plain: Any, items: Iterable[Any]) -> Any:
+        """Return a stored array with other items. One within the key of a map is a tuple."""
+        if self.stored.kind == "deque":
+            return [plain[0], list(items)]
+        return type(plain)(sorted(items, key=pack) if self.stored.kind == "set" else items)
+
+    def value_in(self, record: dict[str, Any], name: str) -> Any:
+        """Return a field of a stored record, or else its first default, or `MISSING`."""
+        if name in record:
+            return record[name]
+        part = self.stored.fields.get(name)
+        return unpack(part.default) if part is not None and part.default else MISSING
+
+    def record_with(self, node: Record, plain: dict[str, Any], changes: dict[str, Any]) -> Any:
+        """Carry a record, except for the fields in `changes`, which have this code's plain form."""
+        if EXTRAS in plain:
+            plain = node.with_declared_extras(plain)
+        if self._pairing.is_readable:
+            found = plain | changes
+        else:
+            found = self._carried_fields(node, plain, changes)
+        found.pop(TAG, None)
+        if node.described.model is not None or self._pairing.is_readable:
+            _put_masks(node, plain, found, changes)
+        return self.tagged(found)
+
+    def _carried_fields(
+        self, node: Record, plain: dict[str, Any], changes: dict[str, Any]
+    ) -> dict[str, Any]:
+        found, same = {}, self._same_fields
+        for slot in node.slots:
+            if (name := slot.stored_name) in changes:
+                found[name] = changes[name]
+                continue
+            if name in same and name in plain:
+                found[name] = plain[name]
+                continue
+            try:
+                each = self._carried_field(node, slot, plain)
+            except Misfit as error:
+                if not self._pairing.is_lenient:
+                    raise error.within(f".{slot.name}") from None
+                each = RETYPED
+            if each is not MISSING:
+                found[name] = each
+        if EXTRAS in plain and node.allows_extras:
+            found[EXTRAS] = plain[EXTRAS]
+        return found
+
+    def _carried_field(self, node: Record, slot: Slot, plain: dict[str, Any]) -> Any:
+        if (stored := self.value_in(plain, slot.stored_name)) is MISSING:
+            return MISSING if self._pairing.is_lenient else self._default(node, slot)
+        if (place := self.fields.get(slot.stored_name)) is None:
+            # It was an extra field, which has no recorded type.
+            return slot.node.dump(slot.node.load(stored, READING), Dumping(), None)
+        return place.carried(stored)
+
+    def _default(self, node: Record, slot: Slot) -> Any:
+        """Return the plain value of a field that a stored record lacks, or `MISSING`."""
+        if former := self._renamings.get(slot.stored_name):
+            raise Misfit(compatibility.renaming_text(f"{node.head()}.", slot.name, former))
+        attribute = node.described.attributes[slot.name]
+        is_derived = attribute.default is None and not attribute.is_required
+        if slot.may_be_absent or (is_derived and node.described.model is not None):
+            return MISSING
+        if attribute.default is None:
+            raise Misfit("it is new, and has no default", _RETURN_IT)
+        return check.plain_of(slot.node, attribute.default(), Dumping())
+
+    @cached_property
+    def _renamings(self) -> dict[str, str]:
+        """The new fields with which a node would refuse to start, if there were no migration."""
+        own = self.node.shape() if self.node else Shape("record")
+        retired = self._pairing.retired
+        return compatibility.renamed_fields(self.stored.fields, own.fields, own.classes, retired)
+
+
+def members_of(node: Node) -> tuple[Node, ...]:
+    """Return the members of a union, or else `node`."""
+    return node.items if isinstance(node, Union) else (node,)
+
+
+def _resolved(shape: Shape, around: Around) -> tuple[Shape, Around]:
+    """Return the definition for a reference of a recursive type, and what is around that."""
+    if not shape.back or (definition := definition_of(shape, around)) is None:
+        return shape, around
+    return definition, around[: [*map(id, around)].index(id(definition))]
+
+
+def _is_same(stored: Shape, own: Shape) -> bool:
+    """Return whether values keep their bytes, and their meaning under the shape `own`."""
+    if stored.back or stored.bare or stored.extras != own.extras:
+        return False
+    if stored.outline() != own.outline():
+        return False
+    parts = [(part, own.fields[name]) for name, part in stored.fields.items()]
+    pairs = [*zip(stored.items, own.items, strict=True), *((a.shape, b.shape) for a, b in parts)]
+    return all(a.default == b.default for a, b in parts) and all(_is_same(*it) for it in pairs)
+
+
+def _put_masks(
+    node: Record, stored: dict[str, Any], found: dict[str, Any], changed: Collection[str]
+) -> None:
+    """Mark the fields of a model that stay unset, and those that hold the values of enums."""
+    found.pop(UNSET_FIELDS, None)
+    found.pop(ENUM_VALUES, None)
+    unset = {*marks.names_in(stored, UNSET_FIELDS), *(found.keys() - stored.keys())}
+    if unset := unset.difference(changed):
+        marks.put_names(found, UNSET_FIELDS, unset)
+    with_values = marks.names_in(stored, ENUM_VALUES)
+    if (model := node.described.model) is not None and model.uses_enum_values:
+        with_values += changed
+    if with_values:
+        marks.put_names(found, ENUM_VALUES, with_values)

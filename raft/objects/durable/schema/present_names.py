@@ -1,0 +1,68 @@
+"""Gives a recorded shape this code's names, so that former rows do not depend on earlier deploys.
+
+The recorded names are those of the release that has led last and could read the rows. So they lack
+a rename that comes in the same deploy as a change of type.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+
+from msgspec.structs import replace
+
+from raft.objects.durable.schema.compatibility import successor
+from raft.objects.durable.values.shapes import Part, Shape
+
+
+class PresentNames:
+    """The names in the `own` shapes of this code, and in its `renamed`.
+
+    Attributes:
+        changed: each name that `put_into` has replaced, with the present one.
+    """
+
+    def __init__(self, own: Iterable[Shape], renamed: Mapping[str, str]) -> None:
+        self._records = {it.name: it for each in own for it in _records_in(each)}
+        self._renamed = renamed
+        self.changed: dict[str, str] = {}
+
+    def put_into(self, recorded: Shape, own: Shape | None) -> Shape:
+        """Return `recorded` with all names of each field, the present one last."""
+        if recorded.kind == "union":
+            return replace(recorded, items=tuple(self.put_into(it, own) for it in recorded.items))
+        own = None if own is None else successor(recorded, own)
+        if recorded.kind == "record" and (own is None or own.back):
+            # Its rows may be moving to another table, or to a container of another kind.
+            own = self._records.get(recorded.name)
+        inner = own.items if own and len(own.items) == len(recorded.items) else None
+        items = map(self.put_into, recorded.items, inner or [None] * len(recorded.items))
+        fields = {at: self._part(at, it, recorded, own) for at, it in recorded.fields.items()}
+        return replace(recorded, items=tuple(items), fields=fields)
+
+    def _part(self, name: str, part: Part, record: Shape, own: Shape | None) -> Part:
+        if own is None or (found := own.fields.get(name)) is None:
+            return replace(part, shape=self.put_into(part.shape, None))
+        last, present = (name, *part.names)[-1], found.names[-1]
+        others = (it for at, it in record.fields.items() if at != name and not it.gone)
+        names = (*self._earlier_names(present, own.classes), *part.names, *found.names)
+        if any(it.names[-1:] == (present,) for it in others):
+            # A field that this release deletes has that name, and the migration may need both.
+            names = part.names
+        elif last != present:
+            self.changed[last] = present
+        return replace(part, shape=self.put_into(part.shape, found.shape), names=names)
+
+    def _earlier_names(self, name: str, classes: tuple[str, ...]) -> list[str]:
+        """Return the names in `renamed`, some of which this cluster may never have run."""
+        found = [name]
+        for each in found:
+            entries = (self._renamed.get(f"{owner}.{each}", each) for owner in classes)
+            found += {it.rpartition(".")[2] for it in entries}.difference(found)
+        return found
+
+
+def _records_in(shape: Shape) -> Iterator[Shape]:
+    if shape.kind == "record" and not shape.back:
+        yield shape
+    for each in (*shape.items, *(it.shape for it in shape.fields.values())):
+        yield from _records_in(each)
