@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from contextlib import nullcontext
 from pathlib import Path
 from random import Random
 
@@ -19,6 +20,7 @@ from raft.objects import (
     migration,
     query,
 )
+from raft.replica.chain import Chain
 from tests.node.deployment import Deployment, roll_out
 from tests.tiers import ci_and_deep
 
@@ -113,12 +115,76 @@ def test_commands_wait_for_a_migration_only_briefly_and_timers_until_it_has_run(
         waiting = write(["pay"], 60)
         cluster.advance(1)
         assert cluster.run(cluster.client().write(["visit"], 2.6)) == 1
+        assert [refused_after(waiting), refused_after(write(["pay"], 60))] == [8, 0]
+        waiting = (other := cluster.client()).write(["pay"], 60)
+        cluster.advance(1)
+        assert cluster.run(other.write(["visit"], 2.6)) == 2
         assert refused_after(waiting) == 0
-        assert [refused_after(write(["pay"], 60)) for _ in "ab"] == [6, 0]
         cluster.advance(110)
         cluster.migrate()
         cluster.advance(1)
         assert (cluster.write(["pay"]), cluster.problems()) == (200, [])
+
+
+@pytest.mark.parametrize("other", ["visit", "pay"])
+def test_the_timeouts_of_other_sessions_do_not_end_the_wait_of_a_command(other):
+    with Deployment(Euros, nodes=1) as cluster:
+        cluster.run((hasty := cluster.client()).write(["pay"]))
+        cluster.deploy(Cents)
+        paid = type("Proxy", (DeferredProxy, Cents), {})(cluster.caller).using(timeout=10).pay()
+        cluster.advance(0.5)
+        short = hasty.write([other], 1)
+        cluster.advance(0.3)
+        assert short.called is (other == "visit")
+        with pytest.raises(CommandError) if other == "pay" else nullcontext():
+            cluster.run(short)
+        cluster.advance(2)
+        cluster.migrate()
+        assert cluster.run(paid) == 200
+
+
+@pytest.mark.parametrize("sessions", [True, False])
+def test_the_renewals_of_a_lease_do_not_end_the_wait_of_a_command(sessions):
+    with Deployment(Euros, nodes=1) as cluster:
+        cluster.write(["pay"])
+        cluster.deploy(Cents)
+        with cluster.blocking_coordination() as c, c.lock("held"):
+            paid = cluster.client(sessions=sessions).write(["pay"], 10)
+            cluster.advance(3.5)
+            cluster.migrate()
+            assert cluster.run(paid) == 200
+
+
+def test_each_session_has_its_own_time_to_wait():
+    with Deployment(Euros, nodes=1) as cluster:
+        cluster.write(["pay"])
+        cluster.deploy(Cents)
+        with pytest.raises(CommandError):
+            cluster.run(cluster.caller.write(["pay"], 60))
+        paid = cluster.client().write(["pay"], 10)
+        cluster.advance(5)
+        cluster.migrate()
+        assert cluster.run(paid) == 200
+
+
+def test_a_waiting_command_stays_behind_a_stale_one_of_its_session(monkeypatch):
+    with Deployment(Euros, nodes=1) as cluster:
+        cluster.write(["pay"])
+        cluster.deploy(Cents)
+        cluster.write(["visit"])
+        follows, refusals = Chain._follows, [False]
+        monkeypatch.setattr(
+            Chain, "_follows", lambda *args: refusals.pop() if refusals else follows(*args)
+        )
+        calls = []
+        for name in "visit", "pay", "visit":
+            calls.append(cluster.caller.write([name]))
+            cluster.advance(0)
+        cluster.advance(2)
+        assert (refusals, [each.called for each in calls[2:]]) == ([], [False])
+        cluster.migrate()
+        assert cluster.run(gatherResults(calls)) == [2, 200, 3]
+        assert cluster.nodes[cluster.leader].components.pending.evaluation.waiting_bytes == 0
 
 
 def test_a_version_without_a_migration_is_reported(logged_texts):

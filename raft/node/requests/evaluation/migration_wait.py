@@ -8,32 +8,23 @@ A13  Before a migration, the leader saves a backup and commits a count of the at
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from enum import Enum, auto
-from itertools import takewhile
-from typing import Any, Final
+from typing import Final
 
-from attrs import Factory, define, frozen
+from attrs import define, frozen
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
 from raft.errors import NotAppended
-from raft.formats.records import Kind
 from raft.internal_interfaces import Migrated, MigrationFailed
 from raft.node.context import NodeContext
-from raft.node.requests.evaluation.fork import Fork, is_pipelined, words_of
+from raft.node.requests.evaluation.fork import Fork
 from raft.node.requests.evaluation.migration_task import MigrationLimits, MigrationTask
-from raft.node.requests.evaluation.requests import Request
 from raft.replica.chain import NO_BASIS, Chain, Link
 
 _log = Logger()
 
-WAIT_SECONDS: Final = 10.0
-"""Once in a term, the queue waits so long for a migration that its first command needs. This covers
-the restart of the last node, or a change of the leader. The command fails earlier if the timeout of
-any queued one is near. Pipelined commands wait longer if no others are behind them."""
-TIMER_MARGIN_SECONDS: Final = 0.001
 MOST_ATTEMPTS: Final = 2
 
 
@@ -41,8 +32,6 @@ class State(Enum):
     """The states of a `MigrationWait`, in their order."""
 
     IDLE = auto()
-    EXPECTED = auto()
-    """A command needs the migration, and waits for the request to switch."""
     BACKING_UP = auto()
     BACKED_UP = auto()
     COUNTING = auto()
@@ -76,11 +65,6 @@ class MigrationWait:
     state: State = State.IDLE
     is_stopping: bool = False
     """Whether the node is about to stop. It then takes its attempt back."""
-    _wait_end: float = math.inf
-    _resume_at: float = math.inf
-    _waiting_methods: set[str] = Factory(set)
-    _pipelining: set[bytes] = Factory(set)
-    _timer: Any = None
     _backup: Deferred[None] | None = None
     _task: MigrationTask | None = None
     _basis: Link = NO_BASIS
@@ -88,7 +72,7 @@ class MigrationWait:
     @property
     def has_begun(self) -> bool:
         """Whether the request to switch is at the head of the queue, and is being carried out."""
-        return self.state is not State.IDLE and self.state is not State.EXPECTED
+        return self.state is not State.IDLE
 
     @property
     def is_busy(self) -> bool:
@@ -102,76 +86,12 @@ class MigrationWait:
             return "a member runs the former release again"
         return "the leader is stopping" if self.is_stopping else ""
 
-    # Before the request to switch.
-
-    @property
-    def is_expected(self) -> bool:
-        """Whether the queue waits for the request to switch."""
-        return self.state is State.EXPECTED and self.context.clock() < self._resume_at
-
-    @property
-    def may_expect(self) -> bool:
-        """Whether a command that needs the migration may wait for it."""
-        return not self.chain.machine.migration_error
-
-    def expect(self, method: str, queued: Iterable[Request]) -> bool:
-        """Wait for as long as all queued requests can; return False if there is no time."""
-        now = self.context.clock()
-        self._wait_end = min(self._wait_end, now + WAIT_SECONDS)
-        self._waiting_methods.add(method)
-        self._resume_at = math.inf
-        for each in takewhile(lambda _: now < self._resume_at, queued):
-            self.resume_for(each)
-        if self._resume_at == math.inf:
-            self._resume_at = self._wait_end
-        self.state = State.EXPECTED if now < self._resume_at else State.IDLE
-        return self.state is State.EXPECTED
-
-    def resume_for(self, request: Request) -> None:
-        """Expect the request to switch no longer than this queued one can wait."""
-        end = math.inf if self._may_wait_longer(request) else self._wait_end
-        if (time := min(request.urgent_at, end)) < self._resume_at:
-            self._resume_at = time
-            self._cancel_timer()
-            # With a short timeout, the next heartbeat would come too late for the refusal.
-            seconds = max(0, time - self.context.clock()) + TIMER_MARGIN_SECONDS
-            self._timer = self.context.reactor.callLater(seconds, self.context.turns.review)
-
-    def _cancel_timer(self) -> None:
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
-
-    def _may_wait_longer(self, request: Request) -> bool:
-        """Return whether a request is pipelined, and has only commands that need the migration.
-
-        Its client cannot repeat it without changing the order. A blocking client can, and could
-        not send the other threads' commands while this request waits.
-        """
-        if not request.session:
-            return request.batch.kind == Kind.SCHEMA
-        if is_pipelined(request):
-            self._pipelining.add(request.session)
-        replica = self.context.replica
-        calls = (words_of(replica, each, True) for each in request.payloads)
-        return request.session in self._pipelining and all(
-            type(each) is list and each and str(each[0]) in self._waiting_methods for each in calls
-        )
-
-    def renew(self) -> None:
-        """Allow another wait, in a new term or after a switch or restore."""
-        self._wait_end = math.inf
-        self._waiting_methods.clear()
-        self._pipelining.clear()
-
     def end(self) -> None:
-        """Stop waiting, and cancel a migration that has begun."""
+        """Cancel a migration that has begun."""
         if self._task is not None:
             self._task.cancel()
-        self._cancel_timer()
         self._task = self._backup = None
         self.state = State.IDLE
-
-    # After it.
 
     def advance(self, fork: Fork, schema: bytes) -> bool:
         """Take the next step, and return whether `fork` has built the parts of the migration.

@@ -36,6 +36,7 @@ from raft.node.requests.batches import Batch
 from raft.node.requests.evaluation.fork import Fork, words_of
 from raft.node.requests.evaluation.migration_wait import MigrationWait, State
 from raft.node.requests.evaluation.notices import Notices
+from raft.node.requests.evaluation.parking import Parking
 from raft.node.requests.evaluation.requests import (
     MOST_CONFLICTS,
     NO_SESSION,
@@ -75,7 +76,7 @@ class Evaluation:
     Attributes:
         now_us: returns the cluster time.
         date: returns the wall clock.
-        waiting_bytes: the size of the batches in the queue.
+        waiting_bytes: the size of the batches in the queue, and of the parked ones.
         admission: knows the rate at which the queue drains, while batches wait long.
         stale_count: the number of entries that had no effect, so that their commands ran again.
     """
@@ -112,18 +113,20 @@ class Evaluation:
     _must_record: bool = False
     _term: int = 0
     _notices: Notices = field(init=False)
+    _parking: Parking = field(init=False)
 
     def __attrs_post_init__(self) -> None:
         """Derive the duration of a slow command from the election timeout."""
         seconds = self.context.settings.options.election_timeout_seconds / 2
         self._notices = Notices(self.context, seconds)
+        self._parking = Parking(self.context)
 
     # The queue.
 
     @property
     def is_idle(self) -> bool:
         """Whether no caller waits for a command that has not been proposed yet."""
-        return not (self._waiting or self._ready or self._passing)
+        return not (self._waiting or self._ready or self._passing or self._parking.sessions)
 
     @property
     def is_due(self) -> bool:
@@ -134,7 +137,8 @@ class Evaluation:
 
     def _has_work(self) -> bool:
         server = self.context.server
-        if self._waiting or self._must_record or self._term != server.current_term:
+        has_commands = self._waiting or (self._parking.sessions and self._parking.is_due)
+        if has_commands or self._must_record or self._term != server.current_term:
             return type(server.state) is Leader and self._may_run()
         return False
 
@@ -166,7 +170,7 @@ class Evaluation:
             return False
         if self._flights and (self._must_drain or self._answered_number < self._awaited_number):
             return False
-        if self.migration.state is not State.IDLE and self._awaits_migration():
+        if self.migration.state is not State.IDLE and self.migration.is_busy:
             return False
         if self.chain.machine.indexes is not None and self._awaits_indexes():
             return False
@@ -176,14 +180,6 @@ class Evaluation:
         """Return whether a new fork is needed, whose first look-up would block the node."""
         needs_fork = self._fork is None or self._must_drain
         return needs_fork and (it := self.chain.machine.indexes) is not None and not it.is_warm
-
-    def _awaits_migration(self) -> bool:
-        if self.migration.is_expected:
-            return bool(self._flights) or self._queued_switch() is None
-        return self.migration.is_busy
-
-    def _queued_switch(self) -> Request | None:
-        return next((each for each in self._waiting if each.batch.kind == Kind.SCHEMA), None)
 
     def take(self, batches: list[Batch]) -> None:
         """Queue batches that the leader has accepted, or pass on those that need not wait."""
@@ -206,9 +202,31 @@ class Evaluation:
             self.waiting_bytes += size_bytes
             self._requests_of[session] = self._requests_of.get(session, 0) + 1
             request = Request(batch, batch.payloads, session, size_bytes, self.waiting_bytes, now)
-            self._waiting.append(request)
-            if self.migration.state is State.EXPECTED:
-                self.migration.resume_for(request)
+            if session in self._parking.sessions and self._keeps_order(request):
+                self._parking.add(request)
+            else:
+                self._waiting.append(request)
+
+    def _keeps_order(self, request: Request) -> bool:
+        """Return whether a request must stay behind the parked ones of its session."""
+        if request.batch.kind != Kind.COMMAND:
+            return request.batch.kind == Kind.SESSION_COMMAND
+        # Renewals of leases have no session, and must not wait for another caller without one.
+        calls = (words_of(self.context.replica, each, False) for each in request.payloads)
+        return not all(type(each) is list and each[:1] == ["renew"] for each in calls)
+
+    def _park(self, method: str, session: bytes) -> bool:
+        """Let the first request's session wait for a migration; return False if it cannot."""
+        own = (it for it in self._waiting if it.session == session and self._keeps_order(it))
+        parked = self._parking.park(method, session, islice(own, self._requests_of[session]))
+        for request in parked:
+            self._waiting.remove(request)
+        return bool(parked)
+
+    def _unpark(self, *, only_due: bool = False) -> None:
+        """Return parked requests to the head of the queue."""
+        if self._parking.sessions:
+            self._waiting.extendleft(reversed(self._parking.release(only_due=only_due)))
 
     def _drop_expired(self) -> None:
         """Drop timed-out requests, which would fill the queue and delay their sessions' leases."""
@@ -246,6 +264,7 @@ class Evaluation:
         self._fork, self._barrier, self._must_drain = None, None, True
         self.migration.end()
         self.admission.forget()
+        self._unpark()
         if self._waiting or self._started or self._ready:
             self.order.forget(error)
         while self._ready:
@@ -287,13 +306,10 @@ class Evaluation:
             return
         if self._term != self.context.server.current_term:
             self._term, self._must_record = self.context.server.current_term, True
-            self.migration.renew()
+            self._parking.renew()
             self._notices.began_term()
-        if self.migration.state is State.EXPECTED:
-            self.migration.end()
-            if not self._flights and (switch := self._queued_switch()):
-                self._waiting.remove(switch)
-                self._waiting.appendleft(switch)
+        if self._parking.sessions and self._parking.is_due:
+            self._unpark(only_due=True)
         if self._must_drain or self._barrier is not None:
             self._fork, self._barrier, self._must_drain = None, None, False
         if not self.chain.machine.logs_outcomes:
@@ -324,7 +340,7 @@ class Evaluation:
     def _propose_barrier(self, batch: Batch) -> None:
         self._ready.append(batch)
         self._barrier, self._must_drain, self._must_record = batch, True, True
-        self.migration.renew()
+        self._parking.renew()
 
     def _new_fork(self) -> Fork:
         context, machine = self.context, self.chain.machine
@@ -344,7 +360,7 @@ class Evaluation:
             if is_new:
                 fork.record_types()
             self._must_record, deadline = False, context.clock() + SLICE_SECONDS
-            fork.may_wait = self.migration.may_expect
+            fork.may_wait = not self.chain.machine.migration_error
             while self._waiting and self._advance(fork, self._waiting[0], deadline):
                 if context.clock() >= deadline:
                     break
@@ -368,8 +384,8 @@ class Evaluation:
         has_run = fork.run(request, deadline)
         if (method := fork.waiting_method) is not None:
             fork.waiting_method = None
-            if self.migration.expect(method, (it for it in self._waiting if not it.batch.answered)):
-                return False
+            if self._park(method, request.session):
+                return True
             fork.may_wait = False
             has_run = fork.run(request, deadline)
             fork.may_wait = True
@@ -414,6 +430,9 @@ class Evaluation:
         """Propose a switch or a restore. A migration runs first, on the applied state."""
         machine = self.chain.machine
         self._collect(fork)
+        request = self._waiting.popleft()
+        self._unpark()
+        self._waiting.appendleft(request)
         replaced, schema = (
             decode_schema(batch.payloads[0]) if batch.kind == Kind.SCHEMA else ("", b"")
         )
@@ -482,9 +501,11 @@ class Evaluation:
 
     def _requeue(self) -> None:
         """Put the commands of stale entries in front of all others, in their order [RULES C1]."""
+        # A parked request must stay behind the stale ones of its session.
+        self._unpark()
+        queued = set(self._waiting) if self._started else ()
         for request in reversed(self._started):
-            # A switch may have passed the request that waits for it.
-            if request not in islice(self._waiting, 2):
+            if request not in queued:
                 self._waiting.appendleft(request)
                 self.waiting_bytes += request.size_bytes
 
