@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import sys
 import threading
-from collections.abc import Callable, Iterator
-from concurrent.futures import Executor, Future, ThreadPoolExecutor
-from contextlib import contextmanager
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import suppress
 from typing import Any, TypeVar, cast
 
 from raft.worker.attempts import log
@@ -47,69 +47,58 @@ def manage_reactor_threads() -> None:
     pool.callInThreadWithCallback = call
 
 
-class QueryThreads:
-    """The threads of `sync_to_async`. Each serves one job at a time, and keeps its connections."""
+class SharedThread:
+    """Renews the connections of the one thread in which `sync_to_async` runs the calls of all jobs.
+
+    Use it in the reactor's thread only. It never waits for the other thread, which may hang.
+    """
 
     def __init__(self) -> None:
-        self._idle: list[Executor] = []
-        self._is_closed = False
-        self._lock = threading.Lock()
+        self._running_count = 0
+        self._renewals: dict[Callable[[], None], Future[None]] = {}
 
-    @contextmanager
-    def for_job(self) -> Iterator[None]:
-        """Reserve a thread for the current context. The exit does not wait for a hung call."""
-        asgiref: Any = sys.modules.get("asgiref.sync")
-        executors = getattr(
-            getattr(asgiref, "SyncToAsync", None), "context_to_thread_executor", None
-        )
-        if executors is None or not uses_django():
-            yield
-            return
-        # `async with` would need a loop, and only recent versions let it take an executor.
-        key = asgiref.ThreadSensitiveContext()
-        executors[key] = (lazy := _LazyThread(self._take))
-        asgiref.SyncToAsync.thread_sensitive_context.set(key)
-        try:
-            yield
-        finally:
-            del executors[key]
-            if lazy.thread is not None:
-                lazy.thread.submit(self._release, lazy.thread)
+    def job_begins(self) -> None:
+        """Renew the connections, but keep the usable ones while another job may have a cursor."""
+        self._submit(_close_broken_connections if self._running_count else close_connections)
+        self._running_count += 1
+
+    def job_ended(self) -> None:
+        """Close the expired connections, if no job is left."""
+        self._running_count -= 1
+        if not self._running_count:
+            self._submit(close_connections)
 
     def close(self) -> None:
-        """Let each thread end after its job."""
-        with self._lock:
-            self._is_closed = True
-        for thread in self._idle:
-            thread.submit(self._release, thread)
+        """Leave a thread that lasts as long as a hung call, which `raft worker` then abandons."""
+        if (last := self._submit(lambda: None)) is not None:
+            name = "raft worker queries"
+            with suppress(RuntimeError):
+                threading.Thread(target=wait, args=[[last]], name=name, daemon=True).start()
 
-    def _take(self) -> Executor:
-        with self._lock:
-            is_reused = self._idle and not self._is_closed
-            thread = self._idle.pop() if is_reused else ThreadPoolExecutor(1, "raft worker queries")
-        thread.submit(close_connections)
-        return thread
-
-    def _release(self, thread: Executor) -> None:
-        close_connections()
-        with self._lock:
-            if not self._is_closed:
-                self._idle.append(thread)
-                return
-        close_connections(only_expired=False)
-        thread.shutdown(wait=False)
+    def _submit(self, renew: Callable[[], None]) -> Future[None] | None:
+        bridge = getattr(sys.modules.get("asgiref.sync"), "SyncToAsync", None)
+        executor = getattr(bridge, "single_thread_executor", None)
+        # A program that never calls `sync_to_async` must not get its thread.
+        if executor is None or not getattr(executor, "_threads", True):
+            return None
+        # A renewal that is still queued serves this job too.
+        if (last := self._renewals.get(renew)) is None or last.running() or last.done():
+            # The executor refuses calls during the exit of the interpreter.
+            with suppress(RuntimeError):
+                self._renewals[renew] = executor.submit(renew)
+        return self._renewals.get(renew)
 
 
-class _LazyThread(Executor):
-    """Takes a thread at its first call, since most jobs make none."""
-
-    def __init__(self, take: Callable[[], Executor]) -> None:
-        self._take = take
-        self.thread: Executor | None = None
-
-    def submit(self, function: Callable[..., T], /, *args: Any, **named: Any) -> Future[T]:
-        self.thread = self.thread or self._take()
-        return self.thread.submit(function, *args, **named)
+def _close_broken_connections() -> None:
+    """Test this thread's open connections. Django's own health check skips those of a pool."""
+    if not uses_django():
+        return
+    try:
+        for each in sys.modules["django.db"].connections.all():
+            if each.connection is not None and not each.is_usable():
+                each.close()
+    except Exception:
+        log().exception("Django's database connections cannot be tested between jobs")
 
 
 def uses_django() -> bool:

@@ -8,7 +8,6 @@ All threads are daemons, so that a hung job does not prevent the exit of the pro
 from __future__ import annotations
 
 import asyncio
-import gc
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -25,10 +24,11 @@ from raft.bridge.thread import Call, ReactorThread
 from raft.client import RaftClient
 from raft.coordination import Item
 from raft.worker.attempts import Attempt
+from raft.worker.collector import Collector
 from raft.worker.contexts import job_context
 from raft.worker.django_connections import (
     ClosingThreadPool,
-    QueryThreads,
+    SharedThread,
     close_connections,
     run_as_request,
 )
@@ -64,14 +64,14 @@ class _ServiceThread(ReactorThread):
 class _JobThread:
     """A thread that runs one function at a time. With gevent it is a greenlet."""
 
-    def __init__(self, replaced: _JobThread | None = None) -> None:
+    def __init__(self, prepare: Callable[[], object] = bool) -> None:
         self._work: Callable[[], None] | None = None
         # Unlike a `SimpleQueue`, a lock is patched whenever threads are.
         self._has_work = threading.Lock()
         self._has_work.acquire()
         self._thread: threading.Thread = threading.Thread(
             target=self._serve,
-            args=[replaced and replaced._thread],
+            args=[prepare],
             name=f"raft worker {next(_numbers)}",
             daemon=True,
         )
@@ -82,11 +82,18 @@ class _JobThread:
         self._work = work
         self._has_work.release()
 
-    def _serve(self, replaced: threading.Thread | None) -> None:
-        if replaced is not None:
-            replaced.join()
-            # A session of SQLAlchemy is in a reference cycle, and keeps its pool's connections.
-            gc.collect()
+    def successor(self, collector: Collector) -> _JobThread:
+        """Return a thread that waits for the end of this one, and has its garbage collected."""
+        thread = self._thread
+
+        def prepare() -> None:
+            thread.join()
+            collector.request()
+
+        return _JobThread(prepare)
+
+    def _serve(self, prepare: Callable[[], object]) -> None:
+        prepare()
         while self._has_work.acquire() and self._work is not None:
             self._work()
         close_connections(only_expired=False)
@@ -100,7 +107,8 @@ class Executor:
         self.session = Bound(self._reactor_thread, SharedSession(client))
         self._loop: asyncio.AbstractEventLoop | None = None
         self._idle_threads: list[_JobThread] = []
-        self._query_threads = QueryThreads()
+        self._shared_thread = SharedThread()
+        self._collector: Collector | None = None
         self._is_closed = False
         self._tasks: set[object] = set()
 
@@ -109,18 +117,26 @@ class Executor:
         if attempt.handler.item_class is Item:
             return context.run(Deferred.fromCoroutine, attempt.run_in_reactor())
         ended: Deferred[None] = Deferred()
+        start: Callable[[], object]
         if attempt.handler.item_class is AsyncItem:
-            self._running_loop().call_soon_threadsafe(self._start, attempt, ended, context=context)
+            schedule = self._running_loop().call_soon_threadsafe
+            start = partial(schedule, self._start, attempt, ended, context=context)
         else:
             thread = self._idle_threads.pop() if self._idle_threads else _JobThread()
             context = job_context(context, has_own_thread=True)
-            thread.submit(partial(context.run, self._in_thread, thread, attempt, ended))
-        return ended
+            work = partial(context.run, self._in_thread, thread, attempt, ended)
+            start = partial(thread.submit, work)
+        # The renewal must be queued before the job's first query.
+        self._shared_thread.job_begins()
+        start()
+        return ended.addCallback(lambda _: self._shared_thread.job_ended())
 
     def close(self) -> None:
         """Cancel the asyncio tasks, and let each thread end after its job."""
         self._is_closed = True
-        self._query_threads.close()
+        self._shared_thread.close()
+        if self._collector is not None:
+            self._collector.close()
         while self._idle_threads:
             self._idle_threads.pop().submit(None)
         if self._loop is not None:
@@ -134,20 +150,16 @@ class Executor:
                 thread.submit(None)
                 # If no thread can be started, the next job reports that.
                 with suppress(RuntimeError):
-                    self._idle_threads.append(_JobThread(replaced=thread))
+                    self._collector = self._collector or Collector()
+                    self._idle_threads.append(thread.successor(self._collector))
             else:
                 self._idle_threads.append(thread)
             ended.callback(None)
 
         try:
-            with self._query_threads.for_job():
-                run_as_request(attempt.run_blocking)
+            run_as_request(attempt.run_blocking)
         finally:
             self._reactor_thread.submit(end)
-
-    async def _in_task(self, attempt: Attempt) -> None:
-        with self._query_threads.for_job():
-            await attempt.run_in_asyncio()
 
     def _running_loop(self) -> asyncio.AbstractEventLoop:
         if self._loop is None:
@@ -160,7 +172,7 @@ class Executor:
 
     def _start(self, attempt: Attempt, ended: Deferred[None]) -> None:
         # The loop has only a weak reference to a task.
-        self._tasks.add(task := asyncio.create_task(self._in_task(attempt)))
+        self._tasks.add(task := asyncio.create_task(attempt.run_in_asyncio()))
         task.add_done_callback(self._tasks.discard)
         task.add_done_callback(lambda _: self._reactor_thread.submit(partial(ended.callback, None)))
 

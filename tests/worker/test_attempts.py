@@ -8,9 +8,10 @@ import logging
 import threading
 import weakref
 from collections import deque
-from contextlib import suppress
+from contextlib import closing, suppress
 from contextvars import Context, ContextVar
 from dataclasses import dataclass
+from types import SimpleNamespace
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -19,6 +20,7 @@ from raft.aio import AsyncItem
 from raft.blocking import BlockingItem
 from raft.coordination import Item
 from raft.errors import RaftError
+from raft.worker import collector
 from tests.contract.callers import until
 from tests.worker.app import App, Async, Blocking, Charge, Declined, Twisted
 from tests.worker.test_worker import counts, errors, start_slow_worker, worker_of
@@ -155,14 +157,43 @@ def test_a_thread_is_replaced_only_for_a_broken_connection(raft_cluster, no_coll
         if not hasattr(local, "session"):
             sessions.add(session := Session())
             local.session = session.cycle = session
-        sizes.append(len(sessions))
+        sizes.append(until(lambda: len(sessions) == 1, 30))
         raise InterfaceError if number == 1 else OSError
 
     threads, sizes, local, sessions = [], [], threading.local(), weakref.WeakSet()
     Blocking(raft_cluster).put("Charge", 4, attempts=1)
     serve(raft_cluster, worker_of(handler_of(BlockingItem, work), concurrency=1))
-    assert ([threads.index(each) for each in threads], sizes) == ([0, 0, 2, 2], [1] * 4)
+    assert ([threads.index(each) for each in threads], sizes) == ([0, 0, 2, 2], [True] * 4)
     assert until(lambda: not any(each.is_alive() for each in threads), 30)
+
+
+@pytest.mark.real_clock
+def test_the_jobs_of_an_outage_share_one_collection(raft_cluster, monkeypatch):
+    class InterfaceError(Exception):
+        pass
+
+    def work(number):
+        assert until(lambda: collections or not number, 30)
+        raise InterfaceError
+
+    collections = []
+    monkeypatch.setattr(collector, "gc", SimpleNamespace(collect=lambda: collections.append(1)))
+    monkeypatch.setattr(collector, "PAUSE_FACTOR", 1e12)
+    monkeypatch.setattr(collector, "LONGEST_PAUSE_SECONDS", 600)
+    Blocking(raft_cluster).put("Charge", 10, attempts=1)
+    serve(raft_cluster, worker_of(handler_of(BlockingItem, work), concurrency=1))
+    assert collections == [1]
+    assert until(lambda: not any("collector" in it.name for it in threading.enumerate()), 30)
+
+
+@pytest.mark.real_clock
+def test_a_request_during_the_pause_gets_a_later_collection(monkeypatch):
+    collections = []
+    monkeypatch.setattr(collector, "gc", SimpleNamespace(collect=lambda: collections.append(1)))
+    with closing(collector.Collector()) as made:
+        for count in 1, 2:
+            made.request()
+            assert until(lambda count=count: len(collections) == count, 30)
 
 
 @pytest.mark.real_clock

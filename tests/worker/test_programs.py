@@ -219,6 +219,40 @@ def test_no_django_job_fails_after_a_restart_of_postgresql(postgres, program, ma
         assert max_age or until(lambda: database.execute(clients).fetchone() == (1,), 30)
 
 
+CURSOR = """
+async def async_work(value):
+    if value == "scan":
+        await Row.objects.abulk_create([Row() for _ in range(3)])
+        async for _ in Row.objects.aiterator(chunk_size=1):
+            print("scanning")
+            while not os.path.exists("scanned"):
+                await asyncio.sleep(0.02)
+    elif value == "hold":
+        print("holding")
+        await asyncio.sleep(600)
+    else:
+        await Row.objects.acreate()
+
+@worker.handler("long")
+async def in_long_job(job: AsyncItem[str]):
+    await async_work(job.value)
+"""
+
+
+def test_overlapping_django_jobs_share_a_connection_that_only_a_fault_replaces(postgres, program):
+    home, restart = postgres
+    program.start(WORKER + DJANGO % (home, 0) + CURSOR)
+    program.add("long", "scan")
+    program.expect("scanning")
+    assert program.run("asyncio", *["row"] * 30) == 0
+    program.add("asyncio", "hold")
+    program.expect("holding")
+    (program.path / "scanned").touch()
+    assert (program.run("long"), program.output().count("connected")) == (0, 1)
+    restart()
+    assert (program.run("long", *["row"] * 30), program.output().count("connected")) == (0, 2)
+
+
 SQLITE = """
 import logging
 from asgiref.sync import sync_to_async
@@ -239,10 +273,10 @@ async def async_work(value):
 """
 
 
-def test_a_django_job_that_times_out_is_logged_and_delays_no_job_or_stop(program):
+def test_a_django_job_that_times_out_is_logged_and_delays_no_stop(program):
     pytest.importorskip("django")
     program.start(ONE_SLOT + SQLITE)
-    assert program.run("asyncio", "600", "0") == 1
+    assert program.run("asyncio", "0", "600") == 1
     program.expect("stored TimeoutError")
     program.worker.terminate()
     assert program.worker.wait(60) == 0
