@@ -45,6 +45,7 @@ from raft.ops.process_usage import out_of_memory, own_usage
 from raft.ops.supervisor import Supervisor
 from raft.runtime.allocator import reuse_large_buffers
 from raft.runtime.clock import elapsed_seconds
+from raft.runtime.fault_handler import enable_fault_handler
 from raft.runtime.monotonic_reactor import monotonic_reactor
 from raft.runtime.stop_signals import defer_stop_signals
 from raft.runtime.twisted_internals import drop_log_prefixes
@@ -330,6 +331,8 @@ def makeService(options: Options) -> IService:
     use_monotonic_time(reactor)
     drop_log_prefixes()
     defer_stop_signals(reactor)
+    # Reading the file imports the application.
+    enable_fault_handler()
     try:
         config = read_config(options["config"])
         # `twist` has no such option and never leaves its terminal.

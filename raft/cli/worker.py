@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import faulthandler
 import importlib
 import io
 import logging
@@ -20,6 +19,7 @@ from raft.cli.cluster_options import Cluster, cluster_options
 from raft.cli.reactor import END_SECONDS, perform
 from raft.errors import BadConfiguration, cause_of
 from raft.runtime.application_log import logger
+from raft.runtime.fault_handler import enable_fault_handler
 from raft.runtime.stop_signals import reset_in_forks
 
 if TYPE_CHECKING:
@@ -43,8 +43,7 @@ def worker(cluster: Cluster, as_json: bool, name: str) -> None:
     from twisted.internet.defer import CancelledError, Deferred
 
     del as_json
-    if not faulthandler.is_enabled():
-        faulthandler.enable(2)
+    enable_fault_handler()
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)
     found = _load(name)

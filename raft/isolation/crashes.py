@@ -2,6 +2,9 @@
 
 A healthy call writes nothing. Python's fault handler writes the stack of a crash, which names the
 method. Only the later calls of that method are recorded before they run.
+
+A JVM or wasmtime handles the signals of a crash in its normal work. So the fault handler is never
+installed over another handler, and never removed from below one.
 """
 
 from __future__ import annotations
@@ -9,6 +12,7 @@ from __future__ import annotations
 import faulthandler
 import os
 import re
+import signal
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -18,12 +22,27 @@ CALLS_FILE: Final = "crash-calls"
 TIMERS_MODULE: Final = "timer_runs.py"
 """The file that calls the commands of timers, schedules and passes."""
 
+STANDARD_ERROR: Final = 2
+
+_CRASH_SIGNALS: Final = (signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGFPE)
 _FRAME: Final = re.compile(r'File "(?:.*/)?(.*)", line \d+ in (.*)')
 
 
 def frames_in(stack: str) -> list[tuple[str, str]]:
     """Return the file name and the function of each frame, the outermost first."""
     return _FRAME.findall(stack)[::-1]
+
+
+def _signal_handlers() -> list[int | None]:
+    """Return the addresses of the handlers of crashes. `signal.getsignal` knows none of C code."""
+    try:
+        import ctypes
+
+        kind = ctypes.PYFUNCTYPE(ctypes.c_void_p, ctypes.c_int)
+        handler_of = kind(("PyOS_getsig", ctypes.pythonapi))
+    except (ImportError, AttributeError):
+        return []
+    return [handler_of(each) for each in _CRASH_SIGNALS]
 
 
 class CrashFiles:
@@ -33,14 +52,18 @@ class CrashFiles:
         self._directory = Path(directory)
         self._owns_process = owns_process
         self._descriptors: dict[str, int] = {}
+        self._installed: list[int | None] | None = None
 
     def open(self) -> tuple[str, bytes]:
         """Return the stack and the calls that the last process has left, and record new crashes."""
         found = self._take(STACK_FILE).decode(errors="replace"), self._take(CALLS_FILE)
-        # A process has one fault handler, and that of an embedding program is left to it.
-        if self._owns_process or not faulthandler.is_enabled():
+        # A process has one fault handler, and that of an embedding program is left to it. Enabling
+        # it again changes only its file.
+        was_enabled = faulthandler.is_enabled()
+        if self._owns_process if was_enabled else not any(_signal_handlers()):
             with suppress(OSError):
                 faulthandler.enable(self._descriptor(STACK_FILE), all_threads=False)
+                self._installed = None if was_enabled else _signal_handlers()
         return found
 
     def save(self, calls: bytes) -> None:
@@ -51,8 +74,11 @@ class CrashFiles:
 
     def close(self) -> None:
         """Delete the files."""
-        if STACK_FILE in self._descriptors:
-            faulthandler.disable()
+        if STACK_FILE in self._descriptors and faulthandler.is_enabled():
+            if self._installed is not None and self._installed == _signal_handlers():
+                faulthandler.disable()
+            else:
+                faulthandler.enable(STANDARD_ERROR)
         while self._descriptors:
             name, descriptor = self._descriptors.popitem()
             os.close(descriptor)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from twisted.application.service import Application, Service
 
 from raft.config import read_config
+from raft.runtime.fault_handler import enable_fault_handler
 from raft.runtime.twisted_internals import drop_log_prefixes
 from raft.tap import NodeProcess, use_monotonic_time
 from raft.tools.bench.worker import Worker, serve
@@ -28,6 +29,7 @@ def application_of(config_path: str, socket_path: str) -> object:
 
     use_monotonic_time(reactor)
     drop_log_prefixes()
+    enable_fault_handler()
     process = NodeProcess(read_config(config_path), reactor)
     application = Application("raft bench")
     process.setServiceParent(application)
