@@ -161,6 +161,13 @@ def test_only_the_rows_with_a_deleted_member_need_a_value():
     assert release.changed_fields == [("accounts.state", 1)]
 
 
+def test_a_value_from_before_its_union_keeps_its_type():
+    narrow = Release(FIRST.replace('since: date | str = ""', "since: date = date.min"))
+    first = narrow.do("self.accounts[1] = Account(credit='1', since=date.max)").then(FIRST)
+    release = migrated(first, [CREDIT], convert(f"{{{DECIMAL}}}"))
+    assert release.then(release.source).see("self.accounts[1].since == date.max")
+
+
 def test_a_row_keeps_the_default_that_it_had_and_a_new_field_gets_its_own():
     first = release_with("").then(FIRST.replace("    banned:", "    plan: int = 1\n    banned:"))
     pairs = CREDIT, ("plan: int = 1", "plan: int = 2\n    note: str = 'n'")
