@@ -24,10 +24,11 @@ ANSWER_IS_LIMITED: Final = ContextVar("raft answer is limited", default=True)
 """Whether that limit holds for the running query. An embedded or HTTP caller has no limit."""
 
 FIRST_BUFFER_BYTES: Final = 2 << 10
+_SMALL: Final = frozenset({int, float, bool, type(None)})
 _LARGE_BUFFER_BYTES: Final = 1 << 20
-_encode_into: Final = msgspec.msgpack.Encoder().encode_into
+encode_msgpack_into: Final = msgspec.msgpack.Encoder().encode_into
 # A copy is quicker than a call of `bytearray`, and `b"" + buffer` is quicker than one of `bytes`.
-_small_buffer: Final = bytearray(256).copy
+small_buffer: Final = bytearray(256).copy
 _first_buffer: Final = bytearray(FIRST_BUFFER_BYTES).copy
 
 
@@ -56,7 +57,7 @@ def safe_encoder(encoder: msgspec.msgpack.Encoder | msgspec.json.Encoder) -> Cal
     encode_into = encoder.encode_into
 
     def encode(value: Any) -> bytes:
-        buffer = _small_buffer()
+        buffer = small_buffer()
         encode_into(value, buffer)
         return b"" + buffer
 
@@ -89,10 +90,10 @@ def encode_within(encode_into: EncodeInto, value: object, most_bytes: int) -> by
         buffer = bytearray(size)
 
 
-def encode_answer(value: object, encode_into: EncodeInto = _encode_into) -> bytes:
+def encode_answer(value: object, encode_into: EncodeInto = encode_msgpack_into) -> bytes:
     """Return the encoded answer to a query, or raise `AnswerTooLarge`."""
-    if type(value) in (int, float, bool) or not ANSWER_IS_LIMITED.get():
-        buffer = _small_buffer()
+    if type(value) in _SMALL or not ANSWER_IS_LIMITED.get():
+        buffer = small_buffer()
         encode_into(value, buffer)
         return b"" + buffer
     if (content := encode_within(encode_into, value, LARGEST_ANSWER_BYTES)) is None:

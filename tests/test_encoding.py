@@ -126,3 +126,9 @@ def test_the_encoders_of_application_data_survive_a_failed_allocation():
         [sys.executable, "-c", WITHOUT_MEMORY], capture_output=True, text=True, check=False
     )
     assert (ran.returncode, ran.stdout) == (0, "refused\n" * 9), ran.stderr
+
+
+def test_the_answer_of_a_durable_class_is_encoded_once(monkeypatch):
+    with InProcessCluster(Texts, nodes=1) as cluster:
+        monkeypatch.setattr("raft.replica.outcomes.encode_answer", None)
+        assert cluster.run(cluster.client().read(["texts", {"count": 1}])) == ["x" * 1000]

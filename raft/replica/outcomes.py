@@ -19,8 +19,9 @@ import os
 import traceback
 from collections.abc import Callable
 from math import isnan
-from typing import Final, cast
+from typing import Any, Final, cast
 
+from msgspec import Raw
 from twisted.logger import Logger
 
 from raft.canonical import NAN
@@ -93,13 +94,16 @@ class Outcomes:
             return self._unencodable(result, "too deeply nested")
         return "", content
 
-    def encoded_answer(self, answer: Value) -> Result:
+    def encoded_answer(self, answer: Any) -> Result:
         """Return the outcome of a query's answer; raise one of `HOST_ERRORS`.
 
         A query applies nothing, so an answer that cannot be encoded is a failure.
         """
         try:
-            content = encode_answer(answer, self._codec._encode_into)
+            if type(answer) is Raw:
+                content = b"" + answer
+            else:
+                content = encode_answer(answer, self._codec._encode_into)
         except AnswerTooLarge:
             return encoded_error(too_large())
         except HOST_ERRORS:

@@ -12,6 +12,7 @@ from functools import cached_property
 from inspect import Parameter
 from typing import Any, Final
 
+import msgspec
 from attrs import define
 
 from raft.encoding import AnswerTooLarge, encode_answer, encode_json, too_large
@@ -274,7 +275,7 @@ class Operation:
     def encoded_result(self, result: Any, changed: list[Changed]) -> bytes:
         """Return the bytes of a command's result. One that is a changed row shares that row's."""
         if self.has_models and not self.gives_marks:
-            return pack(self.plain_result(result))
+            return self._forms_of(result)[1]
         if not (is_plain := type(result) is self.result.exact):
             for field, _, value, content in changed:
                 if value is result and content and field.types[-1] == self.result_type:
@@ -288,10 +289,17 @@ class Operation:
 
     def answer(self, instance: Any, given: Any, how: Loading) -> Any:
         """Run a query, and return the plain form of its result, which must come back equal too."""
-        return self.plain_result(self.invoke(instance, given, how))
+        return self._forms_of(self.invoke(instance, given, how))[0]
+
+    def encoded_answer(self, instance: Any, given: Any, how: Loading) -> msgspec.Raw:
+        """Do the same, but return the bytes from that check, which saves a second encoding."""
+        return msgspec.Raw(self._forms_of(self.invoke(instance, given, how))[1])
 
     def plain_result(self, result: object, keeper: FieldKeeper | None = None) -> Any:
         """Return the plain form of a result, whose records `keeper` completes."""
+        return self._forms_of(result, keeper)[0]
+
+    def _forms_of(self, result: object, keeper: FieldKeeper | None = None) -> tuple[Any, bytes]:
         how = Dumping()
         if keeper is not None:
             how.unknown = keeper
@@ -300,7 +308,7 @@ class Operation:
         try:
             dump = self._dump_result if keeper is None else None
             encode = pack if self.is_command else encode_answer
-            return check.plain_of(self.result, result, how, dump, encode)
+            return check.both_forms(self.result, result, how, dump, encode)
         except AnswerTooLarge:
             raise too_large() from None
         except MemoryError:

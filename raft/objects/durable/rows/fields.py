@@ -9,9 +9,10 @@ from typing import Any, Final
 from twisted.logger import Logger
 
 from raft.codec import ENCODE_ERRORS
+from raft.encoding import encode_msgpack_into, small_buffer
 from raft.errors import CommandError
 from raft.objects.durable.state.store import FIELDS, Write
-from raft.objects.durable.values import bounds, check, keys, pack, unpack
+from raft.objects.durable.values import bounds, check, keys, unpack
 from raft.objects.durable.values.annotations import node_of
 from raft.objects.durable.values.generated_reader import UNFIT, reader_for
 from raft.objects.durable.values.generated_writer import writer_for
@@ -155,7 +156,10 @@ class Field:
     def encode(self, value: Any, how: Dumping) -> bytes:
         """Do what `check.content_of` does, for a row that keeps no unknown fields."""
         try:
-            return pack(value if type(value) is self.node.exact else self._dump(value, how, None))
+            plain = value if type(value) is self.node.exact else self._dump(value, how, None)
+            # This is `pack`, without the cost of its call.
+            encode_msgpack_into(plain, buffer := small_buffer())
+            return b"" + buffer
         except (RecursionError, *ENCODE_ERRORS):
             return check.content_of(self.node, value, how)
 

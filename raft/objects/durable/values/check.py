@@ -82,14 +82,15 @@ def encoded(node: Node, value: Any, machine_version: int = MACHINE_VERSION) -> b
     return content
 
 
-def plain_of(
-    node: Node,
-    value: Any,
-    how: Dumping,
-    dump: Dump | None = None,
-    encode: Callable[[Any], bytes] = pack,
-) -> Any:
-    """Return the plain form of a value that comes back equal, or raise `Misfit`.
+def plain_of(node: Node, value: Any, how: Dumping) -> Any:
+    """Return the plain form of a value that comes back equal, or raise `Misfit`."""
+    return both_forms(node, value, how, None, pack)[0]
+
+
+def both_forms(
+    node: Node, value: Any, how: Dumping, dump: Dump | None, encode: Callable[[Any], bytes]
+) -> tuple[Any, bytes]:
+    """Return the plain form and the bytes of a value that comes back equal, or raise `Misfit`.
 
     `dump` is a generated equivalent of `node.dump`, and `encode` may limit the size.
     """
@@ -99,7 +100,7 @@ def plain_of(
         encoded(node, value)
     elif how.is_doubtful:
         verify(node, value, content, how)
-    return plain
+    return plain, content
 
 
 def _blamed(plain: Any, error: Exception) -> Misfit:
