@@ -134,8 +134,8 @@ class Durable(ClusterObject):
     def former(self, name: str) -> Iterator[tuple[Any, Any]]:
         """In a migration, yield the keys and the plain rows that a field had before it.
 
-        A date or a Decimal is a string. A record is a dict with this code's names for its fields,
-        and a look-up also takes their earlier names. A field that is no table has the one key None.
+        A date or a Decimal is a string. A record is a dict, in which a look-up takes each name that
+        a field has had. A field that is no table has the one key None.
         The field may be a deleted one. If its type has changed, it begins the migration empty or
         with its default, and the migration must read all of these rows.
         """

@@ -185,9 +185,9 @@ def test_a_row_keeps_the_default_that_it_had_and_a_new_field_gets_its_own():
         (CREDIT, f"{{{DECIMAL}, 'banned': 'no'}}", ".banned: expected bool", 1),
         (CREDIT, f"{{{DECIMAL}, 'tags': {{'a': 1 << 70}}}}", "at most 64 bits", 1),
         (AMOUNT, "{}", "accounts[...].entries.amount: its type has changed", 2),
-        (AMOUNT, "{'entries': [{'amount': 1}]}", "its length differs", 1),
+        (AMOUNT, "{'entries': [{'amount': 1}][: len(row['entries'])]}", "its length differs", 2),
         (AMOUNT, "{'address': {'zip': 1}}", "no record of this class is stored there", 1),
-        (AMOUNT, "{'places': {'a': {'zip': 1}}}", "its keys differ", 1),
+        (AMOUNT, "{'places': row['places'] and {'a': {'zip': 1}}}", "its keys differ", 2),
         (("credit: str", "credit: str\n    n: int"), "{}", ".n: it is new, and has no default", 1),
         (("banned:", "is_blocked:"), "{}", "renamed={'Account.is_blocked': 'banned'}", 1),
     ],
@@ -334,8 +334,9 @@ def before_the_migration(was_deployed):
 @pytest.mark.parametrize(
     "statements",
     [
-        "assert 'is_blocked' in [*row] and 'banned' not in [*row]",
-        "assert row['banned'] is row['blocked'] is row['is_blocked']",
+        "assert 'is_blocked' in [*row] and len(row) == 9",
+        "assert row['BANNED'.lower()] is row['blocked'] is row['is_blocked']",
+        "assert row['banned'] is row.get('is_blocked'); row['is_blocked'] = row['blocked']",
         "row['is_blocked'] = row.pop('banned')",
         "row['is_blocked'] = row['banned']; del row['banned']",
         "row.update(is_blocked=row.get('banned')); row.pop('banned')",
@@ -351,12 +352,116 @@ def test_former_rows_have_the_present_names_and_answer_to_all(was_deployed, stat
     assert release.see("[it.is_blocked for it in self.accounts.values()]") == [False, True]
 
 
-def test_a_renamed_field_may_change_but_is_not_lost_in_a_copy():
-    first, pairs = before_the_migration(False), (CREDIT, RENAMING)
-    body = convert("Account(credit=1, is_blocked=dict(row).get('banned', False))")
-    assert "is_blocked would change from True" in failure(first, pairs, body, **RENAMED)
-    body = convert("Account(credit=1, is_blocked=not row['banned'])")
-    assert migrated(first, pairs, body, **RENAMED).see("self.accounts[1].is_blocked")
+@pytest.mark.parametrize(
+    ("pair", "result"),
+    [
+        (RENAMING, "Account(credit=1, is_blocked=dict(row).get('banned', False))"),
+        (RENAMING, "Account(credit=1, is_blocked=Former(**row).banned)"),
+        (
+            RENAMING,
+            "Account(**row, **({} if 'is_blocked' in row else {'is_blocked': row['banned']}))",
+        ),
+        (
+            ("banned: bool = False", "is_blocked: bool = Field(False, alias='banned')"),
+            "Account(**row)",
+        ),
+        (
+            ("banned: bool = False", "is_blocked: str = ''"),
+            "Account(credit=1, is_blocked=row.get('is_blocked', 'x' * row['banned']))",
+        ),
+    ],
+)
+def test_a_migration_that_has_the_recorded_name_keeps_that_key(pair, result):
+    former = "class App", "class Former(BaseModel):\n    banned: bool = False\nclass App"
+    release = migrated(
+        before_the_migration(False), (CREDIT, pair, former), convert(result), **RENAMED
+    )
+    assert release.see("[bool(it.is_blocked) for it in self.accounts.values()]") == [False, True]
+
+
+def test_a_dict_of_changes_may_repeat_or_change_a_field_under_its_recorded_name():
+    pairs, first = (CREDIT, RENAMING), before_the_migration(False)
+    for changes, expected in (("", True), ("'is_blocked': not row['banned']", False)):
+        body = convert(f"{{**row, 'credit': int(row['banned']), {changes}}}")
+        assert (
+            migrated(first, pairs, body, **RENAMED).see("self.accounts[2].is_blocked") is expected
+        )
+
+
+@pytest.mark.parametrize(
+    ("fields", "changes"),
+    [
+        (REBUILT[1][0], "'address': row['address'] and Address(**row['address'])"),
+        (REBUILT[2][0], "'entries': Account(**row).entries"),
+    ],
+)
+def test_a_record_that_is_rebuilt_within_a_dict_is_checked(fields, changes):
+    found = failure(release_with(fields), [CREDIT], convert(f"{{{DECIMAL}, {changes}}}"))
+    assert "never names it" in found
+
+
+def test_the_dump_of_a_rebuilt_row_is_checked():
+    found = failure(release_with("twoFactor=True"), [CREDIT], convert("dict(Account(**row))"))
+    assert "two_factor would change" in found
+
+
+def test_naming_a_list_does_not_name_the_records_within_its_items():
+    part = (
+        "count: int",
+        "count: int\n    parts: list['Line'] = dataclasses.field(default_factory=list)",
+    )
+    first = Release(PLAIN.replace(*part))
+    first.do("self.orders[1] = Order('1', [Line('a', 1, [Line('b', 2)])], Line('c', 3))")
+    rebuilt = "[Line(**it) for", "[Line(*[*it.values()][:2]) for"
+    assert "orders.lines.parts" in failure(
+        first, [PRICE, rebuilt], convert("order_of(row)", "orders")
+    )
+
+
+@pytest.mark.parametrize(
+    ("value", "is_refused"), [("len(str(self.price * 10))", False), ("0", True)]
+)
+def test_a_field_that_no_caller_gives_may_be_computed_but_not_reset(value, is_refused):
+    size = (
+        "    def normalized",
+        "    size: int = dataclasses.field(default=0, init=False)\n    def normalized",
+    )
+    source = PLAIN.replace(*size).replace("self.note = self.note[:]", "self.size = 7")
+    first = Release(source).do("self.orders[1] = Order('1', [], Line('c', 2))")
+    arguments = (
+        [PRICE, ("size = 7", f"size = {value}")],
+        convert("Order(1, [], Line('c', 2))", "orders"),
+    )
+    if is_refused:
+        assert "orders.size would change" in failure(first, *arguments)
+    else:
+        assert migrated(first, *arguments).see("self.orders[1].size") == 2
+
+
+def test_a_dict_changes_a_nested_typed_dict():
+    source = PLAIN.replace(
+        "@dataclass\nclass Line:", "import typing\nclass Line(typing.TypedDict, total=False):"
+    )
+    first = Release(source).do("self.orders[1] = Order('1', [{'sku': 'a', 'count': 1}])")
+    changes = "{'lines': [{'count': 2}], 'main': {'sku': 'b'}}"
+    row = migrated(first, [], convert(changes, "orders")).see("self.orders[1]")
+    assert (row.lines, row.main) == ([{"sku": "a", "count": 2}], {"sku": "b"})
+
+
+def test_a_dict_names_its_fields_however_it_is_made(plain):
+    release = migrated(plain, [], convert("{'NOTE'.lower(): 'x'}", "orders"))
+    assert release.see("self.orders[1].note") == "x"
+
+
+def test_dicts_change_no_items_that_may_have_moved(plain):
+    changes = convert("{'lines': [{'count': it['count']} for it in row['lines']]}", "orders")
+    found = failure(plain, [], "self.orders[1].lines.reverse()", changes)
+    assert "at their former positions, but the row has changed" in found
+
+
+def test_a_dict_brings_no_deleted_row_back(plain):
+    release = migrated(plain, [], "del self.orders[1]", convert("{'note': ''}", "orders"))
+    assert release.see("len(self.orders)") == 0
 
 
 def test_rows_that_move_to_another_table_have_the_present_names():

@@ -25,18 +25,21 @@ _LATER: Final = "to add or remove items, loop over the table after convert_rows(
 MOST_LISTED_FIELDS: Final = 20
 
 
-def has_changes(node: Node, given: object) -> bool:
-    """Return whether `given` is, or holds, a dict where `node` has a record that is no dict."""
+def has_changes(node: Node, given: object, or_value: bool = False) -> bool:
+    """Return whether `given` is, or holds, a dict where `node` has a record.
+
+    Without `or_value`, a dict counts only if it cannot be a value there, as for a TypedDict.
+    """
     if isinstance(given, dict):
         records, mappings = _takers_of_dicts(node)
-        if not mappings:
+        if not mappings or (records and or_value):
             return records
         items = (it.items[1] for it in mappings if it.kind == "dict")
-        return any(has_changes(item, each) for item in items for each in given.values())
+        return any(has_changes(item, it, or_value) for item in items for it in given.values())
     if not isinstance(given, list | tuple) or hasattr(given, "_fields"):
         return False
     items = (item for it in members_of(node) if it.kind in _ARRAYS for item in it.items)
-    return any(has_changes(item, each) for item in items for each in given)
+    return any(has_changes(item, each, or_value) for item in items for each in given)
 
 
 @lru_cache(1024)
@@ -52,20 +55,29 @@ class Changing:
 
     In each method, `stored` is the plain value to change, `former` what the function was given in
     that place, and `given` what it has returned there. The first two may be `MISSING`.
+
+    Attributes:
+        names: those of the fields that a partial dict has changed.
+        has_former_order: whether the present row is as the function has seen it. Otherwise the
+            items of its lists may have other positions.
     """
 
     def __init__(self, machine_version: int) -> None:
         self._machine_version = machine_version
+        self.names: set[str] = set()
+        self.has_former_order = True
 
     def changed(self, place: Place, stored: Any, former: Any, given: Any) -> Any:
         """Return the new plain value, or raise `Misfit`."""
-        if stored is not MISSING and has_changes(place.node, given):
+        if stored is not MISSING and has_changes(place.node, given, or_value=True):
             member, inner = place.member_of(stored)
             if isinstance(member.node, Record) and isinstance(given, dict):
                 return self._record(member, member.node, inner, former, given)
-            if member.node and member.node.kind in _ARRAYS and not isinstance(given, dict):
+            # An empty container has nothing to change, and may get new items that are dicts.
+            node = member.node if inner else None
+            if node and node.kind in _ARRAYS and not isinstance(given, dict):
                 return member.tagged(self._array(member, inner, former, given))
-            if member.node and member.node.kind == "dict" and isinstance(given, dict):
+            if node and node.kind == "dict" and has_changes(node, given, or_value=True):
                 return member.tagged(self._mapping(member, inner, former, given))
         elif _is_kept(place, stored, former, given):
             return place.carried(stored)
@@ -86,6 +98,8 @@ class Changing:
     ) -> Any:
         former = former if isinstance(former, dict) else {}
         changes, others = {}, dict(given)
+        # Such a dict may be the dump of a rebuilt record, and so does not say what is to change.
+        is_whole = all(each.name in given for each in node.slots)
         for name, stored_name, inner, _ in node.slots:
             if name not in others:
                 continue
@@ -98,12 +112,20 @@ class Changing:
                     changes[stored_name] = self.changed(place, *values)
             except Misfit as error:
                 raise error.within(f".{name}") from None
+            if stored_name in changes and not is_whole:
+                self.names.add(name)
         if others := others and {at: it for at, it in others.items() if not _is_in(former, at, it)}:
             stored = _with_extras(node, stored, others)
+            self.names.update(others)
         return member.record_with(node, stored, changes)
 
     def _array(self, member: Member, stored: Any, former: Any, given: Any) -> Any:
         items = member.items_in(stored)
+        if len(items) > 1 and not self.has_former_order:
+            raise Misfit(
+                "its dicts change the items at their former positions, but the row has changed",
+                "change the items in the first call of convert_rows(), before any other change",
+            )
         if len(given) != len(items):
             problem = "its dicts change the items at the same positions, but its length differs"
             raise Misfit(problem, _LATER)

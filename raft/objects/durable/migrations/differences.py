@@ -24,6 +24,8 @@ from raft.objects.durable.values.unions import Union
 from raft.objects.table import MISSING
 
 VALUE_CHARACTERS: Final = 100
+COUNT: Final = "$count"
+"""Ends the path of a column that has a zero for each record in a place."""
 
 Path = tuple[str, ...]
 """The names of a column's field and of those around it. The last is `TAG` for a record's class."""
@@ -34,14 +36,16 @@ class Column:
 
     Attributes:
         is_stored: false if the row lacks one of them, or if the field's type has changed.
+        is_derived: whether a constructor has computed them, because it does not take that field.
     """
 
-    __slots__ = ("is_stored", "node", "values")
+    __slots__ = ("is_derived", "is_stored", "node", "values")
 
     def __init__(self) -> None:
         self.values: list[Any] = []
         self.node: Node | None = None
         self.is_stored = True
+        self.is_derived = False
 
 
 Columns = defaultdict[Path, Column]
@@ -59,25 +63,34 @@ class Difference(NamedTuple):
         *around, name = self.path or ("",)
         if any(it.path == self.path[: len(it.path)] for it in row if it is not self):
             return ""
+        if name == COUNT:
+            return ""
         if name == TAG:
             return ".".join((table, *around)) if all(self.excess()) else ""
         return ".".join((table, *self.path))
 
-    def is_unnamed(self, named: Named, unstored: set[Path]) -> bool:
-        """Return whether a stored value has changed although the migration does not say so.
-
-        `unstored` has the columns of the row that have no stored value of the same type.
-        """
-        *around, name = self.path or ("",)
-        if not self.before.is_stored or not name or named.has(name):
+    def is_unnamed(self, named: Named, row: Iterable[Difference]) -> bool:
+        """Return whether a stored value has changed although the migration does not say so."""
+        name = self.path[-1] if self.path else COUNT
+        if name == COUNT or named.has(name) or self.after.is_derived or not self.before.is_stored:
             return False
         lost, made = self.excess()
         if name == TAG and made and all(map(named.has_class, made)):
             return False
-        # A field that is named may be sorted, filtered, extended or set to None as a whole.
-        is_named = any(map(named.has, around))
-        is_new = any(self.path[: len(each)] == each for each in unstored)
-        return bool(lost and made) or not (is_named or is_new)
+        if lost and made:
+            return True
+        if not (lost or made):
+            # The values are in another order, which is intended if their list is named.
+            return len(self.path) > 1 and not any(map(named.has, self.path[:-1]))
+        return not any(each.has_resized(self.path, named) for each in row)
+
+    def has_resized(self, path: Path, named: Named) -> bool:
+        """Return whether this column explains why the one at `path` has more or fewer values."""
+        if self.path[-1:] != (COUNT,):
+            return not self.before.is_stored and path[: len(self.path)] == self.path
+        # A field that is named may be filtered, extended or set to None. So may a whole row.
+        place = self.path[:-1]
+        return path[: len(place)] == place and (not place or named.has(place[-1]))
 
     def excess(self) -> tuple[list[Any], list[Any]]:
         """Return the values that only the former row has, and those that only the new one has."""
@@ -131,6 +144,7 @@ class Comparing:
             column.node = node
             column.is_stored &= plain is not RETYPED
         elif isinstance(member, Record):
+            columns[*path, COUNT].values.append(0)
             if member is not node:
                 columns[*path, TAG].values.append(member.cls.__name__)
             self._add_fields(columns, path, member, plain, set())
@@ -144,12 +158,18 @@ class Comparing:
         if EXTRAS in plain:
             plain = node.with_declared_extras(plain)
             for name, each in marks.extras_in(plain).items() if node.allows_extras else ():
-                columns[*path, name].values.append(each)
+                # A model that is rebuilt from a former record takes its tag as an extra field.
+                if name != TAG:
+                    columns[*path, name].values.append(each)
         for name, stored_name, inner, _ in node.slots:
             if stored_name in same:
                 continue
             if stored_name in plain:
                 self._add(columns, (*path, name), inner, plain[stored_name])
+                # With its default, such a field has more likely been reset than computed.
+                if not node.described.attributes[name].is_parameter:
+                    is_default = pack(plain[stored_name]) == node.first_defaults.get(stored_name)
+                    columns[*path, name].is_derived |= not is_default
                 continue
             if default := node.first_defaults.get(stored_name):
                 self._add(columns, (*path, name), inner, unpack(default))

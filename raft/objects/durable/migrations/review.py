@@ -13,7 +13,7 @@ from typing import Any
 
 from raft.errors import CommandError
 from raft.internal_interfaces import ChangedField
-from raft.objects.durable.migrations.differences import Comparing, Difference
+from raft.objects.durable.migrations.differences import Comparing, Difference, Path
 from raft.objects.durable.migrations.migration_unit import MigrationUnit
 from raft.objects.durable.migrations.places import RETYPED, Place
 from raft.objects.durable.reader.named_fields import Named
@@ -61,23 +61,27 @@ class Review:
     def _check(self, field: Field, key: bytes, found: Collection[Difference]) -> None:
         unstored = {each.path for each in found if not each.before.is_stored}
         for each in found:
-            if each.is_unnamed(self._named, unstored) and self._named.is_known:
+            if each.is_unnamed(self._named, found) and self._named.is_known:
                 name = ".".join((field.name, *(it for it in each.path if it != TAG)))
                 name = f"the class of {name}" if TAG in each.path else name
                 self._unit.last_row = (field.name, key) if field.is_table else None
                 self._unit.last_values = "{} would change from {} to {}".format(name, *each.shown())
-                remedy = _remedy(field, min(filter(None, unstored), default=("field",))[0])
+                remedy = _remedy(field, min(filter(None, unstored), default=("field",)))
                 raise CommandError(
-                    "bad-value", f"it would change {name} but never names it; {remedy}"
+                    "bad-value",
+                    f"it would change {name} but never names it. To keep the stored value, "
+                    f"{remedy}. If the change is intended, let the migration name that "
+                    f"{'class' if TAG in each.path else 'field'}",
                 )
 
 
-def _remedy(field: Field, example: str) -> str:
+def _remedy(field: Field, retyped: Path) -> str:
     if not field.is_table:
-        return "after building the record, assign the value that this field is to have"
+        return "assign it after building the record"
+    changes = "".join(f'{{"{name}": ' for name in retyped) + "..." + "}" * len(retyped)
     return (
-        "instead of rebuilding each row, return only its changed fields, as in "
-        f'convert_rows(self.{field.name}, lambda row: {{"{example}": ...}})'
+        "rebuild no record, and return dicts of only the changed fields, as in "
+        f"convert_rows(self.{field.name}, lambda row: {changes}), with a list of dicts for a list"
     )
 
 

@@ -9,7 +9,7 @@ from functools import partial
 from types import CodeType, FunctionType, MethodType
 from typing import Any, Final
 
-from raft.objects.durable.reader.names import reachable_from
+from raft.objects.durable.reader.names import mentioned_names, reachable_from
 from raft.objects.durable.reader.source import Source, last_name
 
 _COMPUTING_NAMES: Final = frozenset({"eval", "exec", "setattr", "vars"})
@@ -22,7 +22,7 @@ class Named:
     migrations name in turn.
 
     Attributes:
-        is_known: false if the code may assign fields whose names it computes.
+        is_known: false if the application's own package may assign fields whose names it computes.
     """
 
     def __init__(self, functions: Iterable[Any], kind: type, rows: Collection[type]) -> None:
@@ -40,18 +40,14 @@ class Named:
         codes = (each for each in reachable.values if type(each) is CodeType)
         self._names = reachable.names.union(*(it.co_varnames + it.co_freevars for it in codes))
         self._sources = [Source(each) for each in reachable.functions]
-        self.is_known = _COMPUTING_NAMES.isdisjoint(reachable.names)
+        # A library that builds records uses those functions too, and is what must be checked.
+        packages = {_package_of(each) for each in (kind, *roots[:1])}
+        own = [it.__code__ for it in reachable.functions if _package_of(it) in packages]
+        self.is_known = _COMPUTING_NAMES.isdisjoint(mentioned_names(own, ""))
 
-    def replace(self, name: str, present: str, was_read: bool) -> None:
-        """Account for the earlier `name` of a field, which the rows only answer to in a look-up.
-
-        A copy of a row, such as `Former(**row)`, lacks it. So code that has that name, and never
-        `was_read` it in a row, cannot have taken the stored value.
-        """
-        if was_read:
-            self._names.add(present)
-        elif name in self._names:
-            self._names.discard(present)
+    def add(self, names: Iterable[str]) -> None:
+        """Count further names as named."""
+        self._names.update(names)
 
     def has(self, name: str) -> bool:
         """Return whether the code has a string, an attribute or a variable of that name."""
@@ -67,6 +63,10 @@ class Named:
             )
             for source in self._sources
         )
+
+
+def _package_of(value: Any) -> str:
+    return str(getattr(value, "__module__", "")).partition(".")[0]
 
 
 def _held_by(value: Any) -> list[Any]:

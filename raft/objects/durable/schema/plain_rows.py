@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from copy import deepcopy
 from functools import partial
 from operator import call
@@ -34,26 +34,24 @@ class _FormerRecord(dict[str, Any]):
     Attributes:
         defaults: the values of the deleted fields that the row lacks.
         unset: the values of the fields that a model has not set.
-        looked_up: the earlier names that were used, in this row or in others.
+        withheld: later names, which a look-up takes, but which `in` denies.
         assigned: the values that were in the keys to which the migration has assigned. An earlier
             name stands for those, so that `row["new"] = row["old"]; del row["old"]` renames.
     """
 
-    __slots__ = ("assigned", "defaults", "latest", "looked_up", "unset")
+    __slots__ = ("assigned", "defaults", "latest", "unset", "withheld")
     assigned: dict[str, Any]
     defaults: dict[str, Any]
     latest: dict[str, str]
-    looked_up: set[str]
     unset: dict[str, Any]
+    withheld: Collection[str]
 
     def _holder(self, name: str) -> tuple[dict[str, Any], str]:
         """Return the dict and the key under which the value for `name` is, if there is one."""
         if super().__contains__(name):
             return self, name
-        if (latest := self.latest.get(name, name)) != name:
-            self.looked_up.add(name)
-            if latest in self.assigned:
-                return self.assigned, latest
+        if (latest := self.latest.get(name, name)) != name and latest in self.assigned:
+            return self.assigned, latest
         return self if super().__contains__(latest) else self.defaults, latest
 
     def __missing__(self, name: str) -> Any:
@@ -61,13 +59,15 @@ class _FormerRecord(dict[str, Any]):
         return holder[key]
 
     def __contains__(self, name: Any) -> bool:
-        return dict.__contains__(*self._holder(name))
+        holder, key = (self, name) if name in self.withheld else self._holder(name)
+        return dict.__contains__(holder, key)
 
     def get(self, name: str, default: Any = None, /) -> Any:
-        return self[name] if name in self else default  # noqa: SIM401
+        return dict.get(*self._holder(name), default)
 
     def pop(self, name: str, /, *default: Any) -> Any:
-        return dict.pop(*self._holder(name), *default)
+        holder, key = (self, name) if name in self.withheld else self._holder(name)
+        return dict.pop(holder, key, *default)
 
     def __delitem__(self, name: str) -> None:
         self.pop(name)
@@ -89,7 +89,7 @@ class _FormerRecord(dict[str, Any]):
         return self.copy().__ior__(other)
 
     def copy(self) -> _FormerRecord:
-        found = _former_record(self, self.latest, self.looked_up, dict(self.defaults), self.unset)
+        found = _former_record(self, self.latest, self.withheld, dict(self.defaults), self.unset)
         found.assigned = dict(self.assigned)
         return found
 
@@ -104,12 +104,12 @@ class _FormerRecord(dict[str, Any]):
 def _former_record(
     values: dict[str, Any],
     latest: dict[str, str],
-    looked_up: set[str],
+    withheld: Collection[str],
     defaults: dict[str, Any],
     unset: dict[str, Any],
 ) -> _FormerRecord:
     found = _FormerRecord(values)
-    found.latest, found.looked_up, found.defaults, found.unset = latest, looked_up, defaults, unset
+    found.latest, found.withheld, found.defaults, found.unset = latest, withheld, defaults, unset
     found.assigned = {}
     return found
 
@@ -118,12 +118,12 @@ Rewrite = Callable[[Any], Any]
 """Returns another form of a plain value, which it may change in place."""
 
 
-def as_last_read(shape: Shape, looked_up: set[str] | None = None) -> Rewrite:
+def as_last_read(shape: Shape, withheld: Collection[str] = ()) -> Rewrite:
     """Give rows with the latest names in `shape`, and with the fields' defaults.
 
-    `looked_up` gets each earlier name under which a field is then read.
+    A look-up takes all names of a field, but `in` denies those that are `withheld`.
     """
-    of_record = partial(_with_defaults, set() if looked_up is None else looked_up)
+    of_record = partial(_with_defaults, withheld)
     return _Rewriting(of_record, keeps_tags=False).of(shape, ())
 
 
@@ -132,7 +132,7 @@ def without_unrecorded(shape: Shape) -> Rewrite:
     return _Rewriting(_recorded_only, keeps_tags=True).of(shape, ())
 
 
-def _with_defaults(looked_up: set[str], shape: Shape, inner: dict[str, Rewrite]) -> Rewrite:
+def _with_defaults(withheld: Collection[str], shape: Shape, inner: dict[str, Rewrite]) -> Rewrite:
     parts = sorted(shape.fields.items(), key=lambda pair: not pair[1].gone)
     fields = [(name, (name, *part.names)[-1], part) for name, part in parts]
     names = {each: latest for name, latest, part in fields for each in (name, *part.names)}
@@ -159,7 +159,7 @@ def _with_defaults(looked_up: set[str], shape: Shape, inner: dict[str, Rewrite])
                 unset_values[latest] = found[latest]
         if EXTRAS in plain:
             found.update(extras_in(plain))
-        return _former_record(found, names, looked_up, defaults, unset_values)
+        return _former_record(found, names, withheld, defaults, unset_values)
 
     return rewrite
 

@@ -1,33 +1,39 @@
 """Gives a recorded shape this code's names, so that former rows do not depend on earlier deploys.
 
 The recorded names are those of the release that has led last and could read the rows. So they lack
-a rename that comes in the same deploy as a change of type.
+a rename that comes in the same deploy as a change of type. A migration that has the recorded name
+of such a field was written for rows with that key, and may look for it in a copy. So it keeps it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from msgspec.structs import replace
 
-from raft.objects.durable.schema.compatibility import successor
+from raft.objects.durable.schema.compatibility import Comparison, successor
 from raft.objects.durable.values.shapes import Part, Shape
 
 
 class PresentNames:
     """The names in the `own` shapes of this code, and in its `renamed`.
 
+    `is_wanted` returns whether the running migration has a name.
+
     Attributes:
-        changed: each name that `put_into` has replaced, with the present one.
+        withheld: the present names that `put_into` has not made the keys of their fields.
     """
 
-    def __init__(self, own: Iterable[Shape], renamed: Mapping[str, str]) -> None:
+    def __init__(
+        self, own: Iterable[Shape], renamed: Mapping[str, str], is_wanted: Callable[[str], bool]
+    ) -> None:
         self._records = {it.name: it for each in own for it in _records_in(each)}
         self._renamed = renamed
-        self.changed: dict[str, str] = {}
+        self._is_wanted = is_wanted
+        self.withheld: set[str] = set()
 
     def put_into(self, recorded: Shape, own: Shape | None) -> Shape:
-        """Return `recorded` with all names of each field, the present one last."""
+        """Return `recorded` with all names of each field, and its key in a row last."""
         if recorded.kind == "union":
             return replace(recorded, items=tuple(self.put_into(it, own) for it in recorded.items))
         own = None if own is None else successor(recorded, own)
@@ -48,8 +54,11 @@ class PresentNames:
         if any(it.names[-1:] == (present,) for it in others):
             # A field that this release deletes has that name, and the migration may need both.
             names = part.names
-        elif last != present:
-            self.changed[last] = present
+        elif last != present and self._is_wanted(last):
+            self.withheld.add(present)
+            # The code may take a value under the present name for one that is converted already.
+            is_retyped = any(Comparison("", ()).problems(part.shape, found.shape, ""))
+            names = (*(it for it in names if it != present or not is_retyped), last)
         return replace(part, shape=self.put_into(part.shape, found.shape), names=names)
 
     def _earlier_names(self, name: str, classes: tuple[str, ...]) -> list[str]:
