@@ -82,3 +82,45 @@ def test_a_deleted_field_that_no_migration_names_is_accepted(send, retired):
     (node := second(source, retired=retired)).migrate()
     send(node, "save", name="b", fax=555)
     assert node.see("self.users[1].name") == "b"
+
+
+MOVING = """
+    @model_validator(mode="before")
+    @classmethod
+    def move(cls, given):
+        return given | {"role": "rw"[given.pop("can_write")]} if "can_write" in given else given
+"""
+
+
+@pytest.mark.parametrize("send", [over_http, plainly])
+@pytest.mark.parametrize(
+    ("validator", "stored"), [("", {"role": "w", "can_write": False}), (MOVING, {"role": "r"})]
+)
+def test_a_model_with_extra_fields_takes_it(send, validator, stored):
+    head = "from pydantic import BaseModel, model_validator\nclass User(BaseModel, extra='allow'):"
+    first = FIRST.replace("@dataclass\nclass User:", head)
+    source = first.replace("can_write: bool = True", "role: str = 'w'" + validator)
+    source += MIGRATION.partition("User(")[0] + '{"role": "rw"[it["can_write"]]})'
+    node = Release(first).do("self.users[1] = User(name='a')")
+    (node := node.then(with_keywords(source, version=2))).migrate()
+    send(node, "save", name="b", can_write=False)
+    assert stored.items() <= node.see("self.users[1].model_dump()").items()
+
+
+@pytest.mark.parametrize("send", [over_http, plainly])
+def test_a_name_counts_only_for_the_tables_of_its_own_migration(send):
+    table = "    users: Table[int, User]\n"
+    first = FIRST.replace(table, table + "    offices: Table[int, dict[str, int]]\n")
+    source = (
+        first.replace("fax: int = 0", "")
+        + """
+    @migration(2)
+    def numbers(self) -> None: convert_rows(self.offices, lambda it: {"fax": it["fax"] + 1})
+    @migration(3)
+    def names(self) -> None: convert_rows(self.users, lambda it: {"name": it["name"].title()})
+"""
+    )
+    node = Release(first).do("self.users[1] = User('a')")
+    (node := node.then(with_keywords(source, version=3))).migrate()
+    send(node, "save", name="b", fax=555)
+    assert node.see("self.users[1].name") == "b"

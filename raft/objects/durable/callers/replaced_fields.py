@@ -39,14 +39,18 @@ class ReplacedFields:
         """Return all of them."""
         content, version = basis = self._served.unit.store[TYPES].get(b""), self._version()
         if basis != self._basis:
-            self._paths = {*recorded_in(content).accepted.get(REPLACED, ()), *self._due(version)}
+            last = self._served.kind._version
+            due = (
+                self._named_by(at) for at in self._served.plan.migrations if version < at <= last
+            )
+            self._paths = {*recorded_in(content).accepted.get(REPLACED, ())}.union(*due)
             self._basis = basis
         return self._paths
 
-    def _due(self, version: int) -> set[str]:
-        """Return the deleted and retired fields that the migrations after `version` name."""
+    def _named_by(self, version: int) -> set[str]:
+        """Return the deleted and retired fields that one migration names, in its tables."""
         kind = self._served.kind
-        fields, mentioned = migrated_fields(self._served, version, kind._version)
+        fields, mentioned = migrated_fields(self._served, version - 1, version)
         retired = [each.partition(".") for each in kind._retired]
         found = set()
         for node in (it for each in fields for it in nodes_in(each.node) if isinstance(it, Record)):

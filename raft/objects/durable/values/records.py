@@ -398,10 +398,6 @@ class Record(Node):
     def _extras_given(self, plain: dict[str, Any], how: Loading) -> dict[str, Any]:
         """Return the extra fields of an argument; raise `Misfit` for any other unknown key."""
         given = {at: plain[at] for at in self._unknown_in(plain, is_listed=False)}
-        for name in given:
-            if any(f"{it}.{name}" in how.replaced for it in (self.tag, *self.head().classes)):
-                problem = f"{self.cls.__name__} has no field {name} since a migration"
-                raise Misfit(problem, "deploy this caller")
         if EXTRAS in plain and (self.allows_extras or EXTRAS not in plain.get(DEFAULTS, ())):
             given |= marks.extras_in(plain)
         extras = {}
@@ -410,6 +406,9 @@ class Record(Node):
                 continue
             if self._is_extra(name):
                 extras[name] = each
+            elif any(f"{it}.{name}" in how.replaced for it in (self.tag, *self.head().classes)):
+                problem = f"{self.cls.__name__} has no field {name} since a migration"
+                raise Misfit(problem, "deploy this caller")
             elif not any(f"{it}.{name}" in how.deleted for it in self.head().classes):
                 self._check_retired(str(name)[:100], how.retired)
         return extras
