@@ -9,6 +9,7 @@ it is a copy. Otherwise the command resets the field on purpose.
 
 The call is refused if a value would be lost, and it is not certain which argument should have it.
 That includes a nested record which differs from the stored one, since it may be a new record.
+So may the records within it, unless it is only extended, or the command has edited it in place.
 
 A repeated run counts only if the record has its former value afterwards. Otherwise the command runs
 with the argument as it was sent. The call is refused if another record would get that value too,
@@ -23,6 +24,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from raft.errors import CommandError
+from raft.objects.durable.callers.nested_records import Hiding, Likeness, likeness_of
 from raft.objects.durable.callers.tracing import (
     Address,
     Argument,
@@ -39,7 +41,6 @@ from raft.objects.durable.values import marks
 from raft.objects.durable.values.nodes import READING, Dumping, Loading, pack, unpack
 from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.shapes import Misfit
-from raft.objects.durable.values.unknown_fields import UnknownFields
 
 
 class Claim(NamedTuple):
@@ -60,11 +61,16 @@ class Probe(NamedTuple):
 
 
 class LackedFields:
-    """Finds the values for the arguments of one call, over all its runs."""
+    """Finds the values for the arguments of one call, over all its runs.
+
+    Attributes:
+        watched: the contents of the rows for which a run must find what it edits in place.
+    """
 
     def __init__(self, gaps: Mapping[Record, Gap], how: Loading) -> None:
         self._names = {node.cls: gap.only_node for node, gap in gaps.items() if gap.only_node}
         self._how = how
+        self.watched: set[object] = set()
         self._values: defaultdict[int, dict[str, bytes]] = defaultdict(dict)
         self._defaults: dict[int, dict[str, bytes]] = {}
         self._probed: set[tuple[type, str]] = set()
@@ -190,6 +196,10 @@ class LackedFields:
         content = next((it.content for it in claims.values() if it.is_lost and it.content), b"")
         if not (taking := [each for each in candidates if self._takes(each, name, content)]):
             return False
+        lost = (at for at, each in claims.items() if each.is_lost)
+        if rows := {former.enclosed[at] for at in lost if at in former.enclosed} - self.watched:
+            self.watched |= rows
+            return True
         self._probed.add((cls, name))
         self._probe = Probe(name, content, taking, claims)
         for each in taking:
@@ -229,6 +239,10 @@ class _Predecessors:
 
     An item of a list has no key. It replaces the former item that looks the same to the caller.
     A nested record has none either, so it must look the same as the one in its place.
+
+    Attributes:
+        enclosed: the content of the former row, for each record that is missing from `maps`
+            because a record around it may be a new one.
     """
 
     def __init__(
@@ -237,7 +251,7 @@ class _Predecessors:
         stored = [each for each in records if each.node.cls in names]
         self.maps = {each.address: each.old for each in stored if each.old is not None}
         self._stored = stored
-        self._as_caller = dumping_with(_Hiding(names))
+        self._as_caller = dumping_with(Hiding(names))
         self._unmatched: list[tuple[list[Stored], list[Stored]]] = []
         lists = defaultdict(list)
         for each in stored:
@@ -248,29 +262,27 @@ class _Predecessors:
             former = [it for it in row.records if it.node is node and it.old is None]
             if former := [it for it in former if id(it.displaced) not in taken]:
                 self._match_list(items, former, arguments)
-        self._doubtful = {at: self.maps.pop(at) for at in self._in_changed_records(records)}
+        self.enclosed: dict[Address, object] = {}
+        changed = self._in_changed_records(records, names)
+        self._doubtful = {at: self.maps.pop(at) for at in changed}
 
-    def _in_changed_records(self, records: list[Stored]) -> set[Address]:
-        """Return the records in `maps` that are, or are within, a nested one that has changed."""
+    def _in_changed_records(
+        self, records: list[Stored], names: dict[type, list[str]]
+    ) -> set[Address]:
+        """Return the records in `maps` that are, or are within, a nested one that may be new."""
         by_place = defaultdict(list)
         for each in self._stored:
             if each.address in self.maps:
                 by_place[id(each.displaced if each.old is None else each.old)].append(each.address)
-        found: set[Address] = set()
+        found = set()
         for each in nested_records(records):
-            within = [at for it in maps_in(each.old) for at in by_place.get(id(it), ())]
-            if within and not self._looks_same(each):
-                found.update(within)
-        return found
-
-    def _looks_same(self, stored: Stored) -> bool:
-        node = stored.node
-        # A command may replace a record that this release cannot read.
-        with suppress(Misfit):
-            both = stored.record, node.load(stored.old, READING)
-            new, old = (comparable(pack(node.dump(it, self._as_caller, None))) for it in both)
-            return new == old
-        return False
+            within = {at for it in maps_in(each.old) for at in by_place.get(id(it), ())}
+            likeness = likeness_of(each, names) if within else Likeness.EQUAL
+            if likeness is not Likeness.EQUAL and each.address in within:
+                found.add(each.address)
+            if likeness is Likeness.DIFFERENT and not each.is_in_place:
+                self.enclosed |= dict.fromkeys(within - {each.address}, each.row.content)
+        return found | self.enclosed.keys()
 
     def _match_list(
         self, items: list[Stored], former: list[Stored], arguments: Mapping[int, Argument]
@@ -329,18 +341,6 @@ class _Predecessors:
                     and id(each.displaced) in positions
                 ):
                     yield each.address, Claim(lost, True, False)
-
-
-class _Hiding(UnknownFields):
-    """Leaves out the fields that the caller lacks."""
-
-    def __init__(self, names: dict[type, list[str]]) -> None:
-        super().__init__()
-        self._names = names
-
-    def complete(self, node: Record, record: Any, plain: dict[str, Any], old: Any) -> None:
-        for name in self._names.get(node.cls, ()):
-            plain.pop(name, None)
 
 
 def _kept(node: Record, old: dict[str, Any], name: str) -> bytes:

@@ -21,7 +21,7 @@ from raft.objects.durable.values.nodes import (
     unpack,
 )
 from raft.objects.durable.values.records import Record
-from raft.objects.durable.values.unknown_fields import UnknownFields
+from raft.objects.durable.values.unknown_fields import Origin, UnknownFields
 
 Address = tuple[Record, object, int]
 """Identifies a stored record in all runs: its converter, its former row, and a serial number."""
@@ -43,6 +43,7 @@ class Stored(NamedTuple):
     Attributes:
         old: the map that it replaces under the same key, field or dict key, or None.
         displaced: the former item at its position in a list, or None.
+        is_in_place: whether it is known to be the object that the command has read from `old`.
     """
 
     address: Address
@@ -52,6 +53,7 @@ class Stored(NamedTuple):
     old: dict[str, Any] | None
     row: FormerRow
     displaced: object
+    is_in_place: bool = False
 
 
 class FormerRow:
@@ -67,12 +69,18 @@ class FormerRow:
         """Its records. Those that have no `old` are within a list or set."""
         if self.plain is None:
             return []
-        tracer = _FormerTracer()
+        tracer = Tracer()
         try:
             value = tracer.read(self.field, self.plain)
         except CommandError:
             # A command may replace a row that only a newer release can read.
             return []
+        return self.records_in(value, tracer.origins)
+
+    def records_in(self, value: object, origins: dict[int, Origin]) -> list[Stored]:
+        """Return the records of an object that was just read from this row."""
+        tracer = _FormerTracer()
+        tracer.origins = origins
         tracer.begin_encoding()
         tracer.begin_row(self.field, self.content, self.plain)
         self.field.node.dump(value, dumping_with(tracer), self.plain)

@@ -104,6 +104,9 @@ class UnknownFields:
         elif name:
             self._uncarried.add(id(record))
 
+    def note_row(self, field: Any, content: bytes, value: object) -> None:
+        """Take the object of a row that the command has just read, and may change in place."""
+
     def carry(self) -> None:
         """Let the records that were read take their newer fields into a job or timer."""
         while self._uncarried:
