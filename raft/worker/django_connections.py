@@ -6,15 +6,17 @@ Django keeps a connection for each thread, and replaces a broken one only around
 from __future__ import annotations
 
 import sys
-import threading
+import time
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor, wait
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
-from typing import Any, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 
 from raft.worker.attempts import log
 
 T = TypeVar("T")
+_IN_TRANSACTION: Final = (2, 3)
+"""`PQTRANS_INTRANS` and `PQTRANS_INERROR` of libpq."""
 
 
 def run_as_request(function: Callable[..., T], /, *args: Any, **named: Any) -> T:
@@ -47,58 +49,65 @@ def manage_reactor_threads() -> None:
     pool.callInThreadWithCallback = call
 
 
-class SharedThread:
-    """Renews the connections of the one thread in which `sync_to_async` runs the calls of all jobs.
-
-    Use it in the reactor's thread only. It never waits for the other thread, which may hang.
-    """
-
-    def __init__(self) -> None:
-        self._running_count = 0
-        self._renewals: dict[Callable[[], None], Future[None]] = {}
-
-    def job_begins(self) -> None:
-        """Renew the connections, but keep the usable ones while another job may have a cursor."""
-        self._submit(_close_broken_connections if self._running_count else close_connections)
-        self._running_count += 1
-
-    def job_ended(self) -> None:
-        """Close the expired connections, if no job is left."""
-        self._running_count -= 1
-        if not self._running_count:
-            self._submit(close_connections)
-
-    def close(self) -> None:
-        """Leave a thread that lasts as long as a hung call, which `raft worker` then abandons."""
-        if (last := self._submit(lambda: None)) is not None:
-            name = "raft worker queries"
-            with suppress(RuntimeError):
-                threading.Thread(target=wait, args=[[last]], name=name, daemon=True).start()
-
-    def _submit(self, renew: Callable[[], None]) -> Future[None] | None:
-        bridge = getattr(sys.modules.get("asgiref.sync"), "SyncToAsync", None)
-        executor = getattr(bridge, "single_thread_executor", None)
-        # A program that never calls `sync_to_async` must not get its thread.
-        if executor is None or not getattr(executor, "_threads", True):
-            return None
-        # A renewal that is still queued serves this job too.
-        if (last := self._renewals.get(renew)) is None or last.running() or last.done():
-            # The executor refuses calls during the exit of the interpreter.
-            with suppress(RuntimeError):
-                self._renewals[renew] = executor.submit(renew)
-        return self._renewals.get(renew)
+def swap_connections(others: dict[str, Any]) -> dict[str, Any]:
+    """Give this thread other connections, by alias, and return those that it had."""
+    connections = sys.modules["django.db"].connections
+    own = _own_connections()
+    for alias in own:
+        del connections[alias]
+    for alias, each in others.items():
+        connections[alias] = each
+    return own
 
 
-def _close_broken_connections() -> None:
+def has_expired(connection: Any) -> bool:
+    """Return whether a connection is open and older than `CONN_MAX_AGE`."""
+    is_open = connection.connection is not None
+    return is_open and connection.close_at is not None and time.monotonic() >= connection.close_at
+
+
+def is_in_transaction(connection: Any) -> bool:
+    """Return whether a write on this connection would wait for a commit."""
+    if (driver := connection.connection) is None:
+        return False
+    # Only the driver knows of a `BEGIN` in plain SQL. SQLite's raises if it is closed.
+    with suppress(Exception):
+        if connection.vendor == "sqlite" and driver.in_transaction:
+            return True
+        if connection.vendor == "postgresql" and driver.info.transaction_status in _IN_TRANSACTION:
+            return True
+    return bool(connection.in_atomic_block or not connection.autocommit)
+
+
+def is_database_error(error: Exception) -> bool:
+    """Return whether Django has raised this for the database."""
+    return isinstance(error, sys.modules["django.db"].Error)
+
+
+def discard_transactions() -> None:
+    """Close this thread's connections that are in a transaction, which rolls it back."""
+    for alias, each in _own_connections().items():
+        if is_in_transaction(each):
+            # Inside `atomic`, Django would never open the closed connection again.
+            del sys.modules["django.db"].connections[alias]
+            each.close()
+
+
+def close_broken_connections() -> None:
     """Test this thread's open connections. Django's own health check skips those of a pool."""
-    if not uses_django():
-        return
     try:
-        for each in sys.modules["django.db"].connections.all():
+        for each in _own_connections().values():
             if each.connection is not None and not each.is_usable():
                 each.close()
     except Exception:
         log().exception("Django's database connections cannot be tested between jobs")
+
+
+def _own_connections() -> dict[str, Any]:
+    """Return the connections that this thread has used. Another alias may lack its driver."""
+    connections = sys.modules["django.db"].connections
+    # This is `all(initialized_only=True)`, which Django lacks before 4.1.
+    return {it: connections[it] for it in connections if hasattr(connections._connections, it)}
 
 
 def uses_django() -> bool:

@@ -24,15 +24,15 @@ from raft.bridge.thread import Call, ReactorThread
 from raft.client import RaftClient
 from raft.coordination import Item
 from raft.worker.attempts import Attempt
-from raft.worker.collector import Collector
+from raft.worker.collector import Collector, watch_pools
 from raft.worker.contexts import job_context
 from raft.worker.django_connections import (
     ClosingThreadPool,
-    SharedThread,
     close_connections,
     run_as_request,
 )
 from raft.worker.shared_session import SharedSession
+from raft.worker.shared_thread import begin_job, mark_hung_call
 
 _numbers = count(1)
 
@@ -88,7 +88,7 @@ class _JobThread:
 
         def prepare() -> None:
             thread.join()
-            collector.request()
+            collector.clean_up_after(thread)
 
         return _JobThread(prepare)
 
@@ -107,7 +107,6 @@ class Executor:
         self.session = Bound(self._reactor_thread, SharedSession(client))
         self._loop: asyncio.AbstractEventLoop | None = None
         self._idle_threads: list[_JobThread] = []
-        self._shared_thread = SharedThread()
         self._collector: Collector | None = None
         self._is_closed = False
         self._tasks: set[object] = set()
@@ -117,24 +116,22 @@ class Executor:
         if attempt.handler.item_class is Item:
             return context.run(Deferred.fromCoroutine, attempt.run_in_reactor())
         ended: Deferred[None] = Deferred()
-        start: Callable[[], object]
+        name = f"job {attempt.item.id} of the queue {attempt.item.queue!r}"
         if attempt.handler.item_class is AsyncItem:
-            schedule = self._running_loop().call_soon_threadsafe
-            start = partial(schedule, self._start, attempt, ended, context=context)
+            end_job = begin_job(name, context)
+            self._running_loop().call_soon_threadsafe(self._start, attempt, ended, context=context)
         else:
+            watch_pools()
             thread = self._idle_threads.pop() if self._idle_threads else _JobThread()
             context = job_context(context, has_own_thread=True)
-            work = partial(context.run, self._in_thread, thread, attempt, ended)
-            start = partial(thread.submit, work)
-        # The renewal must be queued before the job's first query.
-        self._shared_thread.job_begins()
-        start()
-        return ended.addCallback(lambda _: self._shared_thread.job_ended())
+            end_job = begin_job(name, context)
+            thread.submit(partial(context.run, self._in_thread, thread, attempt, ended))
+        return ended.addCallback(lambda _: end_job())
 
     def close(self) -> None:
         """Cancel the asyncio tasks, and let each thread end after its job."""
         self._is_closed = True
-        self._shared_thread.close()
+        mark_hung_call()
         if self._collector is not None:
             self._collector.close()
         while self._idle_threads:

@@ -5,6 +5,7 @@ import decimal
 import gc
 import inspect
 import logging
+import sqlite3
 import threading
 import weakref
 from collections import deque
@@ -184,6 +185,31 @@ def test_the_jobs_of_an_outage_share_one_collection(raft_cluster, monkeypatch):
     serve(raft_cluster, worker_of(handler_of(BlockingItem, work), concurrency=1))
     assert collections == [1]
     assert until(lambda: not any("collector" in it.name for it in threading.enumerate()), 30)
+
+
+@pytest.mark.real_clock
+def test_a_replaced_thread_returns_its_pooled_connection_before_the_next_job(
+    raft_cluster, monkeypatch, no_collection
+):
+    pool = pytest.importorskip("sqlalchemy.pool")
+
+    class InterfaceError(Exception):
+        pass
+
+    def work(number):
+        borrowed.append(made.checkedout())
+        local.cycle = cycle = [made.connect()]
+        cycle.append(cycle)
+        raise InterfaceError
+
+    borrowed, local = [], threading.local()
+    made = pool.QueuePool(lambda: sqlite3.connect(":memory:", check_same_thread=False))
+    monkeypatch.setattr(collector.Collector, "request", lambda _: None)
+    Blocking(raft_cluster).put("Charge", 3, attempts=1)
+    serve(raft_cluster, worker_of(handler_of(BlockingItem, work), concurrency=1))
+    assert borrowed == [0] * 3
+    assert until(lambda: not made.checkedout(), 30)
+    made.dispose()
 
 
 @pytest.mark.real_clock

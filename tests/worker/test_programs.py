@@ -239,7 +239,7 @@ async def in_long_job(job: AsyncItem[str]):
 """
 
 
-def test_overlapping_django_jobs_share_a_connection_that_only_a_fault_replaces(postgres, program):
+def test_overlapping_django_jobs_keep_their_cursors_and_renew_their_connections(postgres, program):
     home, restart = postgres
     program.start(WORKER + DJANGO % (home, 0) + CURSOR)
     program.add("long", "scan")
@@ -248,9 +248,90 @@ def test_overlapping_django_jobs_share_a_connection_that_only_a_fault_replaces(p
     program.add("asyncio", "hold")
     program.expect("holding")
     (program.path / "scanned").touch()
-    assert (program.run("long"), program.output().count("connected")) == (0, 1)
+    assert program.run("long") == 0
+    assert program.output().count("connected") > 2
     restart()
-    assert (program.run("long", *["row"] * 30), program.output().count("connected")) == (0, 2)
+    assert program.run("long", *["row"] * 30) == 0
+
+
+SHARED = """
+from asgiref.sync import sync_to_async
+from django.db import transaction
+from raft.worker import shared_thread
+
+shared_thread.STALL_SECONDS = 0.2
+settings.DATABASES["unused"] = {"ENGINE": "missing_driver"}
+
+@sync_to_async
+def sql(text):
+    with connection.cursor() as cursor:
+        cursor.execute(text)
+
+async def until_file(name):
+    print("awaits", name)
+    while not os.path.exists(name):
+        await asyncio.sleep(0.02)
+
+OPENERS = {
+    "autocommit": sync_to_async(lambda: transaction.set_autocommit(False)),
+    "atomic": sync_to_async(lambda: transaction.atomic().__enter__()),
+    "begin": lambda: sql("begin"),
+}
+
+async def async_work(value):
+    if value in OPENERS:
+        await OPENERS[value]()
+        await Row.objects.acreate()
+        await until_file("fail")
+        raise ValueError
+    if value == "read only":
+        await sql("set default_transaction_read_only = on")
+    await Row.objects.acreate()
+
+@worker.handler("long")
+async def in_long_job(job: AsyncItem[str]):
+    await sql("select 1")
+    await until_file("write")
+    await Row.objects.acreate()
+
+@worker.handler("opener")
+async def in_opener(job: AsyncItem[str]):
+    await async_work(job.value)
+"""
+
+
+def count(home, rows):
+    import psycopg
+
+    with psycopg.connect(host=home, user="test", dbname="postgres") as database:
+        return database.execute(f"select count(*) from {rows}").fetchone()[0]
+
+
+@pytest.mark.parametrize(
+    "opener",
+    ["autocommit", *(pytest.param(it, marks=pytest.mark.deep) for it in ("atomic", "begin"))],
+)
+def test_the_open_transaction_of_a_django_job_undoes_no_other_write(postgres, program, opener):
+    program.start(WORKER + DJANGO % (postgres[0], 600) + SHARED)
+    program.add("long", "")
+    program.expect("awaits write")
+    program.add("opener", opener)
+    program.expect("awaits fail")
+    (program.path / "write").touch()
+    program.expect("of the queue 'opener', which has had a transaction open")
+    (program.path / "fail").touch()
+    assert (program.run("long"), program.run("asyncio", *"abc")) == (0, 0)
+    assert count(postgres[0], "shop_row") == 4
+    assert "missing_driver" not in program.output()
+
+
+def test_long_django_jobs_open_few_connections_and_keep_no_faulty_one_in_use(postgres, program):
+    program.start(WORKER + DJANGO % (postgres[0], 0) + SHARED)
+    program.add("long", *"abcdef")
+    assert until(lambda: program.output().count("awaits write") == 6, 60)
+    assert program.output().count("connected") == 3
+    assert program.run("opener", "read only") == 1
+    assert program.run("asyncio", *"abc") == 0
 
 
 SQLITE = """
@@ -258,6 +339,7 @@ import logging
 from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.db import connection
+from raft.worker import shared_thread
 
 settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}})
 
@@ -268,8 +350,14 @@ class DatabaseLog(logging.Handler):
 
 logging.getLogger().addHandler(DatabaseLog(logging.ERROR))
 
+logging.getLogger().addHandler(logging.StreamHandler())
+shared_thread.STALL_SECONDS = 0.2
+
+def hang(seconds):
+    time.sleep(seconds)
+
 async def async_work(value):
-    await asyncio.wait_for(sync_to_async(time.sleep)(int(value)), 0.5 if int(value) else None)
+    await asyncio.wait_for(sync_to_async(hang)(int(value)), 0.5 if int(value) else None)
 """
 
 
@@ -278,6 +366,8 @@ def test_a_django_job_that_times_out_is_logged_and_delays_no_stop(program):
     program.start(ONE_SLOT + SQLITE)
     assert program.run("asyncio", "0", "600") == 1
     program.expect("stored TimeoutError")
+    program.expect("of the queue 'asyncio', which has occupied their one thread")
+    assert re.search(r'tasks.py", line \d+, in hang', program.output())
     program.worker.terminate()
     assert program.worker.wait(60) == 0
 
