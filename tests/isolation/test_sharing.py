@@ -325,7 +325,8 @@ def test_a_file_that_was_replaced_since_its_import_is_not_trusted():
 
 def test_a_query_stays_if_the_other_methods_are_too_large_to_examine(monkeypatch):
     monkeypatch.setattr("raft.objects.durable.sharing.search.MOST_STEPS", 10)
-    assert "beside methods that are too large" in search("return 1")[1].obstacle
+    assert search("return 1")[1].obstacle == ""
+    assert "which is too large to examine" in search("return LANGUAGE")[1].obstacle
 
 
 def test_the_keyword_is_true_or_false():

@@ -74,6 +74,21 @@ def test_the_code_of_a_row_that_a_query_does_run_is_followed(row, body):
     assert obstacle(row, body) == "might change SHARED"
 
 
+@pytest.mark.parametrize(
+    ("body", "expected"),
+    [
+        ("row.port, row == row", ""),
+        ("row.asText()", "uses Address, whose effects are unknown"),
+        ("getattr(row, row.host)", "uses Address, whose effects are unknown"),
+    ],
+)
+def test_a_record_of_a_library_is_plain_unless_its_methods_are_used(body, expected):
+    row = "@define\nclass Address:\n port: int\n def asText(self): noted()\n"
+    assert (
+        obstacle(f"{row}Address.__module__ = 'twisted.internet'\nRow = Address", body) == expected
+    )
+
+
 def test_an_assignment_that_runs_no_validator_is_harmless():
     assert obstacle("validator", "row.cents = 1") == ""
 

@@ -9,6 +9,7 @@ import os
 from collections.abc import Iterator
 from contextlib import suppress
 from enum import Enum
+from itertools import filterfalse
 from types import (
     BuiltinFunctionType,
     GetSetDescriptorType,
@@ -98,6 +99,15 @@ def special_methods(kind: type) -> Iterator[tuple[str, Any]]:
         is_method = callable(each) or isinstance(each, classmethod | property)
         if is_special and is_method:
             yield name, each
+
+
+def named_methods(kind: type) -> Iterator[str]:
+    """Yield the names of the methods and properties that a class adds to its plain bases."""
+    for base in filterfalse(libraries.is_plain_base, kind.__mro__):
+        for name, each in vars(base).items():
+            is_method = hasattr(type(each), "__get__") and not libraries.is_plain_descriptor(each)
+            if is_method and not name.startswith("__"):
+                yield name
 
 
 def _decorated_names(kind: type, groups: tuple[str, ...]) -> set[str]:

@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
 from functools import cached_property
 
 from raft.objects.durable.methods.operations import Operation
 from raft.objects.durable.serving.served import Served
-from raft.objects.durable.sharing.search import Place, Scope, Sharing, search, written_by
+from raft.objects.durable.sharing.other_packages import PACKAGE_STEPS
+from raft.objects.durable.sharing.search import (
+    Changes,
+    Scope,
+    Sharing,
+    changes_by,
+    conflict,
+    search,
+)
 from raft.objects.durable.values.models import nodes_in
 from raft.objects.durable.values.nodes import Node
 
@@ -17,11 +24,18 @@ class Searches:
 
     def __init__(self, served: Served) -> None:
         self._served = served
+        self._changes: dict[int, Changes] = {}
 
     def of(self, query: Operation) -> Sharing:
         """Search for what a query shares with other calls."""
         classes = _classes_in(*query.arguments.values())
-        return search(self._scope, query.function, classes, self._written)
+        found = search(self._scope, query.function, classes)
+        if not found.obstacle:
+            # Other packages need not be read for a query that reads nothing that they might change.
+            found.obstacle = conflict(
+                found, self._changes_within(PACKAGE_STEPS if found.exposed else 0)
+            )
+        return found
 
     @cached_property
     def _scope(self) -> Scope:
@@ -33,9 +47,11 @@ class Searches:
         fields |= {it.name: fields[it.field.name] for it in served.indexes.definitions.values()}
         return Scope(served.instance, served.kind, fields)
 
-    @cached_property
-    def _written(self) -> Container[Place] | None:
-        return written_by(self._scope, [each.function for each in self._served.operations])
+    def _changes_within(self, package_steps: int) -> Changes:
+        if package_steps not in self._changes:
+            methods = [each.function for each in self._served.operations]
+            self._changes[package_steps] = changes_by(self._scope, methods, package_steps)
+        return self._changes[package_steps]
 
 
 def _classes_in(*nodes: Node) -> list[type]:
