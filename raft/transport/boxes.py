@@ -214,11 +214,14 @@ def close_box(head: bytes, key: bytes, value: Buffer) -> bytes:
     return b"".join(cut_box(head, key, value))
 
 
-def answer_box(ask: bytes, results: bytes, more: bytes = b"") -> bytes:
-    """Return the response box for the request `ask`, with `more` pairs and a batch's results."""
+def answer_box(ask: bytes, results: bytes, more: bytes = b"") -> bytes | list[Buffer]:
+    """Return the response box for the request `ask`, with `more` pairs and a batch's results.
+
+    A large one is a list of chunks, as from `cut_box`, because a copy may not fit into memory.
+    """
     size = len(results)
     if size > CHUNK_BYTES:
-        return close_box(pair(b"_answer", ask) + more, b"results", results)
+        return cut_box(pair(b"_answer", ask) + more, b"results", results)
     # The same encoding in one step, because this runs once for every unbatched write.
     tail = (len(ask), ask, more, size >> 8, size & 255, results)
     return b"\0\x07_answer\0%c%b%b\0\x07results%c%c%b\0\0" % tail

@@ -17,7 +17,7 @@ from twisted.logger import Logger
 
 from raft.codec import PLAIN
 from raft.encoding import LARGEST_ANSWER_BYTES, too_large
-from raft.errors import RaftError, ResultDropped, from_wire
+from raft.errors import CommandFailed, RaftError, ResultDropped, from_wire
 from raft.replica.outcomes import NOTHING as NOTHING
 from raft.replica.outcomes import encoded_error
 from raft.transport.arguments import pack_array
@@ -42,15 +42,27 @@ DROPPED: Final[Outcome] = (ResultDropped.code, NO_FACTS)
 """The outcome that replaces a command's result if that does not fit into the response."""
 TOO_LARGE: Final[Outcome] = encoded_error(too_large())
 """The outcome that replaces a query's result if that does not fit into the response."""
+NO_MEMORY: Final[Outcome] = encoded_error(CommandFailed("MemoryError"))
+"""The outcome that replaces a query's result if there is no memory for the response."""
+SMALL_RESPONSE_BYTES: Final = 64 << 10
+"""How many bytes of results a response keeps if there is no memory for all."""
 
 
 def pack_outcomes(outcomes: list[Outcome], unfit: Outcome = DROPPED) -> bytes:
     """Return the outcomes of a batch in their wire format, without decoding them.
 
     A result that would make the response larger than clients accept is replaced by `unfit`.
+    If memory runs out, the large results are replaced too.
     """
-    packed = _packed(outcomes)
-    return packed if len(packed) <= LARGEST_BYTES else _packed(_fitting(outcomes, unfit))
+    try:
+        packed = _packed(outcomes)
+        if len(packed) <= LARGEST_BYTES:
+            return packed
+        return _packed(_fitting(outcomes, unfit, LARGEST_BYTES - FRAME_BYTES * len(outcomes)))
+    except MemoryError:
+        # A command has been applied, so it must not appear to have failed.
+        unfit = DROPPED if unfit is DROPPED else NO_MEMORY
+        return _packed(_fitting(outcomes, unfit, SMALL_RESPONSE_BYTES))
 
 
 def _packed(outcomes: list[Outcome]) -> bytes:
@@ -64,9 +76,8 @@ def _packed(outcomes: list[Outcome]) -> bytes:
     )
 
 
-def _fitting(outcomes: list[Outcome], unfit: Outcome) -> list[Outcome]:
-    """Replace the outcomes that do not fit. An error keeps its code, but loses its details."""
-    left = LARGEST_BYTES - FRAME_BYTES * len(outcomes)
+def _fitting(outcomes: list[Outcome], unfit: Outcome, left: int) -> list[Outcome]:
+    """Replace the outcomes beyond `left` bytes. An error keeps its code, but loses its details."""
     found: list[Outcome] = []
     for code, encoded in outcomes:
         if len(encoded) <= left:
@@ -82,7 +93,10 @@ def pack_outcome(outcome: Outcome, unfit: Outcome = DROPPED) -> bytes:
     code, encoded = outcome
     if code or len(encoded) > LARGEST_BYTES - FRAME_BYTES:
         return pack_outcomes([outcome], unfit)
-    return b"\x91\x92\xa0" + encoded
+    try:
+        return b"\x91\x92\xa0" + encoded
+    except MemoryError:
+        return pack_outcomes([outcome], unfit)
 
 
 def error_of(outcome: Outcome) -> RaftError:

@@ -32,8 +32,8 @@ from raft.transport.boxes import (
     KEY_BYTES,
     Box,
     BoxParser,
+    Buffer,
     answer_box,
-    close_box,
     encode_box,
     gather,
     pair,
@@ -127,6 +127,8 @@ class ClientServer(ThrottledConnection):
         self._open_reads = 0
         self._result_bytes = 0
         """An upper bound on how many of `queued_bytes` are responses to writes."""
+        self._large_end = 0
+        """What `written_bytes` will be once the large response in progress has been written."""
         self._answer_bytes = FIRST_ANSWER_BYTES
         # The last timeout, raw and parsed. It is cached because a client usually has only one.
         self._last_timeout = b"0", 0.0
@@ -209,8 +211,7 @@ class ClientServer(ThrottledConnection):
 
         def answer(outcome: bytes | Stated | RaftError) -> None:
             if isinstance(outcome, Stated):
-                head = pair(b"_answer", ask) + _statement(outcome)
-                self._answer(close_box(head, b"results", outcome.results))
+                self._answer(answer_box(ask, outcome.results, _statement(outcome)))
             else:
                 self._answer_error(ask, outcome)
 
@@ -343,16 +344,22 @@ class ClientServer(ThrottledConnection):
             text = '{"message": "the node had an unexpected error; its log has the traceback"}'
             self._answer(_error_box(ask, b"ERROR", text))
 
-    def _answer(self, box: bytes, is_of_write: bool = False) -> None:
+    def _answer(self, box: bytes | list[Buffer], is_of_write: bool = False) -> None:
         if not self.is_open:
             return
         if self._result_bytes > self.queued_bytes:
             self._result_bytes = self.queued_bytes
-        self.post(box)
+        before = self.queued_bytes
+        if isinstance(box, bytes):
+            self.post(box)
+        else:
+            self.post_chunks(box)
+            if self._large_end <= self.written_bytes and not self.is_paused:
+                self._large_end = self.written_bytes + self.queued_bytes
         # A read can be repeated, but the results of writes would be lost with the connection.
         if is_of_write:
-            self._result_bytes += len(box)
-        elif self.queued_bytes - self._result_bytes > self._limits.queue_bytes and self.is_paused:
+            self._result_bytes += self.queued_bytes - before
+        elif self.is_paused and self._waiting_bytes - self._result_bytes > self._limits.queue_bytes:
             self._drop_unread()
             return
         self._answered(self)
@@ -360,8 +367,17 @@ class ClientServer(ThrottledConnection):
     def tick(self, handshake_ticks: int, box_ticks: int, stall_ticks: int) -> None:
         """Also close the connection if its queue is over the limit and unread for a whole tick."""
         super().tick(handshake_ticks, box_ticks, stall_ticks)
-        if self.is_open and self._ticks_paused > 1 and self.queued_bytes > self._limits.queue_bytes:
+        if (
+            self.is_open
+            and self._ticks_paused > 1
+            and self._waiting_bytes > self._limits.queue_bytes
+        ):
             self._drop_unread()
+
+    @property
+    def _waiting_bytes(self) -> int:
+        """The queued bytes behind the response in progress, which alone may exceed the limit."""
+        return self.queued_bytes - max(0, self._large_end - self.written_bytes)
 
     def _drop_unread(self) -> None:
         self._stalled(f"it has left {self.queued_bytes} bytes of responses unread")
