@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from functools import cache
 from typing import Any, Final
 
 import msgspec
@@ -25,11 +26,18 @@ ANSWER_IS_LIMITED: Final = ContextVar("raft answer is limited", default=True)
 
 FIRST_BUFFER_BYTES: Final = 2 << 10
 _SMALL: Final = frozenset({int, float, bool, type(None)})
-_LARGE_BUFFER_BYTES: Final = 1 << 20
+_SECOND_BUFFER_BYTES: Final = 64 << 10
 encode_msgpack_into: Final = msgspec.msgpack.Encoder().encode_into
 # A copy is quicker than a call of `bytearray`, and `b"" + buffer` is quicker than one of `bytes`.
 small_buffer: Final = bytearray(256).copy
 _first_buffer: Final = bytearray(FIRST_BUFFER_BYTES).copy
+
+
+class EncodedAnswer:
+    """The answer to a query, which the state machine has encoded already."""
+
+    __slots__ = ("content",)
+    content: bytes
 
 
 class AnswerTooLarge(Exception):
@@ -73,29 +81,68 @@ def encode_within(encode_into: EncodeInto, value: object, most_bytes: int) -> by
 
     A value of up to `FIRST_BUFFER_BYTES` is always returned.
     """
-    buffer = _first_buffer()
+    # A buffer cannot grow while there is a view of it.
+    _view = memoryview(buffer := _first_buffer())
+    try:
+        encode_into(value, buffer)
+    except BufferError:
+        return _encode_large(encode_into, value, most_bytes)
+    return b"" + buffer
+
+
+def _encode_large(encode_into: EncodeInto, value: object, most_bytes: int) -> bytes | None:
+    """Do the same for a value that has not fitted into the first buffer."""
     size = FIRST_BUFFER_BYTES
-    while True:
-        # A buffer cannot grow while there is a view of it.
-        view = memoryview(buffer)
+    while size < most_bytes:
+        wanted = _SECOND_BUFFER_BYTES if size < _SECOND_BUFFER_BYTES else most_bytes
         try:
-            encode_into(value, buffer)
+            buffer = _reserved(min(wanted, most_bytes))
+        except MemoryError:
+            # The value may need far less than the limit.
+            buffer = _reserved(min(2 * size, most_bytes))
+        size = len(buffer)
+        try:
+            with memoryview(buffer):
+                encode_into(value, buffer)
         except BufferError:
-            if size >= most_bytes:
-                return None
+            del buffer
         else:
+            # A change of the length frees the unused memory, which the copy may need.
+            buffer.append(buffer.pop())
             return b"" + buffer
-        del view, buffer
-        size = min(size * (8 if size < _LARGE_BUFFER_BYTES else 3), most_bytes)
-        buffer = bytearray(size)
+    return None
+
+
+def _reserved(size: int) -> bytearray:
+    """Return a buffer whose memory, unlike that of `bytearray(size)`, is not touched until used."""
+    buffer: bytearray = _bytearray_function()(None, size)
+    return buffer
+
+
+@cache
+def _bytearray_function() -> Any:
+    # Most callers never need it, and would start more slowly.
+    import ctypes
+
+    prototype = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_char_p, ctypes.c_ssize_t)
+    return prototype(("PyByteArray_FromStringAndSize", ctypes.pythonapi))
 
 
 def encode_answer(value: object, encode_into: EncodeInto = encode_msgpack_into) -> bytes:
     """Return the encoded answer to a query, or raise `AnswerTooLarge`."""
-    if type(value) in _SMALL or not ANSWER_IS_LIMITED.get():
-        buffer = small_buffer()
+    if type(value) in _SMALL:
+        encode_into(value, buffer := small_buffer())
+        return b"" + buffer
+    # This is the beginning of `encode_within`, without the cost of its call.
+    view = memoryview(buffer := _first_buffer())
+    try:
         encode_into(value, buffer)
         return b"" + buffer
-    if (content := encode_within(encode_into, value, LARGEST_ANSWER_BYTES)) is None:
+    except BufferError:
+        del view
+    if not ANSWER_IS_LIMITED.get():
+        encode_into(value, buffer)
+        return b"" + buffer
+    if (content := _encode_large(encode_into, value, LARGEST_ANSWER_BYTES)) is None:
         raise AnswerTooLarge
     return content

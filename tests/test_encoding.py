@@ -13,6 +13,7 @@ from raft.interfaces import IStateMachine
 from raft.node.requests import answers
 from raft.objects import Durable, command, query
 from raft.testing import InProcessCluster
+from raft.transport.boxes import answer_box
 from raft.transport.client.boxes import ANSWER_BYTES
 
 LIMIT_BYTES = 100_000
@@ -76,6 +77,48 @@ def test_a_value_is_returned_if_and_only_if_it_fits(size):
         assert encoding.encode_within(into, value, len(content) - 1) is None
 
 
+def test_a_large_value_is_begun_only_twice_in_vain():
+    sizes = []
+
+    def encode_into(value, buffer):
+        sizes.append(len(buffer))
+        encoding.encode_msgpack_into(value, buffer)
+
+    value = [bytes(1000)] * 5000
+    assert encoding.encode_answer(value, encode_into) == msgspec.msgpack.encode(value)
+    assert sizes == [2 << 10, 64 << 10, encoding.LARGEST_ANSWER_BYTES]
+
+
+def test_an_answer_needs_no_memory_for_the_whole_limit(monkeypatch):
+    def reserved(size):
+        if size > 1 << 20:
+            raise MemoryError
+        return bytearray(size)
+
+    monkeypatch.setattr(encoding, "_reserved", reserved)
+    assert encoding.encode_answer(bytes(300_000)) == msgspec.msgpack.encode(bytes(300_000))
+    with pytest.raises(MemoryError):
+        encoding.encode_answer(bytes(2 << 20))
+
+
+def test_a_result_that_cannot_be_copied_into_its_response_fails_alone():
+    class Uncopyable(bytes):
+        def __radd__(self, _):
+            raise MemoryError
+
+    large, small = ("", Uncopyable(100_000)), ("", b"\1")
+    for unfit, expected in (answers.TOO_LARGE, answers.NO_MEMORY), (answers.DROPPED,) * 2:
+        assert answers.pack_outcome(large, unfit) == answers.pack_outcome(expected)
+        packed = answers.pack_outcomes([large, small], unfit)
+        assert packed == answers.pack_outcomes([expected, small])
+
+
+def test_the_box_of_a_large_response_is_no_copy():
+    results = bytes(200_000)
+    views = [it for it in answer_box(b"1", results) if type(it) is memoryview]
+    assert sum(len(it) for it in views if it.obj is results) == len(results)
+
+
 def test_the_largest_answer_leaves_space_in_its_box():
     assert answers.LARGEST_BYTES == ANSWER_BYTES - (1 << 20)
 
@@ -111,9 +154,9 @@ def test_a_query_fails_alone_if_its_answer_does_not_fit_into_memory(machine, mon
 
     with InProcessCluster(machine, nodes=1) as cluster:
         client = cluster.client()
-        monkeypatch.setattr(encoding, "encode_within", fail)
+        monkeypatch.setattr(encoding, "_encode_large", fail)
         with pytest.raises(CommandFailed, match="MemoryError"):
-            cluster.run(client.read(["texts", {"count": 1}]))
+            cluster.run(client.read(["texts", {"count": 10}]))
         monkeypatch.undo()
         assert len(cluster.run(client.read(["texts", {"count": 1}]))) == 1
 

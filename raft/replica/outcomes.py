@@ -21,12 +21,11 @@ from collections.abc import Callable
 from math import isnan
 from typing import Any, Final, cast
 
-from msgspec import Raw
 from twisted.logger import Logger
 
 from raft.canonical import NAN
 from raft.codec import DECODE_ERRORS, RESULT_DEPTH_LIMIT, Codec, nests_deeper
-from raft.encoding import AnswerTooLarge, encode_answer, too_large
+from raft.encoding import AnswerTooLarge, EncodedAnswer, encode_answer, too_large
 from raft.errors import (
     BadCommand,
     CommandError,
@@ -100,8 +99,8 @@ class Outcomes:
         A query applies nothing, so an answer that cannot be encoded is a failure.
         """
         try:
-            if type(answer) is Raw:
-                content = b"" + answer
+            if type(answer) is EncodedAnswer:
+                content = answer.content
             else:
                 content = encode_answer(answer, self._codec._encode_into)
         except AnswerTooLarge:

@@ -12,10 +12,9 @@ from functools import cached_property
 from inspect import Parameter
 from typing import Any, Final
 
-import msgspec
 from attrs import define
 
-from raft.encoding import AnswerTooLarge, encode_answer, encode_json, too_large
+from raft.encoding import AnswerTooLarge, EncodedAnswer, encode_answer, encode_json, too_large
 from raft.errors import BadCommand, CommandError
 from raft.internal_interfaces import NO_CALL
 from raft.objects.base import BAD_ARGUMENT, renamed_in_bases
@@ -291,9 +290,11 @@ class Operation:
         """Run a query, and return the plain form of its result, which must come back equal too."""
         return self._forms_of(self.invoke(instance, given, how))[0]
 
-    def encoded_answer(self, instance: Any, given: Any, how: Loading) -> msgspec.Raw:
+    def encoded_answer(self, instance: Any, given: Any, how: Loading) -> EncodedAnswer:
         """Do the same, but return the bytes from that check, which saves a second encoding."""
-        return msgspec.Raw(self._forms_of(self.invoke(instance, given, how))[1])
+        found = EncodedAnswer()
+        found.content = self._forms_of(self.invoke(instance, given, how))[1]
+        return found
 
     def plain_result(self, result: object, keeper: FieldKeeper | None = None) -> Any:
         """Return the plain form of a result, whose records `keeper` completes."""

@@ -94,8 +94,17 @@ def both_forms(
 
     `dump` is a generated equivalent of `node.dump`, and `encode` may limit the size.
     """
-    plain = dumped(node, value, how, None, dump)
-    content = packed(plain, encode)
+    # These are `dumped` and `packed`, without the cost of their calls.
+    try:
+        plain = (dump or node.dump)(value, how, None)
+        try:
+            content = encode(plain)
+        except RecursionError:
+            raise
+        except ENCODE_ERRORS as error:
+            raise _blamed(plain, error) from None
+    except RecursionError:
+        raise Misfit(_TOO_DEEP, "refer to other rows by their keys") from None
     if how.is_doubtful and not how.has_marks:
         encoded(node, value)
     elif how.is_doubtful:
