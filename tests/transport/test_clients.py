@@ -326,13 +326,14 @@ async def test_a_response_above_the_queues_limit_may_be_followed_by_another(
     place: Any, until: Any
 ) -> None:
     here = await place(ClientLimits(queue_bytes=8 << 20))
-    raw, here.service.held = await here.connect(Raw()), []
+    raw, held = await here.connect(Raw()), []
+    here.service.read_batch = lambda *arguments: held.append(arguments[-1])
     raw.transport.pauseProducing()
     for ask in b"1", b"2":
         pairs = [(b"_ask", ask), (b"_command", b"Read"), (b"queries", b"\x91\xc4\1\1")]
         raw.transport.write(encode_box(pairs))
-    await until(lambda: len(here.service.held) == 2)
-    for answer, size in zip(here.service.held, (30 << 20, 1), strict=True):
+    await until(lambda: len(held) == 2)
+    for answer, size in zip(held, (30 << 20, 1), strict=True):
         answer(pack_results([encode(bytes(size))]))
         here.listener.flush()
     assert here.listener.counters.stalled == 0
