@@ -10,7 +10,11 @@ from raft.objects.durable.sharing.other_packages import CHARACTERS_PER_STEP, PAC
 from tests.isolation.test_libraries import obstacle
 
 ALGEBRA = """
+import functools
 DIGITS = 2
+
+def traced(inner):
+    return functools.wraps(inner)(lambda: inner())
 
 def compare():
     return NotImplemented
@@ -32,6 +36,13 @@ import algebra, shop_settings
 
 TAX, RATES = 19, {{"EUR": 1}}
 
+LEVEL = 0
+
+@algebra.traced
+def descend():
+    global LEVEL
+    LEVEL += 1
+
 class App(Durable):
     cents: Table[int, int]
 
@@ -42,6 +53,7 @@ class App(Durable):
     @command
     def check(self) -> None:
         algebra.solve()
+        descend()
 
     @query
     def report(self) -> str:
@@ -73,6 +85,7 @@ def verdict(tmp_path, monkeypatch):
         ("sum(self.cents.values()) * TAX", ""),
         ("shop_settings.CURRENCY", ""),
         ("algebra.compare()", ""),
+        ("LEVEL", "reads LEVEL, which another method might change"),
         (
             "shop_settings.LANGUAGE",
             "reads shop_settings.LANGUAGE, which another method might change",
