@@ -204,13 +204,16 @@ class RequestBatch:
     def split(self, count: int, number: int) -> RequestBatch:
         """Keep the first `count` requests, and return the others as a new batch."""
         rest = RequestBatch(self.queue, number, self.timeout_seconds, self.deadline)
-        rest.options, rest.error = self.options, self.error
-        rest.requests, rest.payloads = self.requests[count:], self.payloads[count:]
+        rest.options = self.options
+        rest.error = self.error
+        rest.requests = self.requests[count:]
+        rest.payloads = self.payloads[count:]
         del self.requests[count:], self.payloads[count:]
         rest.size_bytes = sum(map(len, rest.payloads)) + REQUEST_BYTES * len(rest.payloads)
         self.size_bytes -= rest.size_bytes
         rest.ahead_bytes = self.ahead_bytes + self.size_bytes
-        rest.rest, self.rest = self.rest, rest
+        rest.rest = self.rest
+        self.rest = rest
         return rest
 
     def take(self) -> list[Request]:
@@ -218,11 +221,14 @@ class RequestBatch:
 
         Their size is released from the queue. The requests get no outcome here.
         """
-        taken, self.requests, self.payloads = self.requests, [], []
+        taken = self.requests
+        self.requests = []
+        self.payloads = []
         self.queue.size_bytes -= self.size_bytes
         self.size_bytes = 0
         self.done = True
-        self.request = self.link = None
+        self.request = None
+        self.link = None
         return taken
 
     def keep(self, positions: list[int]) -> None:

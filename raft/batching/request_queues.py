@@ -63,6 +63,8 @@ FRESH_SHARE: Final = 0.5
 class Hooks:
     """The callbacks from a queue to its owner, which is a client or a node.
 
+    `RaftClient._hooks` and `WriteOnce` set them.
+
     Attributes:
         begin: creates a batch with a timeout in seconds, and arranges for `send` to be called.
         refused: called with the error and the link of each returned batch. The owner calls `send`
@@ -139,7 +141,8 @@ class RequestQueue:
             if refusal is not None:
                 return fail(refusal)
             batch = self.open = self._hooks.begin(self, timeout_seconds)
-            batch.options, batch.ahead_bytes = options, self.size_bytes
+            batch.options = options
+            batch.ahead_bytes = self.size_bytes
             self.waiting.append(batch)
         request: Deferred[Any] = Deferred(batch.cancel)
         batch.requests.append(request)
@@ -170,8 +173,10 @@ class RequestQueue:
         self.open = None
         for begin, end in boxes_of(payloads, min(BOX_BYTES, self.window.limit_bytes)):
             batch = self._hooks.begin(self, timeout_seconds)
-            batch.options, batch.ahead_bytes = options, self.size_bytes
-            batch.requests, batch.payloads = list(requests[begin:end]), payloads[begin:end]
+            batch.options = options
+            batch.ahead_bytes = self.size_bytes
+            batch.requests = list(requests[begin:end])
+            batch.payloads = payloads[begin:end]
             batch.size_bytes = sum(map(len, batch.payloads)) + REQUEST_BYTES * (end - begin)
             self.size_bytes += batch.size_bytes
             self.waiting.append(batch)
@@ -210,7 +215,8 @@ class RequestQueue:
                 break
             self.waiting.popleft()
             self._put(link, batch, now)
-            self.open, sent = None, True
+            self.open = None
+            sent = True
         return sent
 
     def _may_pass(self, batch: RequestBatch, link: BatchLink) -> bool:
@@ -399,7 +405,8 @@ class RequestQueue:
         self._released()
 
     def _return(self, batch: RequestBatch, error: RaftError, link: BatchLink) -> None:
-        batch.request = batch.link = None
+        batch.request = None
+        batch.link = None
         # All were cancelled after they were sent.
         batch.keep([position for position, each in enumerate(batch.requests) if not each.called])
         if self.closed:

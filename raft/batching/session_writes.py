@@ -241,9 +241,9 @@ class SessionWriteQueue(WriteQueue):
         client_session = self.client_session
         if (
             client_session is None
-            or client_session.ended
-            or client_session.in_doubt
-            or link is not self._used
+            or client_session.ended  # `send` opens another session first.
+            or client_session.in_doubt  # After a restart, one answer must show where it stands.
+            or link is not self._used  # Earlier batches must first be resent on the new link.
         ):
             return False
         count = len(batch.requests)
@@ -303,7 +303,8 @@ class SessionWriteQueue(WriteQueue):
 
     def refuse_all(self, error: BaseException) -> None:
         """Fail all commands that are waiting to be sent for the first time."""
-        waiting, self.open = list(self.waiting), None
+        waiting = list(self.waiting)
+        self.open = None
         self.waiting.clear()
         self.wants_session = False
         for batch in waiting:
@@ -332,7 +333,8 @@ class SessionWriteQueue(WriteQueue):
         if batch.done:
             return
         self._arrived(batch, results, now)
-        batch.request = batch.link = None
+        batch.request = None
+        batch.link = None
         if len(results) != len(batch.requests):
             batch.in_doubt = True
             count = f"{len(results)} results for {len(batch.requests)} commands"
@@ -406,7 +408,8 @@ class SessionWriteQueue(WriteQueue):
         if batch.done:
             return
         self._came_back(batch, error)
-        batch.request = batch.link = None
+        batch.request = None
+        batch.link = None
         what = meaning(error)
         if what is Meaning.ENDED:
             self.end_session()
@@ -465,5 +468,6 @@ class SessionWriteQueue(WriteQueue):
     def _released(self) -> None:
         """Schedule a `send` for batches that waited for the window or for an earlier command."""
         client_session = self.client_session
+        # An ended session is settled and replaced in `send` too, once nothing is in flight.
         if self.returned or self.waiting or (client_session is not None and client_session.ended):
             self._hooks.wake()

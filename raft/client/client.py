@@ -184,7 +184,8 @@ class RaftClient:
     def _make_queues(
         self, limit_bytes: int, sessions: bool, session: SavedSession | None, dial: Dial
     ) -> None:
-        self._numbers, self._pauses = count(), self._search.pauses
+        self._numbers = count()
+        self._pauses = self._search.pauses
         self._probes = Probes(self._reactor, self._links, self._search, self._is_needed, self._run)
         self._query_waiters: dict[bool, QueryWaiter] = {}
         self._twins: list[RaftClient] = []
@@ -744,7 +745,8 @@ class RaftClient:
             for call in (self._turn, self._pause):
                 if call is not None:
                     call.cancel()
-            self._turn = self._pause = None
+            self._turn = None
+            self._pause = None
             self._deadlines.stop()
             self._probes.stop()
             for task in list(self._tasks):
@@ -879,7 +881,8 @@ class RaftClient:
         self._turn = None
         # Close the open batches, so that later requests are not added to an AMP box that is already
         # packed.
-        self._writes.open = self._reads.open = None
+        self._writes.open = None
+        self._reads.open = None
         if self._spread is not None:
             self._spread.queue.open = None
             self._spread.send()
@@ -902,6 +905,7 @@ class RaftClient:
         """Send a batch that is full before the reactor turn ends, if the leader is connected."""
         link = self._links.kept
         is_spread = self._spread is not None and queue is self._spread.queue
+        # Otherwise the end of the turn decides: it dials, waits out a backoff, or picks a follower.
         if link is None or not link.usable or self._pause is not None or is_spread:
             return
         if queue.send_full(link):

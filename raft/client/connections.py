@@ -303,7 +303,8 @@ class AdaptiveDial:
     LEAST_SECONDS: Final = 0.2
 
     def __init__(self, dial: Dial, seconds: Callable[[], float]) -> None:
-        self._dial, self._seconds = dial, seconds
+        self._dial = dial
+        self._seconds = seconds
         self._timeouts: dict[str, float] = {}
 
     def __call__(self, address: str, timeout_seconds: float) -> Deferred[ClientConnection]:

@@ -61,7 +61,8 @@ class Route:
 
     def next(self) -> str | None:
         """Return the next address, or None if the round is over."""
-        hint, self._hint = self._hint, ""
+        hint = self._hint
+        self._hint = ""
         for address in [hint, *self._endpoints, *self._learned.values(), *self._members]:
             if address and self._visit(address):
                 return address
@@ -135,7 +136,9 @@ class FoundCluster:
         generation = "+" in theirs, recovered_at
         if reason := self._rejection_reason(theirs, generation):
             raise PeerRefused(reason)
-        before, self._found, self._generation = self._found, theirs, generation
+        before = self._found
+        self._found = theirs
+        self._generation = generation
         return bool(before)
 
     def _rejection_reason(self, theirs: str, generation: tuple[bool, int]) -> str:

@@ -166,7 +166,8 @@ class Log:
         total = (totals[-1] if totals else self._base_bytes) + size_bytes
         joined_bytes = total - (totals[-2] if len(totals) > 1 else self._base_bytes)
         if self._terms and self._terms[-1] == term and joined_bytes <= RUN_BYTES:
-            self._ends[-1], self._totals[-1] = end, total
+            self._ends[-1] = end
+            self._totals[-1] = total
             return
         self._ends.append(end)
         self._terms.append(term)
@@ -205,7 +206,8 @@ class Log:
         at = bisect_right(self._ends, start)
         if start > (self._ends[at - 1] if at else self.first_index):
             # `start` is inside a run, so keep the part of that run before it.
-            self._ends[at], self._totals[at] = start, below
+            self._ends[at] = start
+            self._totals[at] = below
             at += 1
         del self._ends[at:], self._terms[at:], self._totals[at:]
         while self.configurations[-1][0] >= start and len(self.configurations) > 1:
@@ -220,7 +222,9 @@ class Log:
         term, below = self.term_at(index), self._bytes_below(index + 1)
         at = bisect_right(self._ends, index + 1)
         del self._ends[:at], self._terms[:at], self._totals[:at]
-        self.first_index, self.prev_term, self._base_bytes = index + 1, term, below
+        self.first_index = index + 1
+        self.prev_term = term
+        self._base_bytes = below
         keep = bisect_right(self.configurations, index, key=lambda pair: pair[0]) - 1
         del self.configurations[: max(0, keep)]
 
@@ -233,7 +237,9 @@ class Log:
         self._ends.clear()
         self._terms.clear()
         self._totals.clear()
-        self.first_index, self.prev_term, self.last_index = index + 1, term, index
+        self.first_index = index + 1
+        self.prev_term = term
+        self.last_index = index
         self.saved_index = min(self.saved_index, agreed_index)
         self._unsaved = deque((ticket, min(last, agreed_index)) for ticket, last in self._unsaved)
 

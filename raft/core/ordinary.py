@@ -52,6 +52,7 @@ _REPLICATE: Final = Pace.REPLICATE
 def step(server: Server, event: Event | None, now: float) -> Outputs | None:
     """Handle at most one event as `Server.step` would; return None if it needs the general path."""
     state, log, before = server.state, server.log, server.now
+    # The table at the top of this module has the reason for each condition here and below.
     if (
         not before <= now < server.election_deadline
         or server.hard_state_ticket > server.saved_ticket
@@ -60,7 +61,8 @@ def step(server: Server, event: Event | None, now: float) -> Outputs | None:
         or (type(event) is Saved and not server.saved_ticket < event.ticket == server.last_ticket)
     ):
         return None
-    server.now, effects = now, None
+    server.now = now
+    effects = None
     if type(state) is Follower:
         effects, deadline = _step_follower(server, state, event), server.election_deadline
     elif type(state) is Leader:
@@ -97,7 +99,8 @@ def _step_follower(server: Server, follower: Follower, event: Event | None) -> E
         return None
     if type(event) is Saved and follower.owes_acknowledgement:
         server.note_saved(event.ticket)
-        follower.owes_acknowledgement, sequence = False, follower.sequence
+        follower.owes_acknowledgement = False
+        sequence = follower.sequence
     elif type(event) is Received and type(request := event.message) is AppendEntries:
         entries, sequence = request.entries, request.sequence
         if (
@@ -109,7 +112,8 @@ def _step_follower(server: Server, follower: Follower, event: Event | None) -> E
             or len(entries.runs) > 1
         ):
             return None
-        server.heard_at, server.election_deadline = now, now + server.election_wait_seconds
+        server.heard_at = now
+        server.election_deadline = now + server.election_wait_seconds
         follower.sequence = max(follower.sequence, sequence)
         last = follower.verified_index = entries.runs[0].end - 1 if entries.runs else log.last_index
         server.commit_index = max(server.commit_index, min(request.leader_commit, last))

@@ -99,7 +99,8 @@ class Progress:
         while self._inflight and self._inflight[0][0] <= index + 1:
             self.inflight_bytes -= self._inflight.popleft()[1]
         if index > self.match_index:
-            self.match_index, self.match_sequence = index, sequence
+            self.match_index = index
+            self.match_sequence = sequence
             self.next_index = max(self.next_index, index + 1)
 
     def probe(self, next_index: int) -> None:
@@ -131,5 +132,7 @@ class Progress:
         self.match_index = 0
 
     def _change(self, pace: Pace) -> None:
-        self.pace, self.paused, self.inflight_bytes = pace, False, 0
+        self.pace = pace
+        self.paused = False
+        self.inflight_bytes = 0
         self._inflight.clear()

@@ -158,7 +158,8 @@ def hear_leader(server: Server, sender: str, sequence: int) -> Follower:
         and now >= server.founding_until
     ):
         # This leader's first message has already done the rest.
-        server.heard_at, server.election_deadline = now, now + server.election_wait_seconds
+        server.heard_at = now
+        server.election_deadline = now + server.election_wait_seconds
         follower.sequence = max(follower.sequence, sequence)
         return follower
     if isinstance(server.state, Leader) or server.leader_id not in (None, sender):
@@ -167,7 +168,9 @@ def hear_leader(server: Server, sender: str, sequence: int) -> Follower:
         )
     follower = server.become_follower(sender)
     server.heard_at = server.now
-    server.failed_elections, server.excluded_index, server.crashed_leader = 0, 0, ""
+    server.failed_elections = 0
+    server.excluded_index = 0
+    server.crashed_leader = ""
     elections.reset_timer(server)
     follower.sequence = max(follower.sequence, sequence)
     return follower

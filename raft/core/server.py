@@ -61,8 +61,11 @@ class PendingOutputs:
 
     def begin(self, log_end: int) -> None:
         """Clear the previous step's effects, reusing the lists that are already empty."""
-        self.log_end, self.ticket, self.hard_state = log_end, 0, False
-        self.truncate_from = self.restore = None
+        self.log_end = log_end
+        self.ticket = 0
+        self.hard_state = False
+        self.truncate_from = None
+        self.restore = None
         if self.append:
             self.append = []
         if self.send:
@@ -185,11 +188,13 @@ class Server:
         """
         log = Log(first_index, prev_term)
         server = cls(id, options, rng, now, log, started_at=now, incarnation=incarnation)
-        server.current_term, server.voted_for = hard_state.current_term, hard_state.voted_for
+        server.current_term = hard_state.current_term
+        server.voted_for = hard_state.voted_for
         if snapshot is not None:
             index, _, configuration, configuration_index = snapshot
             log.configurations = [(configuration_index, configuration)]
-            server.commit_index = server.snapshot_index = index
+            server.commit_index = index
+            server.snapshot_index = index
             server.apply_end = index + 1
         for run in runs:
             log.append(run.end, run.term, run.size_bytes)
@@ -494,7 +499,8 @@ class Server:
                 f"cannot move to term {term}, which is not later than the current term "
                 f"{self.current_term}; this is a bug"
             )
-        self.current_term, self.voted_for = term, None
+        self.current_term = term
+        self.voted_for = None
         self._hard_state_changed()
         self.crashed_leader = ""
         self.become_follower(None)

@@ -272,6 +272,7 @@ def _pass_batch(
     while offset < limit:
         checksum, length, index, head = _unpack_in_batch(records, offset)
         stop = offset + HEADER_BYTES + length
+        # The general path takes another term, time or kind, a gap, and a large or cut-off record.
         if head != shared or index != expected or length >= VIEWED_BYTES or stop > end:
             break
         if crc32(records[offset + 4 : stop]) != checksum:

@@ -266,7 +266,8 @@ class KeyValueStore:
         return self._filling(chunks, drops_first=True)
 
     def _dropping(self) -> Steps[None]:
-        old, self._pages = self._pages.share(), Pages()
+        old = self._pages.share()
+        self._pages = Pages()
         while old:
             del old[-DROPPED_PAGES:]
             yield
@@ -293,7 +294,9 @@ class KeyValueStore:
             yield
         if pages.count != count:
             raise ValueError(f"the snapshot holds {pages.count} keys where it promises {count}")
-        self._pages, self.quota_bytes, self.inherited_bytes = pages, quota_bytes, inherited_bytes
+        self._pages = pages
+        self.quota_bytes = quota_bytes
+        self.inherited_bytes = inherited_bytes
 
 
 class _Snapshot:

@@ -43,7 +43,8 @@ class Pages:
         self._firsts: list[bytes] = []
         # For each page, whether a snapshot may hold it.
         self._is_shared = bytearray(1)
-        self.count = self.size_bytes = 0
+        self.count = 0
+        self.size_bytes = 0
 
     def get(self, key: bytes) -> Stored | None:
         """Return the value under `key`, if there is one."""
@@ -109,7 +110,8 @@ class Pages:
                 self.put(key, value)
             return
         if not self.count:
-            self._pages, self._is_shared = [], bytearray()
+            self._is_shared = bytearray()
+            self._pages = []
         step = max(1, PAGE_KEYS * 5 // 8)
         for at in range(0, len(keys), step):
             page: Page = dict(zip(keys[at : at + step], values[at : at + step], strict=True))

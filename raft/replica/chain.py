@@ -171,11 +171,9 @@ class Chain:
             staged = []
         else:
             return False
-        self.basis, self.staged, self.staged_for = (
-            (context.term, entry.number),
-            staged,
-            entry.schema,
-        )
+        self.basis = (context.term, entry.number)
+        self.staged = staged
+        self.staged_for = entry.schema
         for session, (_, first, low_mark, results) in zip(sessions, entry.calls, strict=True):
             if low_mark > session.low_mark:
                 session.raise_low_mark(low_mark)
@@ -241,7 +239,9 @@ class Chain:
     def cut(self, index: int) -> None:
         """Make all entries stale that were computed before entry `index` [RULES C5]."""
         if self.machine.logs_outcomes:
-            self.basis, self.staged, self.staged_for = (0, index), [], b""
+            self.basis = (0, index)
+            self.staged = []
+            self.staged_for = b""
             self._prepared = None
 
     def section(self) -> Iterator[bytes]:

@@ -245,14 +245,16 @@ class Digest:
         A `value` of None means that the digest is unknown, so it restarts at `index`.
         """
         self.told.clear()
-        self.index, self.records_crc = index, records_crc
+        self.index = index
+        self.records_crc = records_crc
         if value is None:
             self._restart_at(index, 0, index)
         else:
             self._restart_at(index, value, origin)
 
     def _restart_at(self, index: int, value: int, origin: int) -> None:
-        self.value, self.origin = value, origin
+        self.value = value
+        self.origin = origin
         self._blocks.clear()
         self._blocks.append(_Block(index, value))
 

@@ -332,7 +332,8 @@ class Sessions:
             # A cluster with too many clients would otherwise log at every registration.
             return
         count = self.evicted_count - self.warned_count
-        self._warned_at, self.warned_count = now, self.evicted_count
+        self._warned_at = now
+        self.warned_count = self.evicted_count
         _log.warn(
             "Evicted {count} client sessions because there are more than {limit};"
             " raise the limit, or have clients close their sessions",
@@ -445,7 +446,8 @@ class SessionsView:
         return self
 
     def __next__(self) -> bytes:
-        limits, self._limits = self._limits, None
+        limits = self._limits
+        self._limits = None
         if limits is not None:
             return _encode(limits)
         forms: list[_Form] = []
@@ -468,7 +470,8 @@ class SessionsView:
 
     def close(self) -> None:
         """Release the view, so that sessions no longer need to be copied for it."""
-        owner, self._owner = self._owner, None
+        owner = self._owner
+        self._owner = None
         if owner is not None:
             self._sessions = []
             owner.view_closed()

@@ -151,8 +151,11 @@ class MonotonicCall:
         **kw: object,
     ) -> None:
         """Call in `delay` seconds."""
-        self._reactor, self._due = reactor, elapsed_seconds() + delay
-        self._call, self._args, self._kw = call, args, kw
+        self._due = elapsed_seconds() + delay
+        self._reactor = reactor
+        self._call = call
+        self._args = args
+        self._kw = kw
         self._inner = reactor.reactor.callLater(delay, self._fire)
         reactor.waiting[self] = None
 

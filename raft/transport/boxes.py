@@ -93,7 +93,8 @@ class BoxParser:
 
     def stop(self) -> None:
         """Deliver nothing more, not even boxes that have already arrived."""
-        self._stopped, self.is_between_boxes = True, False
+        self._stopped = True
+        self.is_between_boxes = False
 
     def feed(self, octets: bytes, received: Callable[[Box], object]) -> None:
         """Parse the next bytes of the stream, and call `received` with each complete box.
@@ -102,7 +103,8 @@ class BoxParser:
             BadBox: the stream is malformed or exceeds the limits. Earlier boxes have been
                 delivered, and the parser is stopped.
         """
-        pending, self.is_between_boxes = self._pending, False
+        pending = self._pending
+        self.is_between_boxes = False
         if pending:
             if len(pending) + len(octets) < self._needed:
                 # Append in place, so that many tiny reads do not each copy the whole buffer.
@@ -142,7 +144,8 @@ class BoxParser:
             self._needed = 2
         if fields:
             self._check(position - start, len(fields))
-        self._base, self._fields = position - start, fields
+        self._base = position - start
+        self._fields = fields
         if position < end:
             self._pending = octets[position:]
         self.is_between_boxes = not (self._pending or fields or self._stopped)

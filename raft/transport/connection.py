@@ -115,7 +115,9 @@ class BoxConnection(Protocol):
         """The size of the large messages that a subclass keeps outside the queue."""
         self._ending = ""
         self._reads_much = False
-        self._ticks_silent = self._ticks_unfinished = self._ticks_paused = 0
+        self._ticks_silent = 0
+        self._ticks_unfinished = 0
+        self._ticks_paused = 0
         self._finished_at_tick = 0
 
     # -- For subclasses --------------------------------------------------------------------

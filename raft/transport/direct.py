@@ -32,10 +32,10 @@ def direct_write(transport: Any) -> Write:
 
     def write_at_once(chunks: list[Buffer]) -> None:
         if (
-            write_buffers(transport) != EMPTY_BUFFERS
+            write_buffers(transport) != EMPTY_BUFFERS  # These chunks must not overtake others.
             or transport.disconnecting
-            or not transport.connected
-            or transport.TLS
+            or not transport.connected  # Twisted knows what to do with a closing connection.
+            or transport.TLS  # They must pass through its encryption.
         ):
             transport.write(b"".join(chunks))
             return

@@ -88,9 +88,10 @@ class ClientRequests:
     """Validates clients' writes and reads, and queues or forwards them.
 
     Attributes:
-        take: accepts a batch of queries, or refuses it if this node may not answer it.
-        only_queues: returns whether a command may be delayed until the next one. It is None if no
-            command may be.
+        take: accepts a batch of queries, or refuses it if this node may not answer it. The
+            assembly sets it to `Components.read_batch`.
+        only_queues: returns whether a command may be delayed until the next one. The assembly takes
+            it from the state machine. It is None if no command may be.
     """
 
     context: NodeContext
@@ -136,6 +137,7 @@ class ClientRequests:
             raise overloaded
         check = self.codec.check if caller is None else caller.check
         forwards = self.forwarder.is_needed
+        # Such commands of several requests can share a batch, since each needs only its result.
         if len(commands) == 1 and session is None and not (with_index or forwards):
             if self._passes(commands[0], answer, check):
                 self._writes.write(commands[0], timeout_seconds).waiting.append(answer)
@@ -214,7 +216,8 @@ class ClientRequests:
         """Queue the parts of a box in order. Once one is refused, refuse all later ones."""
         refused = False
         for batch, sequence_range in zip(batches, ranges, strict=True):
-            batch.kind, batch.sequence_range = Kind.SESSION_COMMAND, sequence_range
+            batch.kind = Kind.SESSION_COMMAND
+            batch.sequence_range = sequence_range
             if refused:
                 batch.finish(NotAppended("an earlier command of the same session was refused"))
             else:

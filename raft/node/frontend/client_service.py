@@ -78,6 +78,10 @@ class NodeApi(Protocol):
         """Add or update `members`. With `replace`, also remove all other members."""
 
 
+def _no_members() -> list[str]:
+    return []
+
+
 @implementer(
     IClientService, IRelayService, IRescueService, IHoldService, IUpgradeService, IWaitService
 )
@@ -91,9 +95,10 @@ class ClientService:
     backups: Backups
     restorations: Restorations
     park: Callable[[ReadBatch], None]
+    """Holds a query until its answer changes. The assembly sets it to `Components.park`."""
     relaying: Relay
-    querying: Callable[[], list[str]] = list
-    """Returns the members that are busy with a slow query."""
+    querying: Callable[[], list[str]] = _no_members
+    """Returns the members that are busy with a slow query. The assembly takes it from `Reports`."""
 
     def on_behalf_of(self, name: Principal, tls: NodeTls) -> ClientService:
         """Return a variant of this service that authorizes requests for the client `name`."""

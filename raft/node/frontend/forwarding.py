@@ -57,7 +57,8 @@ class Forwarder:
     """Forwards requests over one connection to the leader's client port, opened on demand.
 
     Attributes:
-        client_address: returns a member's client address, or "" if it has none.
+        client_address: returns a member's client address, or "" if it has none. The assembly sets
+            it to that of `Connections`.
         tls: the node's TLS state. With TLS, each request names its caller, or else this node.
         failed_dials: the number of failed attempts to connect to the leader.
     """
@@ -197,14 +198,17 @@ class Forwarder:
         request.refuse(Timeout(False, "this node could not connect to the leader in time"))
 
     def _taken(self) -> list[Forwarded]:
-        taken, self._waiting = self._waiting, []
+        taken = self._waiting
+        self._waiting = []
         for request in taken:
             request.timer.cancel()
         return taken
 
     def _connected(self, connection: ClientConnection) -> None:
         self._dialling = None
-        self._connection, self._heard, self._silent_checks = connection, None, 0
+        self._connection = connection
+        self._heard = None
+        self._silent_checks = 0
         connection.rests = False
         connection.lost.addCallback(lambda _: self._lost(connection))
         for request in self._taken():
@@ -229,7 +233,8 @@ class Forwarder:
             connection.caller_pair = pair(b"caller", str(name).encode())
         request.ask(connection, timeout_ms)
         if self._watch is None:
-            self._heard, self._silent_checks = connection.parser.position, 0
+            self._heard = connection.parser.position
+            self._silent_checks = 0
             self._watch = self.context.reactor.callLater(SILENCE_SECONDS, self._check_silence)
         arrival = min(now + transit_seconds(request.size_bytes), request.deadline)
         self._last_arrival = arrival if was_idle else max(self._last_arrival, arrival)
@@ -240,19 +245,22 @@ class Forwarder:
         A leader in a slow call is silent too. So the connection is probed first, and is given up
         only if it stays silent although the leader answers on a new one.
         """
-        connection, self._watch = self._connection, None
+        connection = self._connection
+        self._watch = None
         if connection is None or not connection.outstanding:
             return
         self._watch = self.context.reactor.callLater(SILENCE_SECONDS, self._check_silence)
         if connection.parser.position != self._heard:
-            self._heard, self._silent_checks = connection.parser.position, 0
+            self._heard = connection.parser.position
+            self._silent_checks = 0
             return
         self._silent_checks += 1
         if self.leader_address not in ("", self._address):
             self._connection = None
             connection.discard("it does not answer, and another node leads")
         elif self._silent_checks == 1:
-            self._is_dead, self._probe_arrival = False, self._last_arrival
+            self._is_dead = False
+            self._probe_arrival = self._last_arrival
             connection.call(Leader, PROBE_SECONDS).addErrback(lambda _: None)
         elif self._is_dead:
             self._connection = None
@@ -272,8 +280,10 @@ class Forwarder:
 
     def close(self) -> None:
         """Close the connection, which fails the requests that are still pending."""
-        connection, self._connection = self._connection, None
-        dialling, self._dialling = self._dialling, None
+        connection = self._connection
+        self._connection = None
+        dialling = self._dialling
+        self._dialling = None
         self._address = ""
         if dialling is not None:
             dialling.cancel()

@@ -78,7 +78,8 @@ class RecordCache:
         self._known = (0, 0, 0)
         self._starts.clear()
         self._chunks.clear()
-        self.size_bytes, self.end = 0, index + 1
+        self.size_bytes = 0
+        self.end = index + 1
 
     def evict(self, below: int) -> None:
         """Evict the oldest chunks while over the limit, but no entry at or above index `below`."""

@@ -81,7 +81,8 @@ class NodeLog:
                 "raft status",
                 path=error.path,
             )
-        self.damaged_end, self.damaged_path = max(self.damaged_end, end), error.path
+        self.damaged_end = max(self.damaged_end, end)
+        self.damaged_path = error.path
 
     def record(self, index: int) -> Record:
         """Return the record of entry `index`.

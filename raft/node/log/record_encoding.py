@@ -35,6 +35,8 @@ DATE_TOLERANCE_SECONDS: Final = 0.5
 class RecordEncoding:
     """Encodes and verifies records, and advances the cluster time while this node leads.
 
+    `NodeLog.recovered` sets the callbacks.
+
     Attributes:
         seed: returns the 16 random bytes for a leader's no-op. Together with the index they seed
             the state machine's random numbers, which are thus equal on all nodes but unpredictable.

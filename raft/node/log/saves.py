@@ -106,7 +106,8 @@ class Saves:
         core in the same turn, so everything that the core acknowledges has been saved [RULES L1,
         L8, E1].
         """
-        save, self.prepared = self.prepared, None
+        save = self.prepared
+        self.prepared = None
         if save is None or not save(waits and len(self.waiting) == 1):
             return 0
         _, core_ticket, _ = self.waiting.pop()

@@ -54,7 +54,8 @@ class SequenceRange:
 
     def closed(self, batch: Batch) -> None:
         """Remove the answered `batch`, which owns this sequence range, from its pending session."""
-        pending_session, self.pending_session = self.pending_session, None
+        pending_session = self.pending_session
+        self.pending_session = None
         if pending_session is not None:
             pending_session.closed(batch, self)
 
@@ -128,8 +129,11 @@ class Batch:
         """Mark the batch as answered, release its data, and return its answer callback."""
         if self.sequence_range is not None:
             self.sequence_range.closed(self)
-        answer, self.answer, self.answered = self.answer, nobody, True
-        self.payloads, self.outcomes = [], []
+        answer = self.answer
+        self.answer = nobody
+        self.answered = True
+        self.payloads = []
+        self.outcomes = []
         return answer
 
     def finish(self, result: list[Outcome] | RaftError) -> None:

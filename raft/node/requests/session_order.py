@@ -94,7 +94,8 @@ class PendingSession:
         """Remove and return the batch with this range from those that wait for lower numbers."""
         batch = self.early.pop(sequence_range)
         self.owner.early_bytes -= _early_bytes(batch)
-        sequence_range.pending_session, sequence_range.is_early = None, False
+        sequence_range.pending_session = None
+        sequence_range.is_early = False
         return batch
 
 
@@ -105,6 +106,7 @@ class SessionOrder:
     Attributes:
         writes: receives the batches that are in order.
         applied_end: given a session id, returns one more than its highest applied sequence number.
+            `PendingRequests` sets it.
         clock: monotonic seconds.
         bounds: limits the waiting batches, since handling one may scan the others of its session.
         pending_sessions: the sessions with commands in flight, by id.
@@ -191,7 +193,8 @@ class SessionOrder:
             self.leave(pending_session)
             batch.finish(too_early(sequence_range))
             return
-        sequence_range.pending_session, sequence_range.is_early = pending_session, True
+        sequence_range.pending_session = pending_session
+        sequence_range.is_early = True
         pending_session.early[sequence_range] = batch
         self.early_bytes += size_bytes
         self.writes.deadlines.add(min(batch.deadline, self.clock() + EARLY_SECONDS), batch)
@@ -255,7 +258,8 @@ class SessionOrder:
 
         Appended batches are answered as usual, and so are the duplicates that joined them.
         """
-        pending_sessions, self.pending_sessions = self.pending_sessions, {}
+        pending_sessions = self.pending_sessions
+        self.pending_sessions = {}
         self.early_bytes = 0
         for pending_session in pending_sessions.values():
             for sequence_range in pending_session.pending:

@@ -54,7 +54,8 @@ class Staleness:
         stalled. It is then dated to the previous turn, the earliest time at which it can have
         arrived.
         """
-        before, self.turned_at = self.turned_at, now
+        before = self.turned_at
+        self.turned_at = now
         longest = LONG_TURN_HEARTBEATS * server.options.heartbeat_seconds
         at = now if now - before <= longest else before
         if len(self._announcements) >= SETTLED_AT:

@@ -70,7 +70,9 @@ class Writes:
         self.queued_bytes = 0
         if not self.queued:
             return []
-        taken, self.queued, unanswered = self.queued, [], []
+        taken = self.queued
+        self.queued = []
+        unanswered = []
         for batch in taken:
             batch.taken = True
             if not batch.payloads:
@@ -91,7 +93,8 @@ class Writes:
         if self.appended:
             self.truncated(start)
         for batch in batches:
-            batch.start, batch.term = start, term
+            batch.start = start
+            batch.term = term
             start += len(batch.payloads)
             batch.end = start
             batch.appended_at = now
@@ -176,7 +179,8 @@ class Writes:
         Those entries are all committed, and the last has `last_term`. Terms never decrease along a
         log, so a batch can never be committed after an entry of a later term than its own.
         """
-        waiting, self.replaced = self.replaced, []
+        waiting = self.replaced
+        self.replaced = []
         for batch in waiting:
             if batch.start >= end:
                 if last_term > batch.term:

@@ -93,7 +93,8 @@ class Threads:
 
     def _fire_if_idle(self) -> None:
         if not self._count:
-            waiting, self._idle = self._idle, []
+            waiting = self._idle
+            self._idle = []
             for idle in waiting:
                 idle.callback(None)
 
@@ -230,15 +231,19 @@ class Snapshots:
         callers of `take` get the leader's snapshot instead.
         """
         if self._open is not None:
-            self._closing, self._open = self._giving_up(self._open), None
+            self._closing = self._giving_up(self._open)
+            self._open = None
         if self._closing is not None and next(self._closing, self) is self:
             self._closing = None
         return self._closing is None
 
     def _taken(self, result: int | Failure) -> None:
-        self.is_taking = self._by_policy = False
-        self.last_error, self._open = "", None
-        check, self._check = self._check, None
+        self.is_taking = False
+        self._by_policy = False
+        self.last_error = ""
+        self._open = None
+        check = self._check
+        self._check = None
         if check is not None:
             check.cancel()
         if self.context.replica.restorations.is_waiting:
@@ -250,7 +255,8 @@ class Snapshots:
                 result = Failure(NodeStopped())
             self.failed_count += 1
             self.last_error = str(result.value)
-        askers, self._askers = self._askers, []
+        askers = self._askers
+        self._askers = []
         for asker in askers:
             asker.callback(result)
 
@@ -264,7 +270,9 @@ class Snapshots:
                 )
             return context.server.snapshot_index
         meta, chunks = context.calls.run("snapshot", context.replica.snapshot)
-        writer, size_bytes, self._open = None, 0, chunks
+        writer = None
+        size_bytes = 0
+        self._open = chunks
         try:
             self._begin_check()
             writer = context.storage.create_snapshot(meta)

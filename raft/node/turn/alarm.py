@@ -18,7 +18,7 @@ class Alarm:
 
     Postponing the deadline costs only an assignment: the timer fires at the old time, finds that it
     is too early, and is scheduled again. This matters because every message from the leader
-    postpones the election deadline.
+    postpones the election deadline. `Turn` creates it, and sets `ring` to take a turn.
     """
 
     reactor: Any
@@ -51,13 +51,16 @@ class Alarm:
         self._disarm()
 
     def _disarm(self) -> None:
-        call, self._call, self._call_at = self._call, None, math.inf
+        call = self._call
+        self._call = None
+        self._call_at = math.inf
         if call is not None:
             call.cancel()
 
     def _fire(self, drained: bool) -> None:
         now, planned = self.clock(), self._call_at
-        self._call, self._call_at = None, math.inf
+        self._call = None
+        self._call_at = math.inf
         if now - planned > self.most_late:
             self.most_late = now - planned
         if now - planned > LATE_SECONDS:

@@ -25,7 +25,7 @@ class Sending:
     context: NodeContext
     log: NodeLog
     received_bytes: Callable[[str], int]
-    """Returns how many bytes of a snapshot have been received from the given peer."""
+    """Returns how many bytes of a snapshot have come from the given peer. `Turn` sets it."""
     held: deque[out.Send] = Factory(lambda: deque(maxlen=MOST_HELD))
     """Messages that must not be sent before a save is durable."""
 

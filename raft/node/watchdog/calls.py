@@ -102,7 +102,8 @@ class Watchdog:
         self.lock = threading.RLock()
         self.is_armed = True
         self.has_seen = False
-        self.progress_seconds = self.announced_seconds = 0.0
+        self.progress_seconds = 0.0
+        self.announced_seconds = 0.0
         self.interval_seconds = math.inf
         self._progress = 0
         self.has_thread = has_thread
@@ -115,7 +116,8 @@ class Watchdog:
             self._watchers.append(watcher)
             self.interval_seconds = min(self.interval_seconds, watcher.interval_seconds)
             if self.has_thread and self._timer is None:
-                self._timer, self.is_armed = new_timer(), False
+                self._timer = new_timer()
+                self.is_armed = False
                 threading.Thread(
                     target=self._watch, args=(self._timer,), name="raft watchdog", daemon=True
                 ).start()
@@ -127,7 +129,9 @@ class Watchdog:
             intervals = (each.interval_seconds for each in self._watchers)
             self.interval_seconds = min(intervals, default=math.inf)
             if not self._watchers and self._timer is not None:
-                timer, self._timer, self.is_armed = self._timer, None, True
+                timer = self._timer
+                self._timer = None
+                self.is_armed = True
                 timer.start(0)
 
     def arm(self) -> None:
@@ -163,7 +167,8 @@ class Watchdog:
 
     def ended(self, call: Call) -> None:
         """Report the end of a call to the watchers."""
-        self.has_seen, self.progress_seconds = False, 0.0
+        self.has_seen = False
+        self.progress_seconds = 0.0
         for watcher in self._watchers:
             watcher.call_ended(call)
 
@@ -186,7 +191,8 @@ class Watchdog:
         """Report the running call to the watchers, and return whether output is pending."""
         replica, seconds = caller.replica, caller.clock() - began_at
         if IProgressingStateMachine.providedBy(replica.machine):
-            before, self._progress = self._progress, replica.machine.progress
+            before = self._progress
+            self._progress = replica.machine.progress
             if self.has_seen and before != self._progress:
                 self.progress_seconds = seconds
         self.has_seen = True

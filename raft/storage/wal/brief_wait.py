@@ -72,7 +72,8 @@ class BriefWait:
         """
         if self._slow_saves >= SLOW_SAVES:
             return False
-        self._ticket, self._state = ticket, Wait.WAITING
+        self._ticket = ticket
+        self._state = Wait.WAITING
         return True
 
     def end(self) -> bool:

@@ -191,7 +191,9 @@ class WriteAheadLog:
             raise InvariantViolated(
                 "storage must be recovered once, then started once; this is a bug"
             )
-        self._call_from_thread, self._saved, self._failed = call_from_thread, saved, failed
+        self._call_from_thread = call_from_thread
+        self._saved = saved
+        self._failed = failed
         if isinstance(self.files, RealFiles):
             identity = os.path.join(self.directory, "identity")
             self._writer.presence.begin(self._writer.segment, [identity])
@@ -290,7 +292,8 @@ class WriteAheadLog:
     def stop(self) -> Deferred[None]:
         """Finish the queued saves and close all files. No more callbacks are made."""
         first = not self._stopping
-        self._ended = self._stopping = True
+        self._ended = True
+        self._stopping = True
         if self._thread is None and self._writer is not None:
             self._writer.close()
         if self._thread is None or self._closed:
@@ -392,7 +395,8 @@ class WriteAheadLog:
             self._thread.join()
         self._closed = True
         self._release_reserve()
-        waiting, self._waiting = self._waiting, []
+        waiting = self._waiting
+        self._waiting = []
         for stopped in waiting:
             stopped.callback(None)
 

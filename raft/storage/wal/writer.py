@@ -151,7 +151,8 @@ class LogWriter:
                 batch.hard_state = hard_state
             if truncate_from is not None and truncate_from < batch.end:
                 batch.truncate_from = truncate_from
-                batch.start = batch.end = truncate_from
+                batch.start = truncate_from
+                batch.end = truncate_from
             elif truncate_from is not None and truncate_from > batch.end:
                 raise InvariantViolated(
                     f"cannot truncate from entry {truncate_from}: the last one is "

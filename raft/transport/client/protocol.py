@@ -412,7 +412,8 @@ class ClientConnection(BoxConnection):
     def _expire(self) -> None:
         """Fail the requests whose deadline has passed, and schedule the timer for the next one."""
         now = self._reactor.seconds()
-        self._timer, self._timer_at = None, math.inf
+        self._timer = None
+        self._timer_at = math.inf
         for tag, asked in list(self._asked.items()):
             if asked.deadline <= now and self._asked.pop(tag, None) is not None:
                 # A request that is still queued will be sent later, so it may yet take effect.

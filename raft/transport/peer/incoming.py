@@ -61,7 +61,8 @@ class Assembly:
         """
         if fragment.offset_bytes == 0:
             self.clear()
-            self.term, self.sequence = fragment.term, fragment.sequence
+            self.term = fragment.term
+            self.sequence = fragment.sequence
         elif (fragment.term, fragment.sequence) != (self.term, self.sequence) or (
             fragment.offset_bytes != self.size_bytes
         ):
@@ -122,6 +123,7 @@ class Incoming(BoxConnection):
         """Wait for the peer's handshake."""
         super().__init__(BoxParser(HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS), counters)
         self.handshake: Handshake | None = None
+        # `PeerNetwork` sets this, to redial a peer that is busy.
         self.keepalive_received: Callable[[str], object] = lambda _sender: None
         self.has_answered = False
         self._checked_position = self.parser.position
@@ -144,7 +146,8 @@ class Incoming(BoxConnection):
 
     def check_arriving(self) -> bool:
         """Return whether a message is incomplete, and bytes have arrived since the last call."""
-        before, self._checked_position = self._checked_position, self.parser.position
+        before = self._checked_position
+        self._checked_position = self.parser.position
         return self.parser.unfinished and self._checked_position != before
 
     def box_received(self, box: Box) -> None:
@@ -198,7 +201,8 @@ class Incoming(BoxConnection):
             self._refuse(ask, handshake, reason, self._hooks.handshakes.is_outlived(handshake))
             return
         self.has_handshake = True
-        self.speaker, self.handshake = handshake.server_id, handshake
+        self.speaker = handshake.server_id
+        self.handshake = handshake
         self.parser.limit_bytes = BOX_BYTES
         self.parser.limit_keys = BOX_KEYS
         excluded_index = self._hooks.handshakes.excluded_index(handshake)

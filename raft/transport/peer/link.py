@@ -49,7 +49,7 @@ class RedialBackoff:
 
 @frozen
 class LinkHooks:
-    """What the links of one network share.
+    """What the links of one network share. `PeerNetwork` sets the callbacks.
 
     Attributes:
         open_connection: makes the protocol for one attempt.
@@ -153,8 +153,10 @@ class PeerLink:
 
     def _secure(self, connection: Outgoing) -> None:
         """Set up TLS. With `allow_plaintext`, try plaintext once after the peer hung up on TLS."""
-        was_hung_up, self._was_hung_up = self._was_hung_up, False
+        was_hung_up = self._was_hung_up
+        self._was_hung_up = False
         tls, address = self.hooks.tls, parse_dial(self.address)
+        # A Unix socket stays on this host, so it needs no encryption.
         if tls is None or address.kind == "unix" or (was_hung_up and tls.allow_plaintext):
             return
         if address.kind not in ("tcp", "tcp6"):
@@ -164,7 +166,8 @@ class PeerLink:
     def _dial_beside(self) -> None:
         self._overlap = None
         if self.connection is None or self.is_renewing:
-            self._probes_left, self.is_port_closed = 0, False
+            self._probes_left = 0
+            self.is_port_closed = False
             self._log_once(f"no answer within {self.hooks.interval_seconds:g} s")
             self.start()
 
@@ -178,9 +181,12 @@ class PeerLink:
 
     def move(self, address: str) -> None:
         """Use `address` from now on. A slow attempt at the former address may still succeed."""
-        self.address, self._resolved, self._backoff.failures = address, "", 0
+        self.address = address
+        self._resolved = ""
+        self._backoff.failures = 0
         if self.connection is None:
-            self.refusal, self.is_port_closed = None, False
+            self.refusal = None
+            self.is_port_closed = False
             self.start()
 
     def answered(self) -> None:
@@ -224,9 +230,14 @@ class PeerLink:
         attempt = self._attempts.pop(connection)
         attempt.timer.cancel()
         self._cancel_timers()
-        former, self.connection, self.reached_at = self.connection, connection, attempt.address
-        self._backoff.failures = self._probes_left = 0
-        self._logged_reason, self.refusal, self.is_renewing = "", None, False
+        former = self.connection
+        self.connection = connection
+        self.reached_at = attempt.address
+        self._backoff.failures = 0
+        self._probes_left = 0
+        self._logged_reason = ""
+        self.refusal = None
+        self.is_renewing = False
         self.silence.excuse()
         if former is not None:
             former.discard("a new connection has replaced it")
@@ -237,17 +248,20 @@ class PeerLink:
         failure.trap(Exception)
         was_closed = self.is_port_closed
         self.is_port_closed = bool(failure.check(error.ConnectionRefusedError))
-        self.refusal, self._probes_left = None, 0
+        self.refusal = None
+        self._probes_left = 0
         if self.is_port_closed and not was_closed:
             self.hooks.port_closed(self.peer)
         self._attempt_failed(connection, failure.getErrorMessage())
 
     def _lost(self, text: str, connection: Outgoing) -> str:
         if connection is self.connection:
-            self.connection, self.is_renewing = None, False
+            self.connection = None
+            self.is_renewing = False
             now = self.hooks.reactor.seconds()
             if now - self._probed_at >= PROBE_INTERVAL_SECONDS:
-                self._probes_left, self._probed_at = PROBES, now
+                self._probes_left = PROBES
+                self._probed_at = now
             if self._attempts:
                 # The peer has probably closed it for a later attempt, whose response is in flight.
                 self._cancel_timers()
@@ -318,7 +332,8 @@ class PeerLink:
         for timer in (self._retry, self._overlap):
             if timer is not None:
                 timer.cancel()
-        self._retry = self._overlap = None
+        self._retry = None
+        self._overlap = None
 
     def stop(self) -> None:
         """Dial no more; the caller closes `connection`."""

@@ -129,7 +129,8 @@ class PeerNetwork:
 
     def attach(self, *, handshakes: IHandshakePolicy, events: IPeerEvents) -> None:
         """Set the collaborators, which may be created after the network. Call this first."""
-        self._handshakes, self._events = handshakes, events
+        self._handshakes = handshakes
+        self._events = events
         size_bytes = self.limits.message_bytes
         self._hooks = IncomingHooks(
             self._current_identity, self._handshake_received, handshakes, events, size_bytes
@@ -254,7 +255,8 @@ class PeerNetwork:
         This also resets `gathers`, and cancels the scheduled flush.
         """
         self.gathers = False
-        call, self._flush_call = self._flush_call, None
+        call = self._flush_call
+        self._flush_call = None
         if call is not None:
             # Otherwise the scheduled flush would cost an empty reactor turn.
             call.cancel()

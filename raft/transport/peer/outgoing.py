@@ -94,8 +94,10 @@ class Outgoing(BoxConnection):
         super().__init__(BoxParser(HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS), counters)
         self.answer: Handshake | None = None
         self.refusal: PeerRefusal | None = None
+        # `PeerNetwork` sets this, to learn of a heartbeat that has overtaken queued entries.
         self.overtook: Callable[[AppendEntries], object] = lambda _heartbeat: None
-        self.speaker = self._peer = peer
+        self.speaker = peer
+        self._peer = peer
         self._identity = identity
         self._check_peer = check_handshake
         self._opened = opened

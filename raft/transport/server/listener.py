@@ -141,6 +141,7 @@ class ClientListener:
             self._limit_unauthenticated()
         if len(self._connections) >= limits.connections:
             self._evict_if_full()
+        # No connection could be evicted, or this client's host has its share of them already.
         if (
             self._stopped
             or len(self._connections) >= limits.connections
@@ -210,7 +211,8 @@ class ClientListener:
     def flush(self) -> None:
         """Write the queued responses of all connections, and reset the time budget for reading."""
         self.reading.ended()
-        call, self._flush_call = self._flush_call, None
+        call = self._flush_call
+        self._flush_call = None
         if call is not None:
             # Otherwise the scheduled flush would cost an empty reactor turn.
             call.cancel()

@@ -150,9 +150,9 @@ class ClientServer(ThrottledConnection):
             self._batch(ask, box, b"commands")
         elif command == b"Read":
             if (
-                self._held_reads
-                or self.is_paused
-                or (self._open_reads and not self._has_capacity())
+                self._held_reads  # It must not overtake them.
+                or self.is_paused  # The client does not take the answers that it has been sent.
+                or (self._open_reads and not self._has_capacity())  # One read is always accepted.
             ):
                 self._hold(box)
             else:

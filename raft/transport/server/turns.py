@@ -117,7 +117,8 @@ class ThrottledConnection(BoxConnection):
             if node is None or node.is_held or node.is_due:
                 super().dataReceived(data)
                 return
-            node.is_held = node.may_answer = True
+            node.is_held = True
+            node.may_answer = True
             try:
                 super().dataReceived(data)
             finally:
@@ -130,7 +131,8 @@ class ThrottledConnection(BoxConnection):
 
     def catch_up(self) -> None:
         """Parse the bytes that arrived after an earlier turn's budget was spent."""
-        late, self._late = self._late, []
+        late = self._late
+        self._late = []
         if self.is_open:
             super().dataReceived(b"".join(late))
             self.regulate()
