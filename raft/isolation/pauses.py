@@ -25,6 +25,7 @@ import msgspec
 from twisted.logger import Logger
 
 from raft.errors import CommandError
+from raft.internal_interfaces import PausedCalls
 from raft.isolation.calls import TOO_LONG, Call
 from raft.isolation.crashes import TIMERS_MODULE, CrashFiles, frames_in
 from raft.isolation.libraries import is_application
@@ -79,14 +80,6 @@ class Failure(msgspec.Struct, eq=False):
             return "calls with the same arguments"
         names = ", ".join(sorted({each.partition(".")[0] for each in self.arguments}))
         return f"calls with the same values in {names}" if names else "all calls"
-
-
-class PausedCalls(msgspec.Struct, frozen=True):
-    """A pause, as the status shows it."""
-
-    method: str = ""
-    calls: str = ""
-    seconds: int = 0
 
 
 class _Saved(msgspec.Struct):

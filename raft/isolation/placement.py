@@ -30,10 +30,6 @@ KEPT_SECONDS: Final = 600.0
 REMEMBERED_REQUESTS: Final = 32
 
 
-class NeedsReactor(Exception):
-    """The result of a call in a thread may be wrong, so it must run again in the reactor's."""
-
-
 class Sharing(Protocol):
     """What a query shares with other calls. `obstacle` says why it must not move, or is empty."""
 

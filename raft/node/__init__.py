@@ -6,4 +6,13 @@ pending writes and reads, and `snapshots` takes and transfers snapshots. `fronte
 from callers, `members` tracks the other nodes, `health` monitors this node, and `watchdog` covers
 slow state machine calls. `integrity` verifies the state, `upgrades` switches to new code, and
 `recovery` has backups and restores. `status` reports on all of them.
+
+This package imports nothing of `raft.objects`, and runs a hand-written state machine without it.
+A `Durable` class joins a node at two private points, which do nothing on a plain node: `extension`
+has the hooks for its life cycle, health and status, and `requests.stage` lets it stand between the
+accepted writes and the log. `raft.objects.node` implements both.
+
+Three parts serve replicated classes and are here nevertheless, because they decide how far a log
+may be applied or what is appended to it: `ApplyLimit` and `MigrationOutcome` in `upgrades`, and
+`turn.due_timers`.
 """

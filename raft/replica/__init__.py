@@ -9,9 +9,13 @@ The `replica` module has the class, and the other modules have its parts:
 
 - `sessions` remembers which commands of a client were executed, so that none runs twice.
 - `outcomes` decides what an exception from the state machine means.
-- `durable` stores the replica's progress inside an on-disk state machine.
+- `on_disk` stores the replica's progress inside an on-disk state machine.
 - `versions` and `schemas` track the state machine's active version and schema.
 - `restoration` collects the chunks of a backup from the log.
+- `chain` decides whether an entry with the outcomes of a `Durable` class takes effect.
+
+`chain` and `schemas` serve replicated classes, but import nothing of `raft.objects`. They are here
+because they decide what a log means, which must be the same on every node and in `raft replay`.
 """
 
 from raft.replica.machine import CommandContext

@@ -1,4 +1,4 @@
-"""Connects `raft.isolation` to the watchdog and the settings of a node with a `Durable` class."""
+"""Connects `raft.isolation` to the watchdog and the settings of a node."""
 
 from __future__ import annotations
 
@@ -12,15 +12,16 @@ from typing import Final
 from attrs import evolve
 from twisted.logger import Logger
 
-from raft.internal_interfaces import IOutcomeMachine
 from raft.isolation.crashes import CrashFiles
 from raft.isolation.memory import MemoryGauge
 from raft.isolation.pauses import Pauses
-from raft.isolation.placement import Placement
+from raft.isolation.placement import MOVED, Placement
 from raft.isolation.threads import CallThreads
 from raft.isolation.watch import CallWatch, Limits
 from raft.node.context import NodeContext
 from raft.node.health.reports import BUSY_REPORT_SECONDS, SlowCall
+from raft.node.watchdog.calls import Call
+from raft.objects.interfaces import ILeadingMachine
 from raft.ops.data_limit import DATA_LIMIT
 from raft.ops.process_usage import available_bytes, memory_limit_bytes, resident_bytes
 
@@ -35,7 +36,7 @@ LAST_LINE_SECONDS: Final = 1.0
 class Isolation:
     """The parts of `raft.isolation` for one node. A simulated node has no `threads`."""
 
-    def __init__(self, context: NodeContext, machine: IOutcomeMachine, owns_process: bool) -> None:
+    def __init__(self, context: NodeContext, machine: ILeadingMachine, owns_process: bool) -> None:
         settings = context.settings
         gauge = MemoryGauge(memory_limit_bytes(), resident_bytes, available_bytes)
         if owns_process:
@@ -50,6 +51,7 @@ class Isolation:
         files = CrashFiles(settings.data_directory, owns_process)
         self.pauses = Pauses(files if self.limits.call_seconds < math.inf else None, context.clock)
         self._placements: list[Placement] = []
+        self._has_logged_line = False
         self.watch = CallWatch(
             self.limits,
             gauge,
@@ -72,6 +74,38 @@ class Isolation:
         """Watch calls no more."""
         self.watch.stop()
         self.pauses.stop()
+
+    def check_call(self, call: Call) -> tuple[Call, bool]:
+        """See `Extension`."""
+        if call.replica is not self._context.replica:
+            return call, False
+        is_interrupting = self.watch.check()
+        # The retry of an interrupted timer has longer limits [RULES A4].
+        stuck_seconds = call.stuck_seconds / self.watch.running().limit_factor
+        return evolve(call, progress_seconds=call.seconds - stuck_seconds), is_interrupting
+
+    def name_call(self, call: Call) -> Call:
+        """See `Extension`. It logs a call's line once others time out, as no status can show it."""
+        if not (name := self.watch.running().name):
+            return call
+        if call.seconds >= self._context.settings.timeout_seconds and not self._has_logged_line:
+            self._has_logged_line = True
+            text = (
+                "{method}() has run for {seconds:.1f} s, and is at {line}; other calls wait for it"
+            )
+            _log.warn(text, method=name, seconds=call.seconds, line=self.watch.line())
+        return evolve(call, method=name)
+
+    def end_call(self, call: Call) -> tuple[Call, bool]:
+        """See `Extension`."""
+        self._has_logged_line = False
+        own = self.watch.ended()
+        if own.name:
+            call = evolve(call, method=own.name)
+            if own.line or own.limit_factor > 1:
+                # The followers have waited for it, so the leader gets its grace period.
+                call = evolve(call, progress_seconds=call.seconds)
+        return call, bool(own.line) and own.reason != MOVED
 
     def _exit(self, reason: str) -> None:
         self.pauses.exiting(self.watch.running().name)

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from raft.errors import RaftError
 from raft.interfaces import Recovered
-from raft.internal_interfaces import IOutcomeMachine
 from raft.node.context import NodeContext
 from raft.node.log.entries import READ_BYTES
+from raft.objects.interfaces import ILeadingMachine
 from raft.replica import Replica
 
 
@@ -19,7 +19,7 @@ def preview(context: NodeContext, recovered: Recovered) -> object | None:
     own, storage = context.replica, context.storage
     first = 0 if recovered.snapshot is None else recovered.snapshot.index
     last = context.server.log.last_index
-    machine = IOutcomeMachine(own.machine).stand_in(0 < first == own.last_applied)
+    machine = ILeadingMachine(own.machine).stand_in(0 < first == own.last_applied)
     replica = Replica(machine, own.codec)
     replica.restorations.read = own.restorations.read
     try:

@@ -31,15 +31,13 @@ class GroupCommit:
 
     Attributes:
         timer: ends the wait. Invariant: no write waits without it.
-        turn_seconds: the time that the node has spent in turns during the current period.
         busy_share: the node is busy if its turns took this share of the last period.
     """
 
     context: NodeContext
     writes: Writes
-    evaluation: Evaluation | None
+    evaluation: Evaluation
     timer: Any = None
-    turn_seconds: float = 0.0
     busy_share: float = BUSY_SHARE
     _is_released: bool = False
     _share: float = 0.0
@@ -57,8 +55,7 @@ class GroupCommit:
 
     def schedule(self) -> None:
         """Schedule the turn for a write that has just been queued, or let the write wait."""
-        if self.evaluation is not None:
-            self._sample()
+        self._sample()
         # A write that was refused, or that is a duplicate, gets its answer in a turn too.
         if self.writes.answers.due or self._is_released or not self._may_wait():
             self.context.turns.schedule()
@@ -77,17 +74,16 @@ class GroupCommit:
     def _sample(self) -> None:
         now = self.context.clock()
         if (seconds := now - self._sampled_at) >= SAMPLE_SECONDS:
-            self._share = self.turn_seconds / seconds
+            self._share = self.context.turns.busy_seconds / seconds
             self._sampled_at = now
-            self.turn_seconds = 0.0
+            self.context.turns.busy_seconds = 0.0
 
     def _may_wait(self) -> bool:
         server = self.context.server
         return (
-            self.evaluation is not None
-            and server.apply_end <= server.log.last_index
+            server.apply_end <= server.log.last_index
             and 0 < self.writes.queued_bytes < GROUP_BYTES
             and self._share >= self.busy_share
             and type(server.state) is Leader
-            and not self.evaluation.is_due
+            and not self.evaluation.is_due()
         )

@@ -10,8 +10,8 @@ from typing import Any, Final
 from attrs import define
 from twisted.logger import Logger
 
-from raft.internal_interfaces import IndexBuilder
 from raft.node.context import NodeContext
+from raft.objects.interfaces import IndexBuilder
 
 _log = Logger()
 

@@ -16,11 +16,12 @@ from typing import Final
 from attrs import define
 from twisted.logger import Logger
 
-from raft.internal_interfaces import ChangedField, IOutcomeMachine, Migrated, MigrationFailed
+from raft.internal_interfaces import MigrationFailed
 from raft.node.context import NodeContext
 from raft.node.requests.evaluation.migration_task import MigrationLimits, MigrationTask
 from raft.node.requests.evaluation.notices import Notices
 from raft.node.upgrades.policy import Upgrades
+from raft.objects.interfaces import ChangedField, ILeadingMachine, Migrated
 
 _log = Logger()
 
@@ -39,7 +40,7 @@ class Rehearsal:
     """
 
     context: NodeContext
-    machine: IOutcomeMachine
+    machine: ILeadingMachine
     upgrades: Upgrades
     limits: MigrationLimits
     date: Callable[[], float]

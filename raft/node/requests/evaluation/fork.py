@@ -11,11 +11,12 @@ from attrs import Factory, define
 from raft.codec import DECODE_ERRORS, WIDE_BYTES
 from raft.errors import CommandError, ResultDropped
 from raft.formats.records import SESSION_HEADER_BYTES
-from raft.internal_interfaces import CORRECTION, CommandRunner, Ran, Write
+from raft.internal_interfaces import CORRECTION, Write
 from raft.isolation.calls import CallAborted
 from raft.node.requests.answers import NO_FACTS, Outcome
 from raft.node.requests.evaluation.notices import Notices
 from raft.node.requests.evaluation.requests import MOST_CONFLICTS, Proposal, Request, Span
+from raft.objects.interfaces import CommandRunner, Ran
 from raft.replica import Replica, chain
 from raft.replica.call_types import with_terms
 from raft.replica.machine import LeaderContext
@@ -115,7 +116,8 @@ class Fork:
         outcomes, guard = self._run_commands(request, deadline)
         if not outcomes:
             return False
-        request.sent, self.last_entries[session] = first + len(outcomes), self.number + 1
+        request.sent = first + len(outcomes)
+        self.last_entries[session] = self.number + 1
         request.flights += 1
         if session:
             self._ends[session] = _unpack_session(request.payloads[first])[0] + len(outcomes)
@@ -141,6 +143,8 @@ class Fork:
             if (name := runner.name_of(words)) is None:
                 break
             began, has_notice = now, name not in notices.quick
+            # Followers are told to wait before a call that may be slow: one that is not known as
+            # quick, or a retry from an earlier term, whose leader it may have blocked.
             if (has_session and not outcomes and notices.may_retry(request.session)) or has_notice:
                 notices.give(name)
                 if name == CORRECTION:
@@ -158,7 +162,8 @@ class Fork:
                 table, key, row = write
                 entry_writes[table, key] = write
                 size_bytes += len(key) + len(row or b"") + WRITE_BYTES
-            self._size_bytes, now = size_bytes, clock()
+            now = clock()
+            self._size_bytes = size_bytes
             if has_notice or now - began > notices.slow_seconds:
                 notices.record(name, began, now)
             ends_entry = guard or context.has_given_index or has_conflicts
@@ -210,7 +215,9 @@ class Fork:
                 entry.calls.append(chain.Calls(request.session, sequence, low_mark, results))
             self.last_entries[request.session] = self.number + 1
         self._add(entry).spans = self._spans
-        self._spans, self._writes, self._size_bytes = [], {}, 0
+        self._spans = []
+        self._writes = {}
+        self._size_bytes = 0
         self.context.has_given_index = False
 
     def record_types(self) -> None:
@@ -236,7 +243,8 @@ class Fork:
 
     def _add(self, entry: chain.Entry) -> Proposal:
         self.number += 1
-        entry.number, entry.basis = self.number, self.basis
+        entry.number = self.number
+        entry.basis = self.basis
         self.basis = self.context.term, self.number
         self.built.append(proposal := Proposal(self.number, chain.encode(entry)))
         self.context.entry += 1

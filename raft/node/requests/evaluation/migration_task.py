@@ -20,19 +20,13 @@ from attrs import define, frozen
 from twisted.logger import Logger
 
 from raft.errors import RaftError
-from raft.internal_interfaces import (
-    IOutcomeMachine,
-    Migrated,
-    MigrationFailed,
-    MigrationWork,
-    at_row,
-    describe_changes,
-)
+from raft.internal_interfaces import MigrationFailed, NeedsReactor, at_row, describe_changes
 from raft.isolation.calls import CallAborted
-from raft.isolation.placement import SLOW_SECONDS, NeedsReactor
+from raft.isolation.placement import SLOW_SECONDS
 from raft.isolation.threads import CallThreads
-from raft.node.context import NodeContext
+from raft.node.context import NodeContext, never
 from raft.node.requests.evaluation.notices import Notices
+from raft.objects.interfaces import ILeadingMachine, Migrated, MigrationWork
 from raft.replica.machine import LeaderContext
 from raft.runtime.collector import without_full_collections
 
@@ -57,7 +51,8 @@ class MigrationLimits:
 
     threads: CallThreads | None = None
     idle_seconds: float = math.inf
-    is_awaited: Callable[[], bool] = bool
+    is_awaited: Callable[[], bool] = never
+    """`DurableExtension` sets it to `Upgrades.is_finalizing`."""
 
 
 @define(eq=False)
@@ -65,7 +60,7 @@ class MigrationTask:
     """One run at the cluster time `time`. It has the node take a turn when `result` is set."""
 
     context: NodeContext
-    machine: IOutcomeMachine
+    machine: ILeadingMachine
     limits: MigrationLimits
     notices: Notices
     date: Callable[[], float]

@@ -17,10 +17,11 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
 from raft.errors import NotAppended
-from raft.internal_interfaces import Migrated, MigrationFailed
-from raft.node.context import NodeContext
+from raft.internal_interfaces import MigrationFailed
+from raft.node.context import NodeContext, never
 from raft.node.requests.evaluation.fork import Fork
 from raft.node.requests.evaluation.migration_task import MigrationLimits, MigrationTask
+from raft.objects.interfaces import ILeadingMachine, Migrated
 from raft.replica.chain import NO_BASIS, Chain, Link
 
 _log = Logger()
@@ -40,9 +41,13 @@ class State(Enum):
     """The task is running, or its result waits for the next turn."""
 
 
+def _no_backup() -> Deferred[None]:
+    return succeed(None)
+
+
 @frozen
 class MigrationSupport:
-    """What a leader's migration needs from the rest of the node.
+    """What a leader's migration needs from the rest of the node. `DurableExtension` sets it all.
 
     Attributes:
         back_up: saves the present state. Its Deferred never fails.
@@ -50,8 +55,8 @@ class MigrationSupport:
     """
 
     limits: MigrationLimits = MigrationLimits()
-    back_up: Callable[[], Deferred[None]] = lambda: succeed(None)
-    is_rolled_back: Callable[[], bool] = bool
+    back_up: Callable[[], Deferred[None]] = _no_backup
+    is_rolled_back: Callable[[], bool] = never
 
 
 @define(eq=False)
@@ -60,6 +65,7 @@ class MigrationWait:
 
     context: NodeContext
     chain: Chain
+    machine: ILeadingMachine
     support: MigrationSupport
     date: Callable[[], float]
     state: State = State.IDLE
@@ -90,7 +96,8 @@ class MigrationWait:
         """Cancel a migration that has begun."""
         if self._task is not None:
             self._task.cancel()
-        self._task = self._backup = None
+        self._task = None
+        self._backup = None
         self.state = State.IDLE
 
     def advance(self, fork: Fork, schema: bytes) -> bool:
@@ -101,7 +108,7 @@ class MigrationWait:
         Raises:
             NotAppended: the switch does not happen.
         """
-        machine = self.chain.machine
+        machine = self.machine
         if self.state is State.IDLE:
             self._begin()
         if self.state is State.BACKED_UP:
@@ -120,7 +127,7 @@ class MigrationWait:
 
     def _begin(self) -> None:
         """[RULES A13]."""
-        machine = self.chain.machine
+        machine = self.machine
         if self.is_stopping:
             raise NotAppended(self._obstacle())
         count = machine.migration_attempts()
@@ -142,7 +149,7 @@ class MigrationWait:
             self.context.turns.schedule()
 
     def _finish(self, task: MigrationTask, fork: Fork, schema: bytes) -> None:
-        machine, result = self.chain.machine, task.result
+        machine, result = self.machine, task.result
         self.end()
         if isinstance(result, Migrated) and not self._obstacle():
             task.log_result("migration")

@@ -38,7 +38,8 @@ class Notices:
 
     def began_term(self) -> None:
         """Treat the next command of each existing session as a possible retry."""
-        self._term_index, self._seen = self.context.replica.last_applied, set()
+        self._seen = set()
+        self._term_index = self.context.replica.last_applied
 
     def may_retry(self, session: bytes) -> bool:
         """Return whether this is the first command in this term of a session from before it."""

@@ -47,6 +47,7 @@ from raft.node.requests.evaluation.requests import (
 from raft.node.requests.refusals import refusal
 from raft.node.requests.session_order import SessionOrder
 from raft.node.requests.writes import Writes
+from raft.objects.interfaces import ILeadingMachine
 from raft.replica.chain import IN_EFFECT, STALE, Chain
 from raft.replica.error_facts import class_name
 from raft.replica.machine import LeaderContext
@@ -74,8 +75,8 @@ class Evaluation:
     """Turns batches of commands into entries of outcomes, for a slice of time in each turn.
 
     Attributes:
-        now_us: returns the cluster time.
-        date: returns the wall clock.
+        now_us: returns the cluster time. `EvaluationStage` takes it from the log's encoding.
+        date: returns the wall clock, and comes from there too.
         waiting_bytes: the size of the batches in the queue, and of the parked ones.
         admission: knows the rate at which the queue drains, while batches wait long.
         stale_count: the number of entries that had no effect, so that their commands ran again.
@@ -83,6 +84,7 @@ class Evaluation:
 
     context: NodeContext
     chain: Chain
+    machine: ILeadingMachine
     writes: Writes
     order: SessionOrder
     now_us: Callable[[], int]
@@ -128,16 +130,15 @@ class Evaluation:
         """Whether no caller waits for a command that has not been proposed yet."""
         return not (self._waiting or self._ready or self._passing or self._parking.sessions)
 
-    @property
-    def is_due(self) -> bool:
-        """Whether a turn would run or propose something now."""
-        if self._passing or self._ready:
-            return bool(self._passing) or self._room_bytes() > 0
-        return self._has_work()
-
-    def _has_work(self) -> bool:
+    def is_due(self, *, only_to_run: bool = False) -> bool:
+        """Return whether a turn would run something now, or else propose something."""
+        if self._ready:
+            return not only_to_run and (bool(self._passing) or self._room_bytes() > 0)
+        if self._passing and not only_to_run:
+            return True
         server = self.context.server
         has_commands = self._waiting or (self._parking.sessions and self._parking.is_due)
+        # In each term, the leader records its types before any command, even if none is waiting.
         if has_commands or self._must_record or self._term != server.current_term:
             return type(server.state) is Leader and self._may_run()
         return False
@@ -164,22 +165,27 @@ class Evaluation:
     def _may_run(self) -> bool:
         """Return whether the applied state and the fork are what the next entry will meet."""
         replica, barrier = self.context.replica, self._barrier
+        # The entries of earlier leaders, or a restore, have yet to change the state.
         if replica.last_applied_term != self.context.server.current_term or replica.is_restoring:
             return False
+        # A switch or a restore that is not applied yet would make every new entry stale [RULES C5].
         if barrier is not None and (not barrier.answered or replica.last_applied < barrier.end - 1):
             return False
+        # A new fork, or the next command of a request, needs the fate of the entries in flight.
         if self._flights and (self._must_drain or self._answered_number < self._awaited_number):
             return False
+        # A migration works on a copy of the state, which would miss any further command.
         if self.migration.state is not State.IDLE and self.migration.is_busy:
             return False
-        if self.chain.machine.indexes is not None and self._awaits_indexes():
+        if self.machine.indexes is not None and self._awaits_indexes():
             return False
+        # An outcome that cannot be appended would only be dropped again.
         return self._obstacle() is None and self._room_bytes() > 0
 
     def _awaits_indexes(self) -> bool:
         """Return whether a new fork is needed, whose first look-up would block the node."""
         needs_fork = self._fork is None or self._must_drain
-        return needs_fork and (it := self.chain.machine.indexes) is not None and not it.is_warm
+        return needs_fork and (it := self.machine.indexes) is not None and not it.is_warm
 
     def take(self, batches: list[Batch]) -> None:
         """Queue batches that the leader has accepted, or pass on those that need not wait."""
@@ -241,16 +247,20 @@ class Evaluation:
         if not session or session in self._requests_of or len(batch.payloads) > 1:
             return False
         words = words_of(self.context.replica, batch.payloads[0], True)
-        if not (self.chain.machine.logs_outcomes and self.chain.machine.commands.is_for_all(words)):
+        if not (self.machine.logs_outcomes and self.machine.commands.is_for_all(words)):
             return False
         # A worker could not finish its job with a command, and would repeat the job's effects.
         return not (self.migration.has_begun and words[0] == "take")
 
     def proposals(self) -> list[Batch]:
         """Return the batches to propose in this turn."""
+        if not (self._ready or self._passing):
+            return []
         if self._ready and (error := self._obstacle()) is not None:
             self.give_up(error)
-        found, self._passing, ready = self._passing, [], self._ready
+        found = self._passing
+        self._passing = []
+        ready = self._ready
         if ready and (room_bytes := min(self._room_bytes(), TURN_BYTES)) > 0:
             while True:
                 room_bytes -= ready[0].size_bytes
@@ -261,7 +271,9 @@ class Evaluation:
 
     def give_up(self, error: RaftError) -> None:
         """Drop the fork, and refuse all commands that have not been proposed."""
-        self._fork, self._barrier, self._must_drain = None, None, True
+        self._fork = None
+        self._barrier = None
+        self._must_drain = True
         self.migration.end()
         self.admission.forget()
         self._unpark()
@@ -269,7 +281,9 @@ class Evaluation:
             self.order.forget(error)
         while self._ready:
             self.writes.answers.put(self._ready.popleft(), error)
-        waiting, self._waiting, self.waiting_bytes = self._waiting, deque(), 0
+        waiting = self._waiting
+        self._waiting = deque()
+        self.waiting_bytes = 0
         for request in dict.fromkeys([*self._started, *waiting]):
             request.refusal = request.refusal or error
             if request.is_finished:
@@ -302,17 +316,20 @@ class Evaluation:
 
     def work(self) -> None:
         """Run the commands at the head of the queue, if that is possible now."""
-        if self._ready or not self._has_work():
+        if not self.is_due(only_to_run=True):
             return
         if self._term != self.context.server.current_term:
-            self._term, self._must_record = self.context.server.current_term, True
+            self._term = self.context.server.current_term
+            self._must_record = True
             self._parking.renew()
             self._notices.began_term()
         if self._parking.sessions and self._parking.is_due:
             self._unpark(only_due=True)
         if self._must_drain or self._barrier is not None:
-            self._fork, self._barrier, self._must_drain = None, None, False
-        if not self.chain.machine.logs_outcomes:
+            self._fork = None
+            self._barrier = None
+            self._must_drain = False
+        if not self.machine.logs_outcomes:
             self._pass_on()
             return
         try:
@@ -332,18 +349,20 @@ class Evaluation:
             self._forget(request := self._pop())
             if request.batch.kind not in _COMMANDS:
                 self._propose_barrier(request.batch)
-            elif self.chain.machine.active_schema:
+            elif self.machine.active_schema:
                 self._ready.append(request.batch)
             else:
                 self.writes.answers.put(request.batch, NotAppended("the cluster has no schema yet"))
 
     def _propose_barrier(self, batch: Batch) -> None:
         self._ready.append(batch)
-        self._barrier, self._must_drain, self._must_record = batch, True, True
+        self._barrier = batch
+        self._must_drain = True
+        self._must_record = True
         self._parking.renew()
 
     def _new_fork(self) -> Fork:
-        context, machine = self.context, self.chain.machine
+        context, machine = self.context, self.machine
         seed = b"%s %d" % (context.replica.seed, context.server.log.last_index)
         run = LeaderContext(self._term, Random(seed), self.date)
         run.is_transfer = context.server.is_transfer_target
@@ -359,7 +378,8 @@ class Evaluation:
         try:
             if is_new:
                 fork.record_types()
-            self._must_record, deadline = False, context.clock() + SLICE_SECONDS
+            deadline = context.clock() + SLICE_SECONDS
+            self._must_record = False
             fork.may_wait = not self.chain.machine.migration_error
             while self._waiting and self._advance(fork, self._waiting[0], deadline):
                 if context.clock() >= deadline:
@@ -400,10 +420,14 @@ class Evaluation:
 
     def _start(self, request: Request) -> None:
         self.admission.learn(request.ahead_bytes, request.arrived_at, self.context.clock())
-        request.outcomes, self._started[request] = [None] * len(request.payloads), None
+        request.outcomes = [None] * len(request.payloads)
+        self._started[request] = None
         # From now on, a timeout says that its commands may be in the log.
         batch, index = request.batch, self.context.server.log.last_index
-        batch.payloads, batch.start, batch.end, batch.shares_entries = [], index, index + 1, True
+        batch.payloads = []
+        batch.start = index
+        batch.end = index + 1
+        batch.shares_entries = True
 
     def _send_to_all(self, fork: Fork, request: Request) -> bool:
         """Propose the next commands that every node runs, unless they must wait [RULES C8]."""
@@ -417,7 +441,8 @@ class Evaluation:
             or fork.runner.is_for_all(words_of(replica, payloads[end], has_session))
         ):
             end += 1
-        request.sent, request.flights = end, request.flights + 1
+        request.sent = end
+        request.flights += 1
         self._propose(
             payloads[first:end], request.batch.kind, 0, [(request, first, [STALE] * (end - first))]
         )
@@ -428,7 +453,7 @@ class Evaluation:
 
     def _switch_or_restore(self, fork: Fork, batch: Batch) -> None:
         """Propose a switch or a restore. A migration runs first, on the applied state."""
-        machine = self.chain.machine
+        machine = self.machine
         self._collect(fork)
         request = self._waiting.popleft()
         self._unpark()
@@ -459,7 +484,8 @@ class Evaluation:
         fork.close()
         for each in fork.built:
             self._propose([each.payload], Kind.OUTCOME, each.number, each.spans)
-        fork.built, self._number = [], fork.number
+        fork.built = []
+        self._number = fork.number
 
     def _propose(self, payloads: list[bytes], kind: int, number: int, spans: list[Span]) -> None:
         def answer(result: list[Outcome] | RaftError) -> None:
@@ -476,7 +502,8 @@ class Evaluation:
         self._answered_number = max(self._answered_number, number)
         is_stale = bool(number) and not isinstance(result, RaftError) and result[0] is not IN_EFFECT
         if is_stale:
-            self.stale_count, self._must_drain = self.stale_count + 1, True
+            self.stale_count += 1
+            self._must_drain = True
             if spans and self._conflict is None:
                 request, first, outcomes = spans[-1]
                 self._conflict = request, first + len(outcomes) - 1
@@ -489,7 +516,8 @@ class Evaluation:
                 request.has_errors = True
             else:
                 request.outcomes[first : first + len(outcomes)] = outcomes if number else result
-                request.batch.start, request.batch.end = end - 1, end
+                request.batch.start = end - 1
+                request.batch.end = end
             if request.is_finished:
                 self._finish(request)
         if self._must_drain and not self._flights:

@@ -12,7 +12,6 @@ from functools import cached_property
 from typing import Any
 
 from raft.errors import CommandError
-from raft.internal_interfaces import ChangedField
 from raft.objects.durable.migrations.differences import Comparing, Difference, Path
 from raft.objects.durable.migrations.migration_unit import MigrationUnit
 from raft.objects.durable.migrations.places import RETYPED, Place
@@ -22,6 +21,7 @@ from raft.objects.durable.values import unpack
 from raft.objects.durable.values.nodes import TAG
 from raft.objects.durable.values.records import Slot
 from raft.objects.durable.values.shapes import Misfit
+from raft.objects.interfaces import ChangedField
 
 
 class Review:

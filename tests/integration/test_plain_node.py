@@ -1,0 +1,134 @@
+"""A node needs nothing of `raft.objects`, and one with a class imports that early enough."""
+
+from __future__ import annotations
+
+import json
+import os
+import pwd
+import shutil
+import tempfile
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import pytest_twisted
+
+import raft
+from raft.config.node_files import HTTP_ABOVE_PEERS
+from raft.testing.processes import NodeProcess, ProcessCluster
+from tests.integration.conftest import MakeCluster
+
+pytestmark = [pytest.mark.integration, pytest.mark.no_fork]
+
+TALLY = """
+import importlib.util
+from zope.interface import implementer
+from raft import IStateMachine
+
+@implementer(IStateMachine)
+class Tally:
+    total = 0
+
+    def apply(self, command, context):
+        self.total += command
+        return self.total
+
+    def query(self, query):
+        return [self.total, importlib.util.find_spec("raft.objects") is not None]
+
+    def snapshot(self):
+        return [str(self.total).encode()]
+
+    def restore(self, chunks):
+        self.total = int(b"".join(chunks))
+"""
+VISITS = """
+from raft.objects import Durable, command
+
+class Visits(Durable):
+    count: int = 0
+
+    @command
+    def visit(self) -> int:
+        self.count += 1
+        return self.count
+"""
+
+
+def copy_package(directory: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Let the nodes import a copy of the package in `directory`, and return that copy."""
+    shutil.copytree(Path(raft.__file__).parent, directory / "raft")
+    monkeypatch.setenv("PYTHONPATH", str(directory))
+    return directory / "raft"
+
+
+def fetch(node: NodeProcess, path: str, body: object = None) -> bytes:
+    url = f"http://{node.place.host}:{node.place.port + HTTP_ABOVE_PEERS}{path}"
+    content = None if body is None else json.dumps(body).encode()
+    headers = {"Content-Type": "application/json", "Accept": "text/html, */*"}
+    request = urllib.request.Request(url, content, headers)
+    with urllib.request.urlopen(request, timeout=30) as response:
+        return response.read()
+
+
+def call(node: NodeProcess, path: str, body: object) -> object:
+    return json.loads(fetch(node, f"{path}?timeout=20", body))["result"]
+
+
+@pytest_twisted.ensureDeferred
+async def test_nodes_serve_without_the_package_of_classes(
+    make_cluster: MakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shutil.rmtree(copy_package(tmp_path / "code", monkeypatch) / "objects")
+    (tmp_path / "code" / "tally.py").write_text(TALLY)
+    cluster = make_cluster(machine="tally:Tally", settings={"http_api": True})
+    first = await cluster.start()
+    assert call(cluster.node(first), "/v1/write", 2) == 2
+    client = cluster.client(timeout_seconds=20)
+    try:
+        assert await client.take_snapshot(first) > 0
+        cluster.kill(first)
+        leader = cluster.node(await cluster.wait_for_leader(other_than=first))
+        assert await client.write(3) == 5
+        await cluster.restart(first)
+        assert call(cluster.node(first), "/v1/read", 0) == [5, False]
+        await client.remove(first)
+        assert len((await client.leader_status())["members"]) == 2
+    finally:
+        await client.close()
+    assert b"<html" in fetch(leader, "/")
+    assert json.loads(fetch(leader, "/status"))["role"] == "leader"
+    assert "/v1/write" in json.loads(fetch(leader, "/v1/openapi.json"))["paths"]
+    assert not any("Traceback" in each.log for each in cluster.nodes.values())
+
+
+@pytest.fixture
+def shared_directory() -> Iterator[Path]:
+    """A directory that another user can reach, unlike `tmp_path`."""
+    with tempfile.TemporaryDirectory() as path:
+        os.chmod(path, 0o755)
+        yield Path(path)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to start a node as another user")
+@pytest_twisted.ensureDeferred
+async def test_a_class_runs_as_a_user_who_cannot_read_the_package(
+    shared_directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (code := shared_directory / "code").mkdir(0o700)
+    copy_package(code, monkeypatch)
+    (code / "visits.py").write_text(VISITS)
+    directory, user = shared_directory / "nodes", pwd.getpwnam("nobody")
+    cluster = ProcessCluster(directory, 1, machine="visits:Visits", settings={"http_api": True})
+    shutil.chown(directory, user.pw_uid, user.pw_gid)
+    (node,) = cluster.nodes.values()
+    node.arguments[:0] = [f"--uid={user.pw_uid}", f"--gid={user.pw_gid}"]
+    try:
+        await cluster.start()
+        assert call(node, "/v1/methods/visit", {}) == 1
+        assert "/v1/methods/visit" in json.loads(fetch(node, "/v1/openapi.json"))["paths"]
+        assert node.data_directory.stat().st_uid == user.pw_uid
+    finally:
+        cluster.destroy()
+    assert "Traceback" not in node.log
