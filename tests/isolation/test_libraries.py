@@ -11,13 +11,13 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from raft.isolation.calls import line_of
-from raft.isolation.libraries import LIBRARIES, is_application
 from raft.objects.durable.reader.names import reachable_from
 from raft.objects.durable.serving.served import Served
 from raft.objects.durable.sharing.queries import Searches
 from raft.objects.durable.state.store import Store
 from raft.objects.durable.timers.timer_claims import HiddenFields
+from raft.objects.isolation.calls import line_of
+from raft.objects.isolation.libraries import LIBRARIES, is_application
 
 PLACES = {
     "checkout": "/srv/shop",

@@ -50,7 +50,7 @@ def test_a_node_enables_the_fault_handler_before_it_imports_the_application(tmp_
 
 
 EMBEDDED = """
-from raft.isolation.crashes import CrashFiles
+from raft.objects.isolation.crashes import CrashFiles
 
 files = CrashFiles(".", False)
 files.open()

@@ -1,4 +1,4 @@
-"""Connects `raft.isolation` to the watchdog and the settings of a node."""
+"""Connects `raft.objects.isolation` to the watchdog and the settings of a node."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from typing import Final
 from attrs import evolve
 from twisted.logger import Logger
 
-from raft.isolation.crashes import CrashFiles
-from raft.isolation.memory import MemoryGauge
-from raft.isolation.pauses import Pauses
-from raft.isolation.placement import MOVED, Placement
-from raft.isolation.threads import CallThreads
-from raft.isolation.watch import CallWatch, Limits
 from raft.node.context import NodeContext
 from raft.node.health.reports import BUSY_REPORT_SECONDS, SlowCall
 from raft.node.watchdog.calls import Call
 from raft.objects.interfaces import ILeadingMachine
+from raft.objects.isolation.crashes import CrashFiles
+from raft.objects.isolation.memory import MemoryGauge
+from raft.objects.isolation.pauses import Pauses
+from raft.objects.isolation.placement import MOVED, Placement
+from raft.objects.isolation.threads import CallThreads
+from raft.objects.isolation.watch import CallWatch, Limits
 from raft.ops.data_limit import DATA_LIMIT
 from raft.ops.process_usage import available_bytes, memory_limit_bytes, resident_bytes
 
@@ -34,7 +34,7 @@ LAST_LINE_SECONDS: Final = 1.0
 
 
 class Isolation:
-    """The parts of `raft.isolation` for one node. A simulated node has no `threads`."""
+    """The parts of `raft.objects.isolation` for one node. A simulated node has no `threads`."""
 
     def __init__(self, context: NodeContext, machine: ILeadingMachine, owns_process: bool) -> None:
         settings = context.settings

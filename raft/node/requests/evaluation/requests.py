@@ -8,10 +8,10 @@ from attrs import Factory, define
 from twisted.logger import Logger
 
 from raft.errors import NotApplied, RaftError
-from raft.isolation.calls import CallAborted
 from raft.node.requests.answers import Outcome
 from raft.node.requests.batches import Batch
 from raft.node.requests.outcome_collector import outcome_of
+from raft.objects.isolation.calls import CallAborted
 
 _log = Logger()
 

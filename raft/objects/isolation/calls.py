@@ -22,7 +22,7 @@ import msgspec
 from twisted.logger import Logger
 
 from raft.errors import CommandError, CommandFailed
-from raft.isolation.libraries import is_application
+from raft.objects.isolation.libraries import is_application
 from raft.runtime.application_log import report_call
 
 _log = Logger()
