@@ -13,8 +13,8 @@ from typing import Any, Final
 from attrs import Factory, define
 
 from raft.node.context import NodeContext
-from raft.node.requests.evaluation.fork import is_pipelined, words_of
-from raft.node.requests.evaluation.requests import Request
+from raft.objects.node.fork import is_pipelined, words_of
+from raft.objects.node.requests import Request
 
 WAIT_SECONDS: Final = 10.0
 """Once in a term, a session waits so long for a migration that its next command needs. This covers
