@@ -7,7 +7,7 @@ import pytest
 
 from raft.objects.durable.reader import source
 from raft.objects.durable.sharing.other_packages import CHARACTERS_PER_STEP, PACKAGE_STEPS
-from tests.isolation.test_libraries import obstacle
+from tests.objects.isolation.test_libraries import obstacle
 
 ALGEBRA = """
 import functools
