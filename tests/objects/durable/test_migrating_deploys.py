@@ -184,7 +184,7 @@ def test_a_waiting_command_stays_behind_a_stale_one_of_its_session(monkeypatch):
         assert (refusals, [each.called for each in calls[2:]]) == ([], [False])
         cluster.migrate()
         assert cluster.run(gatherResults(calls)) == [2, 200, 3]
-        assert cluster.nodes[cluster.leader].components.pending.evaluation.waiting_bytes == 0
+        assert cluster.nodes[cluster.leader].components.pending.stage.evaluation.waiting_bytes == 0
 
 
 def test_a_version_without_a_migration_is_reported(logged_texts):

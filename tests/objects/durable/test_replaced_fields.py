@@ -32,7 +32,7 @@ REFUSAL = "User has no field can_write since a migration; deploy this caller"
 
 
 def over_http(node, name, /, **user):
-    route = routes_of(node.machine)[f"/v1/methods/{name}"]
+    route = routes_of(node.machine.http_methods())[f"/v1/methods/{name}"]
     words = PLAIN.decode(route.request(json.dumps({"user": user}).encode()))
     return getattr(node, route.kind)(words)
 
