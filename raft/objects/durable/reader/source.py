@@ -77,6 +77,11 @@ class Source:
         return function.__globals__.get(name, vars(builtins).get(name, MISSING))
 
 
+def file_length(function: FunctionType) -> int:
+    """Return the number of characters in the file that `Source` would parse for a function."""
+    return sum(map(len, linecache.getlines(function.__code__.co_filename, function.__globals__)))
+
+
 def last_name(node: ast.AST) -> str:
     """Return "b" for `b` and for `a.b`, and "" for other expressions."""
     return node.id if isinstance(node, ast.Name) else getattr(node, "attr", "")

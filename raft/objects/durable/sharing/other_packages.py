@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import builtins
 import inspect
-import linecache
 from collections import Counter
 from collections.abc import Sequence
 from enum import Enum
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
+from raft.objects.durable.reader.source import file_length
 from raft.objects.durable.sharing.members import is_frozen, variables_of
 from raft.objects.durable.values.record_classes import record_class
 from raft.objects.table import MISSING
@@ -57,7 +57,7 @@ class Allowance:
         if not is_permitted or package == self.own or file in self._files:
             return is_permitted
         self._files.add(file)
-        size = sum(map(len, linecache.getlines(file, function.__globals__)))
+        size = file_length(function)
         return self.permits(method, package, size // CHARACTERS_PER_STEP)
 
 
