@@ -3,8 +3,8 @@
     python benchmarks/calls.py
 
 Three nodes and the caller share one process. The count of a write is the commonest one, and that of
-the idle cluster the least of three. The nodes wait for their disks however long these take: a busy
-computer must not change the counts.
+the idle cluster the least of three. The nodes wait up to a second for their disks, so that the load
+of the host matters little. A very busy one can raise a count, so take the least of a few runs.
 """
 
 from __future__ import annotations
