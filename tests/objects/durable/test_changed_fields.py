@@ -418,34 +418,39 @@ def test_naming_a_list_does_not_name_the_records_within_its_items():
     )
 
 
-@pytest.mark.parametrize(
-    ("value", "is_refused"), [("len(str(self.price * 10))", False), ("0", True)]
-)
-def test_a_field_that_no_caller_gives_may_be_computed_but_not_reset(value, is_refused):
-    size = (
-        "    def normalized",
-        "    size: int = dataclasses.field(default=0, init=False)\n    def normalized",
+def test_a_field_that_a_constructor_computes_must_be_named_too(plain):
+    pairs = PRICE, ("self.note[:]", "str(self.price)")
+    assert "let the migration name that field" in failure(
+        plain, pairs, convert("order_of(row)", "orders")
     )
-    source = PLAIN.replace(*size).replace("self.note = self.note[:]", "self.size = 7")
-    first = Release(source).do("self.orders[1] = Order('1', [], Line('c', 2))")
-    arguments = (
-        [PRICE, ("size = 7", f"size = {value}")],
-        convert("Order(1, [], Line('c', 2))", "orders"),
-    )
-    if is_refused:
-        assert "orders.size would change" in failure(first, *arguments)
-    else:
-        assert migrated(first, *arguments).see("self.orders[1].size") == 2
+    body = convert("order_of(row, note='')", "orders")
+    assert migrated(plain, pairs, body).see("self.orders[1].note") == "1"
 
 
-def test_a_dict_changes_a_nested_typed_dict():
-    source = PLAIN.replace(
-        "@dataclass\nclass Line:", "import typing\nclass Line(typing.TypedDict, total=False):"
-    )
-    first = Release(source).do("self.orders[1] = Order('1', [{'sku': 'a', 'count': 1}])")
-    changes = "{'lines': [{'count': 2}], 'main': {'sku': 'b'}}"
+@pytest.mark.parametrize("total", [True, False])
+def test_a_dict_changes_a_nested_typed_dict_unless_it_may_be_a_whole_one(total):
+    typed = f"import typing\nclass Line(typing.TypedDict, total={total}):"
+    first = Release(PLAIN.replace("@dataclass\nclass Line:", typed))
+    first.do("self.orders[1] = Order('1', [{'sku': 'a', 'count': 1}])")
+    changes = "{'lines': [{'count': 2}], 'main': {'sku': 'b', 'count': 3}}"
+    if not total:
+        assert "lacks the stored key sku" in failure(first, [], convert(changes, "orders"))
+        changes = changes.replace("[{", "[{**row['lines'][0], ")
     row = migrated(first, [], convert(changes, "orders")).see("self.orders[1]")
-    assert (row.lines, row.main) == ([{"sku": "a", "count": 2}], {"sku": "b"})
+    assert (row.lines, row.main) == ([{"sku": "a", "count": 2}], {"sku": "b", "count": 3})
+
+
+@pytest.mark.parametrize(
+    "result",
+    [
+        "{'is_blocked': (banned := 'x' * row.get('is_blocked', 0))}",
+        "{'is_blocked': 'x' * row['is_blocked'], 'tags': {'banned': 1}}",
+    ],
+)
+def test_the_present_name_of_a_retyped_field_works_beside_other_uses_of_its_former_one(result):
+    pairs = [("banned: bool = False", "is_blocked: str = ''")]
+    release = migrated(before_the_migration(False), pairs, convert(result), **RENAMED)
+    assert release.see("self.accounts[2].is_blocked") == "x"
 
 
 def test_a_dict_names_its_fields_however_it_is_made(plain):
@@ -456,7 +461,9 @@ def test_a_dict_names_its_fields_however_it_is_made(plain):
 def test_dicts_change_no_items_that_may_have_moved(plain):
     changes = convert("{'lines': [{'count': it['count']} for it in row['lines']]}", "orders")
     found = failure(plain, [], "self.orders[1].lines.reverse()", changes)
-    assert "at their former positions, but the row has changed" in found
+    assert "at their former positions" in found
+    backwards = changes.replace("row['lines']", "reversed(row['lines'])")
+    assert "at their former positions" in failure(plain, [], backwards)
 
 
 def test_a_dict_brings_no_deleted_row_back(plain):

@@ -58,8 +58,8 @@ class Changing:
 
     Attributes:
         names: those of the fields that a partial dict has changed.
-        has_former_order: whether the present row is as the function has seen it. Otherwise the
-            items of its lists may have other positions.
+        has_former_order: whether the present row is as the function has seen it, and the function
+            sorts nothing. Otherwise the items of its lists may have other positions.
     """
 
     def __init__(self, machine_version: int) -> None:
@@ -96,6 +96,8 @@ class Changing:
     def _record(
         self, member: Member, node: Record, stored: Any, former: Any, given: dict[Any, Any]
     ) -> Any:
+        if node.described.style == "dict":
+            _check_left_out(node, stored, given)
         former = former if isinstance(former, dict) else {}
         changes, others = {}, dict(given)
         # Such a dict may be the dump of a rebuilt record, and so does not say what is to change.
@@ -123,8 +125,9 @@ class Changing:
         items = member.items_in(stored)
         if len(items) > 1 and not self.has_former_order:
             raise Misfit(
-                "its dicts change the items at their former positions, but the row has changed",
-                "change the items in the first call of convert_rows(), before any other change",
+                "its dicts change the items at their former positions, but the function sorts or "
+                "reverses something, or the row has changed",
+                "change the items in the first call of convert_rows(), and do the rest afterwards",
             )
         if len(given) != len(items):
             problem = "its dicts change the items at the same positions, but its length differs"
@@ -153,6 +156,18 @@ class Changing:
             }
         except Misfit as error:
             raise error.within("[...]") from None
+
+
+def _check_left_out(node: Record, stored: dict[str, Any], given: dict[Any, Any]) -> None:
+    """Raise `Misfit` if a dict may be either the changes of a TypedDict, or one with fewer keys."""
+    left_out = [each for each in node.slots if each.name not in given]
+    if all(each.may_be_absent for each in left_out):
+        for each in (it for it in left_out if it.stored_name in stored):
+            raise Misfit(
+                f"its dict lacks the stored key {each.name}, which may be meant to stay or to go",
+                "to keep it, begin that dict with `**` and the former one; to remove it, loop over "
+                "the table after convert_rows()",
+            )
 
 
 def _with_extras(node: Record, stored: dict[str, Any], given: dict[Any, Any]) -> dict[str, Any]:

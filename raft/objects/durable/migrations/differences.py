@@ -36,16 +36,14 @@ class Column:
 
     Attributes:
         is_stored: false if the row lacks one of them, or if the field's type has changed.
-        is_derived: whether a constructor has computed them, because it does not take that field.
     """
 
-    __slots__ = ("is_derived", "is_stored", "node", "values")
+    __slots__ = ("is_stored", "node", "values")
 
     def __init__(self) -> None:
         self.values: list[Any] = []
         self.node: Node | None = None
         self.is_stored = True
-        self.is_derived = False
 
 
 Columns = defaultdict[Path, Column]
@@ -72,7 +70,7 @@ class Difference(NamedTuple):
     def is_unnamed(self, named: Named, row: Iterable[Difference]) -> bool:
         """Return whether a stored value has changed although the migration does not say so."""
         name = self.path[-1] if self.path else COUNT
-        if name == COUNT or named.has(name) or self.after.is_derived or not self.before.is_stored:
+        if name == COUNT or named.has(name) or not self.before.is_stored:
             return False
         lost, made = self.excess()
         if name == TAG and made and all(map(named.has_class, made)):
@@ -166,10 +164,6 @@ class Comparing:
                 continue
             if stored_name in plain:
                 self._add(columns, (*path, name), inner, plain[stored_name])
-                # With its default, such a field has more likely been reset than computed.
-                if not node.described.attributes[name].is_parameter:
-                    is_default = pack(plain[stored_name]) == node.first_defaults.get(stored_name)
-                    columns[*path, name].is_derived |= not is_default
                 continue
             if default := node.first_defaults.get(stored_name):
                 self._add(columns, (*path, name), inner, unpack(default))

@@ -23,6 +23,7 @@ class Named:
 
     Attributes:
         is_known: false if the application's own package may assign fields whose names it computes.
+        keys: only the strings, parameters and fields of classes, which can read a key of a dict.
     """
 
     def __init__(self, functions: Iterable[Any], kind: type, rows: Collection[type]) -> None:
@@ -39,6 +40,7 @@ class Named:
             roots += inner
         codes = (each for each in reachable.values if type(each) is CodeType)
         self._names = reachable.names.union(*(it.co_varnames + it.co_freevars for it in codes))
+        self.keys = reachable.keys
         self._sources = [Source(each) for each in reachable.functions]
         # A library that builds records uses those functions too, and is what must be checked.
         packages = {_package_of(each) for each in (kind, *roots[:1])}

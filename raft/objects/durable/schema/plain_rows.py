@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Mapping
 from copy import deepcopy
 from functools import partial
 from operator import call
@@ -34,7 +34,8 @@ class _FormerRecord(dict[str, Any]):
     Attributes:
         defaults: the values of the deleted fields that the row lacks.
         unset: the values of the fields that a model has not set.
-        withheld: later names, which a look-up takes, but which `in` denies.
+        withheld: later names, which a look-up takes, but which `in` denies. `get` denies those
+            that map to True too: their values are not converted yet, as the code may assume.
         assigned: the values that were in the keys to which the migration has assigned. An earlier
             name stands for those, so that `row["new"] = row["old"]; del row["old"]` renames.
     """
@@ -44,7 +45,7 @@ class _FormerRecord(dict[str, Any]):
     defaults: dict[str, Any]
     latest: dict[str, str]
     unset: dict[str, Any]
-    withheld: Collection[str]
+    withheld: Mapping[str, bool]
 
     def _holder(self, name: str) -> tuple[dict[str, Any], str]:
         """Return the dict and the key under which the value for `name` is, if there is one."""
@@ -63,7 +64,8 @@ class _FormerRecord(dict[str, Any]):
         return dict.__contains__(holder, key)
 
     def get(self, name: str, default: Any = None, /) -> Any:
-        return dict.get(*self._holder(name), default)
+        holder, key = (self, name) if self.withheld.get(name) else self._holder(name)
+        return dict.get(holder, key, default)
 
     def pop(self, name: str, /, *default: Any) -> Any:
         holder, key = (self, name) if name in self.withheld else self._holder(name)
@@ -104,7 +106,7 @@ class _FormerRecord(dict[str, Any]):
 def _former_record(
     values: dict[str, Any],
     latest: dict[str, str],
-    withheld: Collection[str],
+    withheld: Mapping[str, bool],
     defaults: dict[str, Any],
     unset: dict[str, Any],
 ) -> _FormerRecord:
@@ -118,12 +120,12 @@ Rewrite = Callable[[Any], Any]
 """Returns another form of a plain value, which it may change in place."""
 
 
-def as_last_read(shape: Shape, withheld: Collection[str] = ()) -> Rewrite:
+def as_last_read(shape: Shape, withheld: Mapping[str, bool] | None = None) -> Rewrite:
     """Give rows with the latest names in `shape`, and with the fields' defaults.
 
     A look-up takes all names of a field, but `in` denies those that are `withheld`.
     """
-    of_record = partial(_with_defaults, withheld)
+    of_record = partial(_with_defaults, withheld or {})
     return _Rewriting(of_record, keeps_tags=False).of(shape, ())
 
 
@@ -132,7 +134,9 @@ def without_unrecorded(shape: Shape) -> Rewrite:
     return _Rewriting(_recorded_only, keeps_tags=True).of(shape, ())
 
 
-def _with_defaults(withheld: Collection[str], shape: Shape, inner: dict[str, Rewrite]) -> Rewrite:
+def _with_defaults(
+    withheld: Mapping[str, bool], shape: Shape, inner: dict[str, Rewrite]
+) -> Rewrite:
     parts = sorted(shape.fields.items(), key=lambda pair: not pair[1].gone)
     fields = [(name, (name, *part.names)[-1], part) for name, part in parts]
     names = {each: latest for name, latest, part in fields for each in (name, *part.names)}

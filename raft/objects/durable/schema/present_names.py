@@ -1,8 +1,8 @@
 """Gives a recorded shape this code's names, so that former rows do not depend on earlier deploys.
 
 The recorded names are those of the release that has led last and could read the rows. So they lack
-a rename that comes in the same deploy as a change of type. A migration that has the recorded name
-of such a field was written for rows with that key, and may look for it in a copy. So it keeps it.
+a rename that comes in the same deploy as a change of type. A migration that may read the recorded
+name of such a field keeps that key, because it may look for it in a copy of the row.
 """
 
 from __future__ import annotations
@@ -18,10 +18,11 @@ from raft.objects.durable.values.shapes import Part, Shape
 class PresentNames:
     """The names in the `own` shapes of this code, and in its `renamed`.
 
-    `is_wanted` returns whether the running migration has a name.
+    `is_wanted` returns whether the running migration may read a key.
 
     Attributes:
-        withheld: the present names that `put_into` has not made the keys of their fields.
+        withheld: the present names that `put_into` has not made the keys of their fields, and
+            whether those are retyped.
     """
 
     def __init__(
@@ -30,7 +31,7 @@ class PresentNames:
         self._records = {it.name: it for each in own for it in _records_in(each)}
         self._renamed = renamed
         self._is_wanted = is_wanted
-        self.withheld: set[str] = set()
+        self.withheld: dict[str, bool] = {}
 
     def put_into(self, recorded: Shape, own: Shape | None) -> Shape:
         """Return `recorded` with all names of each field, and its key in a row last."""
@@ -55,10 +56,8 @@ class PresentNames:
             # A field that this release deletes has that name, and the migration may need both.
             names = part.names
         elif last != present and self._is_wanted(last):
-            self.withheld.add(present)
-            # The code may take a value under the present name for one that is converted already.
-            is_retyped = any(Comparison("", ()).problems(part.shape, found.shape, ""))
-            names = (*(it for it in names if it != present or not is_retyped), last)
+            self.withheld[present] = any(Comparison("", ()).problems(part.shape, found.shape, ""))
+            names = (*names, last)
         return replace(part, shape=self.put_into(part.shape, found.shape), names=names)
 
     def _earlier_names(self, name: str, classes: tuple[str, ...]) -> list[str]:
