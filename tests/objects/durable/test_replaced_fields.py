@@ -93,18 +93,22 @@ MOVING = """
 
 
 @pytest.mark.parametrize("send", [over_http, plainly])
-@pytest.mark.parametrize(
-    ("validator", "stored"), [("", {"role": "w", "can_write": False}), (MOVING, {"role": "r"})]
-)
-def test_a_model_with_extra_fields_takes_it(send, validator, stored):
+@pytest.mark.parametrize("validator", ["", MOVING], ids=["left", "moved"])
+def test_a_model_with_extra_fields_takes_it_only_to_move_it(send, validator):
     head = "from pydantic import BaseModel, model_validator\nclass User(BaseModel, extra='allow'):"
     first = FIRST.replace("@dataclass\nclass User:", head)
     source = first.replace("can_write: bool = True", "role: str = 'w'" + validator)
     source += MIGRATION.partition("User(")[0] + '{"role": "rw"[it["can_write"]]})'
     node = Release(first).do("self.users[1] = User(name='a')")
     (node := node.then(with_keywords(source, version=2))).migrate()
-    send(node, "save", name="b", can_write=False)
-    assert stored.items() <= node.see("self.users[1].model_dump()").items()
+    if validator:
+        send(node, "save", name="b", can_write=False)
+        assert node.see("self.users[1].role") == "r"
+    else:
+        with pytest.raises(
+            (BadCommand, CommandError), match="no field can_write since a migration"
+        ):
+            send(node, "save", name="b", can_write=False)
 
 
 @pytest.mark.parametrize("send", [over_http, plainly])

@@ -186,7 +186,11 @@ class ModelRecord(Record):
     def _constructed(self, values: dict[str, Any], plain: dict[str, Any], how: Loading) -> Any:
         if how.keeps_given:
             self._restore_enum_values(values, plain)
-        return super()._constructed(values, plain, how)
+        made = super()._constructed(values, plain, how)
+        # A validator may have moved such a value to the field that has replaced it.
+        for name in (extras_of(made) or ()) if self.allows_extras else ():
+            self._check_replaced(name, how)
+        return made
 
     def _is_extra(self, name: object) -> bool:
         return self.allows_extras and type(name) is str and name not in self.model.private_names

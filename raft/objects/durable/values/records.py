@@ -406,12 +406,16 @@ class Record(Node):
                 continue
             if self._is_extra(name):
                 extras[name] = each
-            elif any(f"{it}.{name}" in how.replaced for it in (self.tag, *self.head().classes)):
-                problem = f"{self.cls.__name__} has no field {name} since a migration"
-                raise Misfit(problem, "deploy this caller")
-            elif not any(f"{it}.{name}" in how.deleted for it in self.head().classes):
+                continue
+            self._check_replaced(name, how)
+            if not any(f"{it}.{name}" in how.deleted for it in self.head().classes):
                 self._check_retired(str(name)[:100], how.retired)
         return extras
+
+    def _check_replaced(self, name: object, how: Loading) -> None:
+        if any(f"{it}.{name}" in how.replaced for it in (self.tag, *self.head().classes)):
+            problem = f"{self.cls.__name__} has no field {name} since a migration"
+            raise Misfit(problem, "deploy this caller")
 
     def _is_extra(self, name: object) -> bool:
         return False
