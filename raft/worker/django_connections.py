@@ -9,14 +9,11 @@ import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import suppress
-from typing import Any, Final, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from raft.worker.attempts import log
 
 T = TypeVar("T")
-_IN_TRANSACTION: Final = (2, 3)
-"""`PQTRANS_INTRANS` and `PQTRANS_INERROR` of libpq."""
 
 
 def run_as_request(function: Callable[..., T], /, *args: Any, **named: Any) -> T:
@@ -49,58 +46,44 @@ def manage_reactor_threads() -> None:
     pool.callInThreadWithCallback = call
 
 
-def swap_connections(others: dict[str, Any]) -> dict[str, Any]:
-    """Give this thread other connections, by alias, and return those that it had."""
-    connections = sys.modules["django.db"].connections
-    own = _own_connections()
-    for alias in own:
-        del connections[alias]
-    for alias, each in others.items():
-        connections[alias] = each
-    return own
-
-
-def has_expired(connection: Any) -> bool:
-    """Return whether a connection is open and older than `CONN_MAX_AGE`."""
-    is_open = connection.connection is not None
-    return is_open and connection.close_at is not None and time.monotonic() >= connection.close_at
-
-
-def is_in_transaction(connection: Any) -> bool:
-    """Return whether a write on this connection would wait for a commit."""
-    if (driver := connection.connection) is None:
-        return False
-    # Only the driver knows of a `BEGIN` in plain SQL. SQLite's raises if it is closed.
-    with suppress(Exception):
-        if connection.vendor == "sqlite" and driver.in_transaction:
-            return True
-        if connection.vendor == "postgresql" and driver.info.transaction_status in _IN_TRANSACTION:
-            return True
-    return bool(connection.in_atomic_block or not connection.autocommit)
-
-
-def is_database_error(error: Exception) -> bool:
-    """Return whether Django has raised this for the database."""
-    return isinstance(error, sys.modules["django.db"].Error)
-
-
-def discard_transactions() -> None:
-    """Close this thread's connections that are in a transaction, which rolls it back."""
-    for alias, each in _own_connections().items():
-        if is_in_transaction(each):
-            # Inside `atomic`, Django would never open the closed connection again.
-            del sys.modules["django.db"].connections[alias]
-            each.close()
-
-
 def close_broken_connections() -> None:
     """Test this thread's open connections. Django's own health check skips those of a pool."""
-    try:
-        for each in _own_connections().values():
-            if each.connection is not None and not each.is_usable():
+    _close_each(lambda it: not it.is_usable())
+
+
+def close_faulty_connections() -> None:
+    """Close this thread's connections that would fail other jobs, or lose their writes."""
+    _close_each(_is_faulty)
+
+
+def close_unfit_connections() -> None:
+    """Close this thread's faulty and expired connections, which no job may be using."""
+    _close_each(lambda it: it.in_atomic_block or _has_expired(it) or _is_faulty(it))
+    for alias, each in _own_connections().items():
+        # Django never reopens a connection whose `atomic` block a job has failed to leave.
+        if each.in_atomic_block:
+            del sys.modules["django.db"].connections[alias]
+
+
+def _has_expired(connection: Any) -> bool:
+    return connection.close_at is not None and time.monotonic() >= connection.close_at
+
+
+def _is_faulty(connection: Any) -> bool:
+    # `atomic` suspends autocommit until its exit, which raises nothing on a closed connection. So
+    # the mode that counts is the one outside the block, which `commit_on_exit` records.
+    mode = connection.commit_on_exit if connection.in_atomic_block else connection.autocommit
+    has_other_mode = mode != connection.settings_dict["AUTOCOMMIT"]
+    return connection.errors_occurred or has_other_mode or not connection.is_usable()
+
+
+def _close_each(must_close: Callable[[Any], bool]) -> None:
+    for each in _own_connections().values():
+        try:
+            if each.connection is not None and must_close(each):
                 each.close()
-    except Exception:
-        log().exception("Django's database connections cannot be tested between jobs")
+        except Exception:
+            log().exception("Django's database connections cannot be renewed between jobs")
 
 
 def _own_connections() -> dict[str, Any]:

@@ -23,6 +23,7 @@ from raft.bridge.remote import Bound
 from raft.bridge.thread import Call, ReactorThread
 from raft.client import RaftClient
 from raft.coordination import Item
+from raft.worker import shared_thread
 from raft.worker.attempts import Attempt
 from raft.worker.collector import Collector, watch_pools
 from raft.worker.contexts import job_context
@@ -32,7 +33,6 @@ from raft.worker.django_connections import (
     run_as_request,
 )
 from raft.worker.shared_session import SharedSession
-from raft.worker.shared_thread import begin_job, mark_hung_call
 
 _numbers = count(1)
 
@@ -116,22 +116,23 @@ class Executor:
         if attempt.handler.item_class is Item:
             return context.run(Deferred.fromCoroutine, attempt.run_in_reactor())
         ended: Deferred[None] = Deferred()
-        name = f"job {attempt.item.id} of the queue {attempt.item.queue!r}"
         if attempt.handler.item_class is AsyncItem:
-            end_job = begin_job(name, context)
-            self._running_loop().call_soon_threadsafe(self._start, attempt, ended, context=context)
+            loop = self._running_loop()
+            # The renewal must be queued before the job's first query.
+            shared_thread.job_begins(ended, is_asyncio=True)
+            loop.call_soon_threadsafe(self._start, attempt, ended, context=context)
         else:
             watch_pools()
             thread = self._idle_threads.pop() if self._idle_threads else _JobThread()
             context = job_context(context, has_own_thread=True)
-            end_job = begin_job(name, context)
+            shared_thread.job_begins(ended, is_asyncio=False)
             thread.submit(partial(context.run, self._in_thread, thread, attempt, ended))
-        return ended.addCallback(lambda _: end_job())
+        return ended.addCallback(lambda _: shared_thread.job_ended(ended))
 
     def close(self) -> None:
         """Cancel the asyncio tasks, and let each thread end after its job."""
         self._is_closed = True
-        mark_hung_call()
+        shared_thread.mark_hung_call()
         if self._collector is not None:
             self._collector.close()
         while self._idle_threads:

@@ -4,10 +4,11 @@ import json
 import os
 import re
 import shutil
+import sqlite3
 import subprocess
 import sys
 import tempfile
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -210,13 +211,14 @@ def test_no_django_job_fails_after_a_restart_of_postgresql(postgres, program, ma
     program.start(ONE_SLOT + DJANGO % (home, max_age))
     assert [program.run(it, *["before"] * 20) for it in queues] == [0] * 4
     connects = program.output().count("connected")
-    assert connects < 20 if max_age else connects == 100
+    assert connects < 20 if max_age else connects == 81
     restart()
     assert [program.run(it, *["after"] * 20) for it in queues] == [0] * 4
     with psycopg.connect(host=home, user="test", dbname="postgres", autocommit=True) as database:
         assert database.execute("select count(*) from shop_row").fetchone() == (200,)
         clients = "select count(*) from pg_stat_activity where backend_type = 'client backend'"
-        assert max_age or until(lambda: database.execute(clients).fetchone() == (1,), 30)
+        # The end of a blocking job lets no connection of asgiref's thread expire.
+        assert max_age or until(lambda: database.execute(clients).fetchone() == (2,), 30)
 
 
 CURSOR = """
@@ -239,7 +241,7 @@ async def in_long_job(job: AsyncItem[str]):
 """
 
 
-def test_overlapping_django_jobs_keep_their_cursors_and_renew_their_connections(postgres, program):
+def test_overlapping_django_jobs_share_a_connection_that_only_a_fault_replaces(postgres, program):
     home, restart = postgres
     program.start(WORKER + DJANGO % (home, 0) + CURSOR)
     program.add("long", "scan")
@@ -248,90 +250,108 @@ def test_overlapping_django_jobs_keep_their_cursors_and_renew_their_connections(
     program.add("asyncio", "hold")
     program.expect("holding")
     (program.path / "scanned").touch()
-    assert program.run("long") == 0
-    assert program.output().count("connected") > 2
+    assert (program.run("long"), program.output().count("connected")) == (0, 1)
     restart()
-    assert program.run("long", *["row"] * 30) == 0
+    assert (program.run("long", *["row"] * 30), program.output().count("connected")) == (0, 2)
 
 
 SHARED = """
+import django
 from asgiref.sync import sync_to_async
-from django.db import transaction
-from raft.worker import shared_thread
+from django.conf import settings
 
-shared_thread.STALL_SECONDS = 0.2
-settings.DATABASES["unused"] = {"ENGINE": "missing_driver"}
+database = {"ENGINE": "django.db.backends.sqlite3", "NAME": "db", "OPTIONS": {"timeout": 0.1}}
+settings.configure(DATABASES={"default": database, "unused": {"ENGINE": "missing_driver"}})
+django.setup()
+from django.db import IntegrityError, connection, models, transaction
+from django.db.backends.signals import connection_created
+
+class Row(models.Model):
+    class Meta:
+        app_label = "shop"
+
+with connection.schema_editor() as editor:
+    editor.create_model(Row)
+Row.objects.bulk_create([Row() for _ in range(3)])
+connection_created.connect(lambda **_: print("connected"), weak=False)
 
 @sync_to_async
 def sql(text):
-    with connection.cursor() as cursor:
-        cursor.execute(text)
+    connection.cursor().execute(text)
 
-async def until_file(name):
-    print("awaits", name)
+async def hold(name):
+    print("holds", name)
     while not os.path.exists(name):
         await asyncio.sleep(0.02)
 
-OPENERS = {
-    "autocommit": sync_to_async(lambda: transaction.set_autocommit(False)),
-    "atomic": sync_to_async(lambda: transaction.atomic().__enter__()),
-    "begin": lambda: sql("begin"),
-}
-
-async def async_work(value):
-    if value in OPENERS:
-        await OPENERS[value]()
-        await Row.objects.acreate()
-        await until_file("fail")
-        raise ValueError
-    if value == "read only":
-        await sql("set default_transaction_read_only = on")
-    await Row.objects.acreate()
-
 @worker.handler("long")
 async def in_long_job(job: AsyncItem[str]):
-    await sql("select 1")
-    await until_file("write")
+    if job.value == "cursor":
+        async for _ in Row.objects.aiterator(chunk_size=1):
+            await hold("cursor")
+    elif job.value == "lock":
+        # Like an advisory lock of PostgreSQL, this one belongs to the connection.
+        await sql("pragma locking_mode = exclusive")
+        await Row.objects.acreate()
+        await hold("lock")
+    elif job.value == "atomic":
+        await sync_to_async((block := transaction.atomic()).__enter__)()
+        await hold("atomic")
+        await sync_to_async(block.__exit__)(None, None, None)
+    else:
+        await hold(job.value)
+
+async def async_work(value):
+    if value == "duplicate":
+        try:
+            await Row.objects.acreate(id=1)
+        except IntegrityError:
+            return
+    elif value == "read only":
+        await sql("pragma query_only = on")
+    elif value == "autocommit":
+        await sync_to_async(transaction.set_autocommit)(False)
+    elif value == "unfinished":
+        await sync_to_async(transaction.atomic().__enter__)()
     await Row.objects.acreate()
 
-@worker.handler("opener")
-async def in_opener(job: AsyncItem[str]):
-    await async_work(job.value)
+def work(value):
+    asyncio.run(hold(value))
 """
 
 
-def count(home, rows):
-    import psycopg
-
-    with psycopg.connect(host=home, user="test", dbname="postgres") as database:
-        return database.execute(f"select count(*) from {rows}").fetchone()[0]
+def stored_rows(program):
+    with closing(sqlite3.connect(program.path / "db")) as database:
+        return database.execute("select count(*) - 3 from shop_row").fetchone()[0]
 
 
-@pytest.mark.parametrize(
-    "opener",
-    ["autocommit", *(pytest.param(it, marks=pytest.mark.deep) for it in ("atomic", "begin"))],
-)
-def test_the_open_transaction_of_a_django_job_undoes_no_other_write(postgres, program, opener):
-    program.start(WORKER + DJANGO % (postgres[0], 600) + SHARED)
-    program.add("long", "")
-    program.expect("awaits write")
-    program.add("opener", opener)
-    program.expect("awaits fail")
-    (program.path / "write").touch()
-    program.expect("of the queue 'opener', which has had a transaction open")
-    (program.path / "fail").touch()
-    assert (program.run("long"), program.run("asyncio", *"abc")) == (0, 0)
-    assert count(postgres[0], "shop_row") == 4
+def test_django_jobs_write_while_another_has_a_cursor_lock_or_transaction(program):
+    pytest.importorskip("django")
+    program.start(WORKER + SHARED)
+    program.add("thread", "thread")
+    program.expect("holds thread")
+    for connects, held in enumerate(["cursor", "lock", "atomic"], 1):
+        program.add("long", held)
+        program.expect(f"holds {held}")
+        # Within `atomic`, the error would make Django roll the transaction back.
+        duplicates = [] if held == "atomic" else ["duplicate"]
+        assert program.run("asyncio", "row", *duplicates, "row") == 0
+        (program.path / held).touch()
+        # The connection expires after the last asyncio job, although a blocking job runs.
+        assert (program.run("long"), program.output().count("connected")) == (0, connects)
+    assert until(lambda: stored_rows(program) == 7, 30)
     assert "missing_driver" not in program.output()
 
 
-def test_long_django_jobs_open_few_connections_and_keep_no_faulty_one_in_use(postgres, program):
-    program.start(WORKER + DJANGO % (postgres[0], 0) + SHARED)
-    program.add("long", *"abcdef")
-    assert until(lambda: program.output().count("awaits write") == 6, 60)
-    assert program.output().count("connected") == 3
-    assert program.run("opener", "read only") == 1
-    assert program.run("asyncio", *"abc") == 0
+def test_a_django_job_leaves_no_faulty_connection_to_later_ones(program):
+    pytest.importorskip("django")
+    program.start(WORKER + SHARED)
+    assert [program.run("asyncio", it) for it in ("unfinished", "row")] == [0, 0]
+    program.add("long", "nothing")
+    program.expect("holds nothing")
+    values = "autocommit", "row", "read only", "row"
+    assert [program.run("asyncio", it) for it in values] == [0, 0, 1, 1]
+    assert stored_rows(program) == 3
 
 
 SQLITE = """
@@ -366,7 +386,7 @@ def test_a_django_job_that_times_out_is_logged_and_delays_no_stop(program):
     program.start(ONE_SLOT + SQLITE)
     assert program.run("asyncio", "0", "600") == 1
     program.expect("stored TimeoutError")
-    program.expect("of the queue 'asyncio', which has occupied their one thread")
+    program.expect("for the one thread of sync_to_async")
     assert re.search(r'tasks.py", line \d+, in hang', program.output())
     program.worker.terminate()
     assert program.worker.wait(60) == 0
