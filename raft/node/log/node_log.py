@@ -102,7 +102,7 @@ class NodeLog:
         self.cache.truncate(start)
         self.encoding.skips.truncated(start)
 
-    def prepare_save(self, save: out.Save, commands: Commands) -> None:
+    def save(self, save: out.Save, commands: Commands) -> None:
         """Encode and cache the entries that the core has appended, and prepare their save.
 
         Nothing is written until `saves.submit` is called.
@@ -120,7 +120,7 @@ class NodeLog:
         records = b"".join(chunks)
         if chunks:
             self.cache.append(start, end, records)
-        self.saves.prepare(save, start, end, records)
+        self.saves.save(save, start, end, records)
 
     @property
     def oldest_age_seconds(self) -> float:

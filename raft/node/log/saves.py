@@ -80,7 +80,7 @@ class Saves:
         self.waiting.append((self._ticket, 0, then))
         return self._ticket
 
-    def prepare(self, save: out.Save, start: int, end: int, records: bytes) -> None:
+    def save(self, save: out.Save, start: int, end: int, records: bytes) -> None:
         """Prepare the core's save for `submit`. `records` holds the entries [start, end)."""
         self.entry_count += end - start
         self.save_count += 1
