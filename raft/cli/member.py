@@ -194,7 +194,7 @@ def _change(
         def called(cluster: Cluster, as_json: bool, wait_seconds: float, **given: Any) -> None:
             if asks:
                 consent.ask(cluster, given.pop("yes"), given.pop("name"), asks.format(**given))
-            newcomer = given["id"] if name not in ("remove", "move") else ""
+            newcomer = given["id"] if name not in ("remove", "move", "demote") else ""
             changed(cluster, function(**given), wait_seconds, newcomer)
             print_result(as_json, success.format(**given), change=name, id=given["id"])
             if name == "move":
@@ -236,6 +236,15 @@ def add_learner(id: str, peers: str, clients: str) -> Change:
 def promote(id: str) -> Change:
     """Make the learner ID a voter, once it has caught up."""
     return lambda client, seconds: client.promote(id, seconds)
+
+
+@_change("demote", "id", success="{id} is a learner of the cluster.")
+def demote(id: str) -> Change:
+    """Make the voter ID a learner, which keeps its data and does not vote.
+
+    A leader first transfers the leadership.
+    """
+    return _updated({"id": id, "voter": False})
 
 
 @_change(
@@ -280,15 +289,21 @@ def move(id: str, peers: str, clients: str) -> Change:
     The node ID should already listen at the peer address PEERS and the client address CLIENTS.
     Otherwise, restart it with these addresses right afterwards.
     """
+    return _updated(fields(id, peers, clients))
+
+
+def _updated(given: dict[str, Any]) -> Change:
+    """Return the change that sets the `given` fields of an existing member, and keeps the rest."""
 
     async def change(client: RaftClient, seconds: float) -> None:
         status: Any = await client.leader_status()
         known = {row["id"]: row["voter"] for row in status["members"]}
-        if id not in known:
+        if (id := given["id"]) not in known:
             raise NotFound(f"no member is called {id!r}; members are {', '.join(known)}")
-        moved = {**fields(id, peers, clients), "voter": known[id]}
         index = status["configuration_index"]
-        await client.set_configuration([moved], seconds, expected_index=index)
+        await client.set_configuration(
+            [{"voter": known[id], **given}], seconds, expected_index=index
+        )
 
     return change
 

@@ -119,6 +119,18 @@ def test_move_keeps_what_a_member_is(asked: Asked, capsys: pytest.CaptureFixture
     assert "set_configuration" not in [call[0] for call in asked.calls]
 
 
+def test_demote_takes_only_the_vote(asked: Asked, capsys: pytest.CaptureFixture[str]) -> None:
+    members = [{"id": "a", "voter": True}, {"id": "d", "voter": True}]
+    asked.answers["leader_status"] = {"members": members, "configuration_index": 7}
+    assert main.run(("member", "demote", "d")) == 0
+    assert asked.calls[-1] == ("set_configuration", [{"id": "d", "voter": False}], 60.0, 7)
+    assert capsys.readouterr().out == "d is a learner of the cluster.\n"
+    asked.calls.clear()
+    assert main.run(("member", "demote", "x")) == 1
+    assert "members are a, d" in capsys.readouterr().err
+    assert "set_configuration" not in [call[0] for call in asked.calls]
+
+
 @pytest.mark.parametrize(
     ("options", "call"),
     [
