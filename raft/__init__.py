@@ -56,6 +56,7 @@ if TYPE_CHECKING:
         Value,
     )
     from raft.node.health.observers import ServingEnded
+    from raft.node.leader_service import LeaderService
     from raft.node.service import RaftService
     from raft.node.settings import NodeSettings
     from raft.numbering import Numbering, OpenedSession, SessionCall
@@ -88,6 +89,7 @@ __all__ = [
     "IVersionedStateMachine",
     "IWaitingStateMachine",
     "Keyring",
+    "LeaderService",
     "LongQuery",
     "Member",
     "NodeCredentials",
@@ -133,6 +135,7 @@ _MODULES = {
         *("ISchemaStateMachine", "IStateMachine", "IVersionedStateMachine", "Value"),
     ),
     "raft.node.health.observers": ("ServingEnded",),
+    "raft.node.leader_service": ("LeaderService",),
     "raft.node.settings": ("NodeSettings",),
     "raft.numbering": ("Numbering", "OpenedSession", "SessionCall"),
     "raft.runtime.ordered_services": ("OrderedServices",),

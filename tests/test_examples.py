@@ -125,3 +125,57 @@ async def test_the_embedded_application_counts_its_starts(
     # As twistd ends: in good order, then by the signal.
     assert process.returncode == -signal.SIGTERM
     assert "Server Shut Down" in log.read_text()
+
+
+@pytest.fixture
+def presence(tmp_path: Path) -> Iterator[dict[Path, subprocess.Popen[bytes]]]:
+    """Three processes of presence.tac, each by the path of its log."""
+    base = str(free_base_port(3, PORTS_ABOVE))
+    init = [sys.executable, "-c", RAFT, "init", ".", "--base-port", base]
+    subprocess.run(init, cwd=tmp_path, env=environment(), capture_output=True, check=True)
+    processes = {}
+    for file in tmp_path.glob("node?.toml"):
+        with file.with_suffix(".log").open("wb") as output:
+            processes[file.with_suffix(".log")] = subprocess.Popen(
+                [sys.executable, "-c", TWISTD, "--pidfile=", "-ny", str(EXAMPLES / "presence.tac")],
+                cwd=tmp_path,
+                env=environment(RAFT_CONFIG=str(file)),
+                stdout=output,
+                stderr=subprocess.STDOUT,
+            )
+    yield processes
+    for process in processes.values():
+        process.kill()
+        process.wait()
+
+
+@pytest.mark.slow
+@pytest.mark.deadline(90)
+@pytest_twisted.ensureDeferred
+async def test_the_work_of_a_killed_leader_continues_on_its_successor(
+    presence: dict[Path, subprocess.Popen[bytes]], tmp_path: Path
+) -> None:
+    def working() -> list[Path]:
+        texts = {log: log.read_text() for log in presence if presence[log].poll() is None}
+        return [
+            log
+            for log, text in texts.items()
+            if text.count("starts the leader's") > text.count("stops the leader's")
+        ]
+
+    await until(lambda: all("online: []" in log.read_text() for log in presence), 30.0)
+    await until(lambda: len(working()) == 1, 10.0)
+    (first,) = working()
+    presence[first].kill()
+    presence[first].wait()
+    await until(lambda: len(working()) == 1, 10.0)
+    (second,) = working()
+    config = str(second.with_suffix(".toml"))
+    await run(tmp_path, "-c", RAFT, "write", '["seen", "ada"]', "-c", config)
+    for log in presence.keys() - {first}:
+        await until(lambda log=log: "online: []" in log.read_text().partition("['ada']")[2], 20.0)
+
+    presence[second].terminate()
+    await until(lambda: presence[second].poll() is not None, 10.0)
+    assert "stops the leader's service" in second.read_text()
+    assert not any("Traceback" in log.read_text() for log in presence)

@@ -24,6 +24,7 @@ from raft.coordination.leases import Lease, checked_ttl
 from raft.coordination.locks import Hold
 from raft.errors import BadConfiguration, LeaseLost, RaftError, Refused
 from raft.machines.coordination.checks import NAME_BYTES
+from raft.runtime.child_services import check_child, next_backoff, service_of
 from raft.runtime.monotonic_reactor import LOOK_SECONDS, MonotonicReactor
 
 _log = Logger()
@@ -32,7 +33,6 @@ STOP_SHARE: Final = 0.3
 """The largest fraction of a lease that stopping may take. The rest must cover a leader failure."""
 
 RETRY_SECONDS: Final = 0.25
-LONGEST_PAUSE_SECONDS: Final = 60.0
 
 
 class SingletonService(Service):
@@ -79,8 +79,7 @@ class SingletonService(Service):
                 f"stop_seconds is {stop_seconds!r}; give more than 0 and at most {most:g}, "
                 "or raise lease_seconds"
             )
-        if not IService.providedBy(child) and not callable(child):
-            raise BadConfiguration("child: give a service, or a function from a hold to a service")
+        check_child(child, "a hold")
         if not isinstance(name, str) or not 1 <= len(name.encode()) <= NAME_BYTES:
             raise BadConfiguration(f"name is {name!r}; give a str of 1 to {NAME_BYTES} bytes")
         self.hold: Hold | None = None
@@ -129,7 +128,7 @@ class SingletonService(Service):
             lease = coordination.lease(self._lease_seconds)
             is_well = await self._term(lease)
             await lease.end()
-            pause = RETRY_SECONDS if is_well else min(max(1.0, 2 * pause), LONGEST_PAUSE_SECONDS)
+            pause = RETRY_SECONDS if is_well else next_backoff(pause)
             await self._unless_stopped(unheard(deferLater(coordination.clock, pause)))
         coordination.before_close.remove(self.stopService)
         self._stopped = None
@@ -167,7 +166,7 @@ class SingletonService(Service):
         return is_well
 
     async def _run_child(self, hold: Hold) -> None:
-        child = self._child if IService.providedBy(self._child) else self._child(hold)
+        child = service_of(self._child, hold)
         _log.info(
             "{name} starts here with token {token}, because this process has its lock",
             name=self._name,

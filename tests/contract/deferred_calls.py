@@ -127,6 +127,12 @@ class Scene:
         self.run((election := self.co.election(self.name())).lead().acquire())
         return election
 
+    def leading(self) -> raft.LeaderService:
+        node = self.cluster.nodes[self.cluster.leader]
+        service = raft.LeaderService(node, SlowToStop(node.reactor))
+        service.startService()
+        return service
+
     def singleton(self) -> SingletonService:
         service = SingletonService(SlowToStop(self.co.clock), self.co, self.name())
         service.startService()
@@ -388,6 +394,7 @@ RECIPES = {
     "WorkQueue.get": Row(lambda s: s.queue(2).get, Item),
     "WorkQueue.put": Row(lambda s: partial(s.queue().put, 1), int, SAYS_OUTCOME),
     "WorkQueue.retry": Row(lambda s: partial(s.queue().retry, 1), bool, SAYS_OUTCOME),
+    "LeaderService.stopService": Row(lambda s: s.leading().stopService, NONE),
     "OrderedServices.stopService": Row(lambda s: s.ordered().stopService, NONE, scene=RealScene),
 }
 

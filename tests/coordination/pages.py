@@ -20,6 +20,7 @@ EXAMPLES = Path(__file__).parents[2] / "examples"
 RECIPES = "coordination/recipes.py"
 EXCERPTS = {
     "singleton": ("coordination/singleton.tac",),
+    "presence": ("presence.tac",),
     "lock": (RECIPES, "report"),
     "election": (RECIPES, "lead", "follow"),
     "watch": (RECIPES, "mirror"),
