@@ -84,6 +84,9 @@ raft replay --config node1.toml --record before.jsonl
 raft replay --config node1.toml --compare before.jsonl
 raft replay --config node1.toml --to 57 --query '["get", "a"]'
 raft replay node1-data --machine hall:Hall --traceback
+raft release describe shop:Shop --worker mailer:worker > release.json
+raft release check release.json shop:Shop --worker mailer:worker
+raft release check release.json shop:Shop --accept Order.price --json
 raft kv set greeting hello
 raft kv set user/1 '{"name": "Ada"}' --json
 raft kv get greeting

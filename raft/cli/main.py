@@ -36,6 +36,7 @@ COMMANDS: Mapping[str, tuple[str, str]] = {
     "transfer": ("raft.cli.nodes:transfer", "Transfer the leadership to another node."),
     "snapshot": ("raft.cli.nodes:snapshot", "Make nodes take a snapshot."),
     "version": ("raft.cli.nodes:version", "Show the release of each node."),
+    "release": ("raft.cli.release:release", "Check what a deploy of a Durable class will break."),
     "upgrade": (
         "raft.cli.upgrade:upgrade",
         "Finalize an upgrade, after which it cannot be rolled back.",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from functools import lru_cache, reduce
 from operator import or_
 from types import UnionType
@@ -48,6 +48,14 @@ class Dispatcher:
     def item_classes(self) -> set[type]:
         """Return the classes of items that the handlers take."""
         return {route.handler.item_class for route in self._routes.values()}
+
+    def hints(self) -> dict[str, Any]:
+        """Return the types that the handlers take, by the names of their classes."""
+        return {tag: route.job_type.hint for tag, route in self._routes.items()}
+
+    def hint_for(self, names: Sequence[str]) -> Any:
+        """Return the type as which a class with these names is read, or raise `LookupError`."""
+        return (self._route(names) or self._fallback(names[0])).job_type.hint
 
     async def prepare(self, item: Item, coordination: Coordination) -> Handler:
         """Give a plain item its typed value, and return its handler.

@@ -51,12 +51,12 @@ class RefusalType:
         self.kind, self.stored_name = kind, _name_of(kind, renamed)
         self._renamed = renamed
         self.has_fields = attrs.has(kind) or dataclasses.is_dataclass(kind)
-        self._fields: dict[str, Node] = {}
+        self.fields: dict[str, Node] = {}
         self._parameters: dict[str, str] = {}
         listed: Any = attrs.fields if attrs.has(kind) else dataclasses.fields
         for each in listed(kind) if self.has_fields else ():
             try:
-                self._fields[each.name] = node_of(hint_of(kind, each.name), renamed)
+                self.fields[each.name] = node_of(hint_of(kind, each.name), renamed)
             except Misfit as error:
                 raise error.within(f".{each.name}") from None
             if each.init:
@@ -65,7 +65,7 @@ class RefusalType:
     def detail(self, refusal: Refusal) -> str:
         """Return the JSON of an exception; raise `Misfit` for a field that would not come back."""
         found: dict[str, Any] = {}
-        for name, node in self._fields.items():
+        for name, node in self.fields.items():
             try:
                 check.encoded(node, value := getattr(refusal, name))
                 found[name] = json_forms.to_json(node, value)
@@ -121,9 +121,7 @@ class RefusalType:
                     each = self._node_of_attribute(name).load(each, _READING)
                 vars(refusal)[name] = each
             return refusal
-        values = {
-            at: it.load(plain[at], _READING) for at, it in self._fields.items() if at in plain
-        }
+        values = {at: it.load(plain[at], _READING) for at, it in self.fields.items() if at in plain}
         refusal = self.kind(
             **{it: values[at] for at, it in self._parameters.items() if at in values}
         )

@@ -122,7 +122,7 @@ class JobType:
             self._node = node_of(hint, _renamed_for(hint))
         except Misfit as error:
             raise BadConfiguration(error.at("item_type")) from error
-        self._hint = hint
+        self.hint = hint
         self.has_models = _has_models(self._node)
 
     @property
@@ -162,7 +162,7 @@ class JobType:
     def typed(self, plain: Any, facts: Sequence[Any] = ()) -> Any:
         """Return the value of a stored item; raise ValueError if it has another type."""
         known = JobFacts(*facts[: len(JobFacts._fields)])
-        node, hint = self._node, self._hint
+        node, hint = self._node, self.hint
         how = Loading()
         # Without an entry in `renamed`, a renamed field would get its default.
         how.job_names = JobNames(known.renamed, known.retired)
@@ -171,8 +171,8 @@ class JobType:
         if isinstance(node, Record) and self._is_foreign(plain):
             hint = _class_for(node, plain[TAG], known) or hint
             # A view may leave fields out on purpose.
-            how.carries = hint is not self._hint
-            node = node if hint is self._hint else node_of_class(hint)
+            how.carries = hint is not self.hint
+            node = node if hint is self.hint else node_of_class(hint)
         elif has_tag and type(plain[TAG]) is str:
             tags = {each.tag for each in node.items if isinstance(each, Record)}
             names = all_names(plain[TAG], known.renamed)

@@ -31,7 +31,7 @@ class Comparison:
         for before in old.alternatives:
             if (after := successor(before, new)) is not None:
                 yield from self._member_problems(before, after, path)
-            elif not _is_absorbed(before, new):
+            elif not is_absorbed(before, new):
                 yield self._lost_member(before, old, new, path, taken)
 
     def _key_problems(self, old: Shape, new: Shape, path: str) -> Iterator[str]:
@@ -133,7 +133,7 @@ def successor(before: Shape, new: Shape) -> Shape | None:
     return None
 
 
-def _is_absorbed(before: Shape, new: Shape) -> bool:
+def is_absorbed(before: Shape, new: Shape) -> bool:
     """Return whether a member of another kind reads the values of `before` as equal ones."""
     if before.tagged:
         return False
@@ -207,7 +207,7 @@ def _are_alike(old: Shape, new: Shape) -> bool:
 
 def _are_alike_members(old: Shape, new: Shape) -> bool:
     if old.kind != new.kind or old.kind == "None":
-        return old.kind != "None" and _is_absorbed(old, new)
+        return old.kind != "None" and is_absorbed(old, new)
     if old.name and old.name == new.name:
         return True
     if old.kind == "record":

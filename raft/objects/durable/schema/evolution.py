@@ -26,6 +26,12 @@ def recorded_in(content: bytes) -> Recorded:
     return Recorded() if content is MISSING else _decode(content)
 
 
+def recorded_for(fields: dict[str, Part]) -> bytes:
+    """Return that row for a cluster whose only release has had these fields."""
+    accepted = {name: [fingerprint(each.shape.outline())] for name, each in fields.items()}
+    return pack(Recorded(fields, accepted | {_ALL_NAMES: [fingerprint(sorted(fields))]}))
+
+
 class Evolution:
     """Tells each field what is stored for it, or why it cannot read that.
 

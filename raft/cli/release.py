@@ -1,0 +1,185 @@
+"""raft release: describe a release of a `Durable` class, and check the next one against it."""
+
+from __future__ import annotations
+
+import importlib
+import os
+import sys
+import traceback
+from collections.abc import Sequence
+from contextlib import redirect_stdout
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+import msgspec
+
+from raft.cli.json_output import to_json
+from raft.cli.tables import say
+from raft.errors import BadConfiguration, cause_of
+
+if TYPE_CHECKING:
+    from raft.objects.durable.serving.served import Served
+    from raft.tools.release.description import Description
+    from raft.tools.release.plan import Report
+
+_worker_option = click.option(
+    "--worker",
+    "workers",
+    metavar="MODULE:NAME",
+    multiple=True,
+    help="A Worker whose handlers belong to the release. Repeat it for several.",
+)
+
+
+class _Unreadable(click.ClickException):
+    """A file or class cannot be read."""
+
+    exit_code = 2
+
+
+class _Refused(_Unreadable):
+    """A node would refuse the class, whatever it has stored."""
+
+
+@click.group()
+def release() -> None:
+    """Find out what a deploy of a Durable class will break. This needs no cluster."""
+
+
+@release.command()
+@click.argument("name", metavar="MODULE:CLASS")
+@_worker_option
+def describe(name: str, workers: Sequence[str]) -> None:
+    """Print what other releases depend on, as JSON that is meant to be committed.
+
+    The module may be in the current directory. If the class needs arguments, name a function that
+    returns an object of it.
+    """
+    # As bytes, it has the same line ends on each system.
+    click.echo(_described(name, workers)[0].text().encode(), nl=False)
+
+
+@release.command()
+@click.argument("file", type=click.Path(path_type=Path))
+@click.argument("name", metavar="MODULE:CLASS")
+@_worker_option
+@click.option(
+    "--accept",
+    "accepted",
+    metavar="NAME",
+    multiple=True,
+    help="Let the break of this name pass. Repeat it for several.",
+)
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+def check(
+    file: Path, name: str, workers: Sequence[str], accepted: Sequence[str], as_json: bool
+) -> None:
+    """Compare the code with the deployed release that FILE describes, and plan its deploy.
+
+    The exit code is 0 if no call fails and no value is lost in the printed order. It is 1 if a node
+    would refuse the code, or if callers or jobs would fail in any order. It is 2 if a file or class
+    cannot be read.
+    """
+    from raft.tools.release.changes import Changes
+    from raft.tools.release.description import read
+    from raft.tools.release.plan import Finding, Report, report_on
+
+    try:
+        old = read(file.read_bytes())
+    except (OSError, ValueError) as error:
+        raise _Unreadable(f"cannot read {file}: {getattr(error, 'strerror', error)}") from error
+    if old.has_workers and not workers:
+        raise _Unreadable(f"{file} describes workers too; name them with --worker MODULE:NAME")
+    try:
+        report = report_on(Changes(old, *_described(name, workers)), accepted)
+    except _Refused as error:
+        report = Report(False, [Finding("", "breaks", f"{error.message}.")])
+    if as_json:
+        click.echo(to_json(msgspec.to_builtins(report), indent=2))
+    else:
+        _print(report)
+    click.get_current_context().exit(0 if report.ok else 1)
+
+
+def _print(report: Report) -> None:
+    for each in sorted(report.changes, key=lambda each: each.verdict != "safe"):
+        prefix = {"safe": "", "breaks": "BREAKS: ", "accepted": "Accepted: "}[each.verdict]
+        say(prefix + each.text, "red" if each.verdict == "breaks" else None)
+        if each.verdict == "breaks" and each.name:
+            say(
+                f"  {each.remedy} To deploy it anyway, add --accept {each.name}".replace(
+                    "   ", "  "
+                )
+            )
+    if not report.changes:
+        say("Nothing has changed that another release depends on.")
+    for name in report.unused_accepts:
+        say(f"{name} breaks nothing; remove --accept {name}", "yellow")
+    if report.conditions:
+        click.echo()
+        say("Conditions:", bold=True)
+    for condition in report.conditions:
+        say(f"- {condition}")
+    if report.plan:
+        click.echo()
+        say("Plan:" if report.ok else "Plan, if you accept what breaks:", bold=True)
+    for number, step in enumerate(report.plan, 1):
+        say(f"{number}. {step}")
+
+
+def _described(name: str, worker_names: Sequence[str]) -> tuple[Description, Served]:
+    from raft.objects import Durable
+    from raft.objects.methods import Remote
+    from raft.tools.release import describing
+    from raft.worker import Worker
+
+    make, workers = _load(name), [*map(_load, worker_names)]
+    for at, worker in zip(worker_names, workers, strict=True):
+        if not isinstance(worker, Worker) or not worker._queues:
+            raise _Unreadable(
+                f"{at} is no Worker with handlers; name the one that `raft worker` runs"
+            )
+    no_class = _Unreadable(f"{name} is no Durable class; name the one that the nodes run")
+    if not callable(make) or (
+        isinstance(make, type) and (not issubclass(make, Durable) or issubclass(make, Remote))
+    ):
+        raise no_class
+    try:
+        with redirect_stdout(sys.stderr):
+            served = describing.served_from(it) if isinstance(it := make(), Durable) else None
+    except BadConfiguration as error:
+        raise _Refused(f"A node would refuse {name}: {cause_of(error)}") from error
+    except (Exception, SystemExit) as error:
+        raise _Unreadable(
+            f"cannot create {name} ({_reason(error)}); if it needs arguments, name a function "
+            "that returns an object of it"
+        ) from error
+    if served is None:
+        raise no_class
+    return describing.describe(served, workers), served
+
+
+def _load(name: str) -> Any:
+    path, _, variable = name.partition(":")
+    if not all(map(str.isidentifier, [*path.split("."), variable])):
+        raise click.UsageError(f"{name!r} is not MODULE:NAME; for Shop in shop.py, give shop:Shop")
+    if os.getcwd() not in sys.path:
+        sys.path.insert(0, os.getcwd())
+    try:
+        # What the module prints must not end up in the description.
+        with redirect_stdout(sys.stderr):
+            module = importlib.import_module(path)
+    except (Exception, SystemExit) as error:
+        is_missing = isinstance(error, ModuleNotFoundError)
+        remedy = "install it, or run this in its directory" if is_missing else "correct the module"
+        raise _Unreadable(f"cannot import {path} ({_reason(error)}); {remedy}") from error
+    if not hasattr(module, variable):
+        raise _Unreadable(f"the module {path} has no {variable}; correct that name")
+    return getattr(module, variable)
+
+
+def _reason(error: BaseException) -> str:
+    frames = [it for it in traceback.extract_tb(error.__traceback__) if it.name == "<module>"]
+    where = f" at {frames[-1].filename}:{frames[-1].lineno}" if frames else ""
+    return f"{type(error).__name__}{where}: {error}"

@@ -1,0 +1,10 @@
+"""The programs behind `raft release`: what a release of a `Durable` class does to the previous one.
+
+    description   the file that describes a release
+    describing    makes it from the code
+    edits         the places in which two types differ, and what a reader then cannot read
+    changes       what each difference means for nodes, callers, workers and timers
+    plan          the order of the deploy, and the verdict
+
+No node imports this package.
+"""

@@ -1,0 +1,436 @@
+"""What each difference between two releases means for nodes, callers, workers and timers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from attrs import Factory, define
+
+from raft.errors import BadConfiguration
+from raft.objects.durable.callers.access import Access, accesses_of, migrated_fields
+from raft.objects.durable.methods.description import Difference, Gap
+from raft.objects.durable.schema.evolution import recorded_for
+from raft.objects.durable.serving.served import Served
+from raft.objects.durable.values import unpack
+from raft.objects.durable.values.models import nodes_in
+from raft.objects.durable.values.records import Record
+from raft.objects.durable.values.shapes import Part
+from raft.objects.roles import by_request_name
+from raft.tools.release.description import Description, Member, Method, Queue
+from raft.tools.release.edits import Edit, edits_in, unread
+
+
+@define
+class Change:
+    """One change, under the `name` that `--accept` takes.
+
+    Attributes:
+        sentences: what has changed, and what that means in any order.
+        fails_older: the methods in which older callers fail on new nodes.
+        fails_newer: those in which new callers fail on older nodes.
+        breaks: whether something fails, whatever the order.
+        workers: "first" or "last", if its jobs need the workers before or after the nodes.
+        wait: what must wait until the previous release is gone.
+        limits_rollback: whether the previous release cannot read what is stored after that wait.
+        conditions: what must be true of the data or the callers.
+    """
+
+    name: str
+    sentences: list[str] = Factory(list)
+    fails_older: set[str] = Factory(set)
+    fails_newer: set[str] = Factory(set)
+    breaks: bool = False
+    remedy: str = ""
+    workers: str = ""
+    wait: str = ""
+    limits_rollback: bool = False
+    conditions: list[str] = Factory(list)
+
+    def say(self, sentence: str) -> None:
+        """Add a sentence, unless another use of the same type has added it."""
+        self.sentences += [sentence] * (sentence not in self.sentences)
+
+    def refuse(self, sentence: str, remedy: str = "") -> None:
+        """Record that it breaks something in any order."""
+        self.say(sentence)
+        self.breaks, self.remedy = True, remedy or self.remedy
+
+
+class Changes:
+    """Compares the `old` release with the `new` one, which is that of `served`.
+
+    Attributes:
+        due: the migrations that the deploy runs, by version.
+        new_fields: the stored ones. An even earlier release may have had their names.
+    """
+
+    def __init__(self, old: Description, new: Description, served: Served) -> None:
+        self.old, self.new, self.served = old, new, served
+        self.found: dict[str, Change] = {}
+        self.due = {at: it for at, it in served.plan.migrations.items() if at > old.version}
+        self.new_fields: set[str] = set()
+        self._retired = served.kind._retired
+        self._widened: set[tuple[str, ...]] = set()
+        self._compare_versions()
+        self._compare_fields()
+        self._compare_indexes()
+        self._compare_methods()
+        self._compare_refusals()
+        for name in sorted(old.queues.keys() | new.queues.keys()):
+            self._compare_queue(name, old.queues.get(name, Queue()), new.queues.get(name, Queue()))
+
+    def _change(self, name: str, sentence: str = "") -> Change:
+        change = self.found.setdefault(name, Change(name))
+        if sentence:
+            change.say(sentence)
+        return change
+
+    def _edits(self, root: Edit) -> Iterator[tuple[Edit, Change]]:
+        for edit in edits_in(root, self._retired):
+            yield edit, self._change(edit.name, _sentence(edit))
+
+    def _members(
+        self, old: dict[str, Member], new: dict[str, Member], name: str, label: str
+    ) -> Iterator[tuple[Edit, Change]]:
+        """Yield the edits of fields or arguments, whose names fill in `name` and `label`."""
+        before, after = self.old.parts(old), self.new.parts(new)
+        for key, part in sorted((before | after).items()):
+            texts = name.format(part.names[-1]), label.format(part.names[-1])
+            yield from self._edits(Edit(*texts, before.get(key), after.get(key), key))
+
+    # What is stored.
+
+    def _compare_versions(self) -> None:
+        old, new = self.old.version, self.new.version
+        if old == new:
+            return
+        change = self._change("version", f"The version was {old}, and is {new}.")
+        if new < old:
+            change.refuse("A node would refuse this code.", f"Write version={old} again.")
+        try:
+            if self.served.plan.migrations:
+                self.served.check_migrations(old)
+        except BadConfiguration as error:
+            change.refuse(f"A node would refuse this code: {error.args[0]}.")
+
+    def _compare_fields(self) -> None:
+        served = self.served
+        served.evolution.compare(recorded_for(self.old.parts(self.old.fields)))
+        converted, _ = migrated_fields(served, self.old.version, self.new.version)
+        for field in served.fields:
+            if not field.problem:
+                continue
+            change = self._change(field.name)
+            if not self.due or field.problem in served.evolution.renamings:
+                change.refuse(f"A node would refuse this code: {field.problem}.")
+            elif field in converted:
+                change.say(f"The migration converts {field.name}.")
+            else:
+                remedy = f"Let it use convert_rows() or self.former({field.name!r})."
+                change.refuse(f"The migration would fail, since {field.problem}.", remedy)
+        unfit = {each.stored_name for each in served.fields if each.problem}
+        for key in sorted(self.old.fields | self.new.fields):
+            old, new = ({key: it.fields[key]} if key in it.fields else {} for it in self._both)
+            for edit, change in self._members(old, new, "{}", "{}"):
+                if edit.old is None:
+                    self.new_fields.add(edit.name)
+                elif edit.new is not None and key not in unfit and (values := _widening(edit)):
+                    self._widened.add(values)
+                    change.say(f"The previous release cannot read {listed(values)} there.")
+                    change.wait = f"store {listed(values)} in {edit.label}"
+                    change.limits_rollback = True
+
+    @property
+    def _both(self) -> tuple[Description, Description]:
+        return self.old, self.new
+
+    def _compare_indexes(self) -> None:
+        for name in sorted(self.old.indexes | self.new.indexes):
+            old, new = self.old.indexes.get(name), self.new.indexes.get(name)
+            if old != new:
+                verb = "is new" if old is None else "is deleted" if new is None else "has changed"
+                change = self._change(name, f"The index {name} {verb}.")
+                if new is not None and new.unique:
+                    change.conditions.append(f"No two rows have the same value of {name}.")
+
+    # Calls.
+
+    def _compare_methods(self) -> None:
+        served = by_request_name(self.served.operations)
+        for key, old in sorted(self.old.methods.items()):
+            if key in served:
+                self._compare_method(
+                    served[key].name, old, self.new.methods[served[key].stored_name]
+                )
+                if served[key].name != (old.name or key):
+                    self._change(
+                        served[key].name, f"{old.name or key}() is now {served[key].name}()."
+                    )
+                continue
+            name = old.name or key
+            change = self._change(name, f"{name}() is deleted.")
+            change.fails_older.add(name)
+            change.remedy = (
+                "To avoid that, keep it until a release in which no caller uses it is deployed. If "
+                f"it was renamed, write renamed={{'NEW_NAME': '{name}'}} in the class statement."
+            )
+            if old.kind == "command" and name not in self._retired:
+                change.conditions.append(f"No pending timer or pass calls {name}().")
+        for key in sorted(self.new.methods.keys() - self.old.methods.keys()):
+            name = self.new.methods[key].name or key
+            self._change(name, f"{name}() is new.").fails_newer.add(name)
+
+    def _compare_method(self, name: str, old: Method, new: Method) -> None:
+        if old.kind != new.kind:
+            self._change(name, f"{name}() was a {old.kind}, and is a {new.kind}.").conditions += [
+                f"Each caller of {name}() is a proxy of a later txraft than 0.5.0, and may write.",
+                *[f"No pending timer or pass calls {name}()."] * (old.kind == "command"),
+            ]
+        label = f"The argument {{}} of {name}()"
+        for edit, change in self._members(old.arguments, new.arguments, f"{name}.{{}}", label):
+            self._judge_argument(edit, change, name, "command" in (old.kind, new.kind))
+            if name in change.fails_older and old.kind == "command":
+                change.conditions.append(f"No pending timer or pass calls {name}().")
+        results = Part(self.old.shape(old.result)), Part(self.new.shape(new.result))
+        for edit, change in self._edits(
+            Edit(f"{name}.return", f"The result of {name}()", *results)
+        ):
+            self._judge_result(edit, change, name)
+
+    def _judge_argument(self, edit: Edit, change: Change, method: str, may_store: bool) -> None:
+        self._judge_meaning(edit, change)
+        if edit.new is None and edit.records is not None:
+            is_refused = not self._takes_deleted(edit, change)
+        else:
+            is_refused = edit.new is None or _fails(edit.old, edit.new, change, is_argument=True)
+        if is_refused:
+            change.fails_older.add(method)
+        if edit.records and edit.name in self.new_fields and may_store and not is_refused:
+            # Until then the field has its default, which an older node ignores in an argument.
+            record = edit.records[1]
+            change.say(f"Deploy every caller that writes {record} before you store values in it.")
+            change.wait = f"store values in {edit.name}"
+            return
+        if edit.old is None or (
+            _fails(edit.new, edit.old, None, is_argument=True) and not self._waits(edit, change)
+        ):
+            change.fails_newer.add(method)
+        change.remedy = change.remedy or _remedy(edit)
+
+    def _judge_result(self, edit: Edit, change: Change, method: str) -> None:
+        self._judge_meaning(edit, change)
+        is_replaced = edit.new is None and self._access(edit, change) is Access.REPLACED
+        if is_replaced or (_fails(edit.new, edit.old, change) and not self._waits(edit, change)):
+            change.fails_older.add(method)
+        # Before the migration, the fields that replace this one do not have its value.
+        is_early = (
+            is_replaced and edit.records and {*edit.records[1].fields} - {*edit.records[0].fields}
+        )
+        if is_early or _fails(edit.old, edit.new, None):
+            change.fails_newer.add(method)
+        change.remedy = change.remedy or _remedy(edit)
+
+    def _judge_meaning(self, edit: Edit, change: Change) -> None:
+        """Find the values that would arrive as other ones, without any error."""
+        if edit.successor and self._access(edit, change) is not Access.REPLACED:
+            owner, _, name = edit.name.rpartition(".")
+            change.refuse(
+                f"If it is now {edit.successor}, its value is lost between the releases.",
+                f"In the class statement, write renamed={{'{owner}.{edit.successor}': '{name}'}}, "
+                f"or retired=['{edit.name}'] if that is another field.",
+            )
+        if (
+            edit.old
+            and edit.new
+            and any(it.is_misread for it in unread(edit.old.shape, edit.new.shape))
+        ):
+            change.refuse(
+                "A value of the previous release could be taken for another one.",
+                "Keep the former type and the values of its members, and add a second field or "
+                "argument for the new type.",
+            )
+
+    def _waits(self, edit: Edit, change: Change) -> bool:
+        """Return whether the new values are stored ones, which the plan postpones anyway."""
+        if (values := _widening(edit)) not in self._widened:
+            return False
+        change.wait = change.wait or f"use {listed(values)} in {_lower(edit.label)}"
+        return True
+
+    def _access(self, edit: Edit, change: Change) -> Access | None:
+        """Return what a node lets an older caller do with a deleted field."""
+        if edit.records is None or edit.old is None:
+            return None
+        old, new = edit.records
+        gap = Gap(
+            [*new.fields.keys() - old.fields], {edit.key: b""}, {edit.key: edit.old.names[-1]}
+        )
+        nodes = (it for each in self.served.fields for it in nodes_in(each.node))
+        gaps = {it: gap for it in nodes if isinstance(it, Record) and it.tag == new.tag}
+        difference = Difference(self.old.version, False, gaps)
+        access = next(iter(accesses_of(self.served, difference, self.new.version).values()), None)
+        if access is Access.REPLACED:
+            change.sentences[0] = (
+                f"{edit.name} is replaced by migration {listed([*map(str, self.due)])}."
+            )
+            change.remedy = "To avoid that, first deploy a release that has both fields."
+        elif access and self.due and edit.old.is_among(self._retired, edit.key, new.classes):
+            # The recorded types are still those from before the migration.
+            return Access.ERASED
+        return access
+
+    def _takes_deleted(self, edit: Edit, change: Change) -> bool:
+        if (access := self._access(edit, change)) is not None:
+            return access is Access.STORED
+        new = edit.records[1] if edit.records else None
+        deleted = self.served.call_input.deleted
+        return bool(
+            new and (new.extras or any(f"{it}.{edit.key}" in deleted for it in new.classes))
+        )
+
+    def _compare_refusals(self) -> None:
+        old, new = self.old.refusals, self.new.refusals
+        for key in sorted(old | new):
+            name = (old | new)[key].name or key
+            if key not in old:
+                known = next((each for each in new[key].bases if each in old), "Refusal")
+                self._change(name, f"The refusal {name} is new. Older callers get it as {known}.")
+            elif key not in new:
+                change = self._change(name, f"The refusal {name} is deleted.")
+                for other in sorted(new.keys() - old.keys()):
+                    if (new[other].bases, new[other].fields) == (old[key].bases, old[key].fields):
+                        change.refuse(
+                            f"If it is now {other}, older callers no longer catch it.",
+                            f"Write renamed={{'{other}': '{name}'}} in the class statement, or "
+                            "keep both classes for one release.",
+                        )
+            else:
+                if (old[key].name, old[key].bases) != (new[key].name, new[key].bases):
+                    self._change(name, f"The refusal {name} has another name or other bases.")
+                texts = f"{name}.{{}}", f"{name}.{{}}"
+                for edit, change in self._members(old[key].fields, new[key].fields, *texts):
+                    self._judge_result(edit, change, f"the calls that raise {name}")
+
+    # Jobs.
+
+    def _compare_queue(self, queue: str, old: Queue, new: Queue) -> None:
+        # Callers may put jobs too, and without `--worker` a worker is taken to share the classes.
+        old_jobs, new_jobs = old.handled | old.enqueued, new.handled | new.enqueued
+        old_readers, new_readers = old.handled or old.enqueued, new.handled or new.enqueued
+        for tag in sorted(old_jobs | new_jobs):
+            name = self._job_name(tag, (old_jobs | new_jobs)[tag])
+            jobs, key = f"{name or 'plain'} jobs", f"{queue}.{name or 'plain'}"
+            if tag in new_jobs and tag not in new_readers:
+                self._change(key).refuse(
+                    f"No worker has a handler for {jobs} in the queue {queue!r}.", "Add one."
+                )
+            elif tag not in old_jobs:
+                change = self._change(key, f"The queue {queue!r} has {jobs}, which are new.")
+                change.workers = "first" if old_readers else ""
+            elif tag not in new_jobs:
+                change = self._change(key, f"The queue {queue!r} no longer has {jobs}.")
+                change.workers, change.wait = "last", f"the queue {queue!r} has no {jobs}"
+                change.remedy = (
+                    "To avoid that, keep its handler for one more release, and use --worker. If "
+                    f"the class was renamed, write renamed={{'NEW_NAME': '{name}'}}."
+                )
+            else:
+                label = f"The type of {jobs} in the queue {queue!r}"
+                self._compare_job(key, label, old_jobs[tag], new_readers[tag], is_pending=True)
+                if tag in old_readers:
+                    self._compare_job(key, label, old_readers[tag], new_jobs[tag], is_pending=False)
+                else:
+                    self._change(key, f"{name} has a handler now.").workers = "first"
+
+    def _job_name(self, tag: str, text: str) -> str:
+        return tag and text.partition("#")[0] if text != "any" else tag
+
+    def _compare_job(self, name: str, label: str, old: str, new: str, is_pending: bool) -> None:
+        """Judge the old jobs in new workers if `is_pending`, and otherwise the reverse."""
+        if (new if is_pending else old) == "any":
+            return
+        root = Edit(name, label, Part(self.old.shape(old)), Part(self.new.shape(new)))
+        for edit, change in self._edits(root):
+            self._judge_meaning(edit, change)
+            if not is_pending:
+                change.workers = "first" if _fails(edit.new, edit.old, None) else change.workers
+            elif _fails(edit.old, edit.new, None) or self._may_be_renamed(edit):
+                change.refuse(
+                    "New workers cannot read the jobs of the previous release, and a node refuses "
+                    "to start while one is pending.",
+                    "Keep the former fields and types, and give each new field a default. Name a "
+                    "deleted field in `retired`. Or keep the queue empty during the deploy.",
+                )
+
+    def _may_be_renamed(self, edit: Edit) -> bool:
+        """Return whether a worker refuses a job that has this deleted field and lacks another."""
+        if edit.new is not None or edit.old is None or edit.records is None:
+            return False
+        old, new = edit.records
+        is_retired = edit.old.is_among(self._retired, edit.key, new.classes)
+        return bool(new.fields.keys() - old.fields) and not is_retired
+
+
+def _fails(
+    writer: Part | None, reader: Part | None, change: Change | None, is_argument: bool = False
+) -> bool:
+    """Return whether a reader fails at some value, or else give `change` any condition."""
+    if reader is None:
+        return False
+    if writer is None:
+        return not reader.optional
+    # A caller leaves out an argument that it was not given, and a model's unset field.
+    if writer.optional and not reader.optional and (is_argument or not writer.default):
+        return True
+    found = [*unread(writer.shape, reader.shape)]
+    if change is None or not all(each.depends for each in found):
+        return bool(found)
+    if found:
+        change.conditions.append(f"Each value of {change.name} is a valid {reader.shape}.")
+    return False
+
+
+def _widening(edit: Edit) -> tuple[str, ...]:
+    """Return the values that only the new type has, if it also takes all of the old one's."""
+    if edit.old is None or edit.new is None:
+        return ()
+    if any(not each.is_misread for each in unread(edit.old.shape, edit.new.shape)):
+        return ()
+    return tuple(dict.fromkeys(each.values for each in unread(edit.new.shape, edit.old.shape)))
+
+
+def _sentence(edit: Edit) -> str:
+    old, new = edit.old, edit.new
+    if old is None or new is None:
+        return f"{edit.label} is {'new' if old is None else 'deleted'}."
+    found = [f"was named {old.names[-1]}"] if old.names != new.names else []
+    if str(old.shape) != str(new.shape):
+        found.append(f"was {old.shape}, and is {new.shape}")
+    else:
+        for verb, pair in ("gains", (new.shape, old.shape)), ("loses", (old.shape, new.shape)):
+            values = [each.values for each in unread(*pair) if not each.is_misread]
+            found += [f"{verb} {listed(values)}"] if values else []
+    if old.optional != new.optional:
+        found.append("is now optional" if new.optional else "is now required")
+    elif old.default != new.default and new.default:
+        found.append(f"has the new default {unpack(new.default)!r}")
+    return f"{edit.label} {listed(found or ['has other members'])}."
+
+
+def _remedy(edit: Edit) -> str:
+    if edit.old is None:
+        return "To avoid that, give it a default, and require it in a later release."
+    if edit.new is None:
+        return (
+            "To avoid that, first deploy a release in which it is optional, and no caller uses it."
+        )
+    return "To avoid that, keep it as it was, and add a second one that a later release keeps."
+
+
+def _lower(label: str) -> str:
+    return f"the{label[3:]}" if label.startswith("The ") else label
+
+
+def listed(names: Sequence[str]) -> str:
+    """Return "a, b and c"."""
+    return " and ".join(filter(None, [", ".join(names[:-1]), *names[-1:]]))

@@ -1,0 +1,185 @@
+"""Describes a release, with the converters that its nodes, proxies and workers use."""
+
+from __future__ import annotations
+
+import dataclasses
+import re
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from itertools import count
+from typing import Any
+
+import attrs
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from raft.objects.base import renamed_in_bases
+from raft.objects.durable.methods.operations import Operation
+from raft.objects.durable.methods.refusals import RefusalType
+from raft.objects.durable.queues.job_classes import enqueued_by
+from raft.objects.durable.serving.served import Served
+from raft.objects.durable.state.store import Store
+from raft.objects.durable.timers.timer_claims import HiddenFields
+from raft.objects.durable.values import unpack
+from raft.objects.durable.values.annotations import node_of
+from raft.objects.durable.values.job_names import all_names
+from raft.objects.durable.values.marks import without_marks
+from raft.objects.durable.values.shapes import Misfit, Part, Shape
+from raft.objects.methods import Refusal as RefusalError
+from raft.tools.release.description import (
+    FORMAT,
+    KINDS,
+    Description,
+    Index,
+    Member,
+    Method,
+    Queue,
+    Refusal,
+    Type,
+    to_json,
+)
+from raft.worker import Worker
+
+
+def served_from(instance: object) -> Served:
+    """Take an object as a node does at its start; raise `BadConfiguration` where that would."""
+    return Served(instance, HiddenFields, Store())
+
+
+def describe(served: Served, workers: Sequence[Worker] = ()) -> Description:
+    """Return the description of a class and its workers."""
+    kind, writer = served.kind, _Writer(served.kind._retired)
+    fields = {each.stored_name: Part(each.shape, names=(each.name,)) for each in served.fields}
+    operations = sorted(served.operations, key=lambda each: each.stored_name)
+    # The names of txraft's own refusals begin with "$".
+    refusals = sorted(each for each in served.plan.refusals.items() if each[0][0] != "$")
+    return Description(
+        FORMAT,
+        served.plan.name,
+        kind._version,
+        writer.members(fields),
+        {
+            name: Index(it.field.stored_name, writer.type(it.values.key_shape), it.is_unique)
+            for name, it in sorted(served.indexes.definitions.items())
+        },
+        {each.stored_name: _method(each, writer) for each in operations},
+        {name: _refusal(each, kind._renamed, writer) for name, each in refusals},
+        _queues(kind, workers, writer),
+        writer.types,
+    )
+
+
+def _method(operation: Operation, writer: _Writer) -> Method:
+    arguments = {
+        name: Part(node.shape(), name not in operation.required)
+        for name, node in operation.arguments.items()
+    }
+    return Method(
+        "command" if operation.is_command else "query",
+        writer.type(operation.result.shape()),
+        writer.members(arguments),
+        "" if operation.name == operation.stored_name else operation.name,
+    )
+
+
+def _refusal(refusal: RefusalType, renamed: Mapping[str, str], writer: _Writer) -> Refusal:
+    kind = refusal.kind
+    bases = [
+        it for it in kind.__mro__[1:] if issubclass(it, RefusalError) and it is not RefusalError
+    ]
+    listed: Any = attrs.fields if attrs.has(kind) else dataclasses.fields
+    missing = attrs.NOTHING, dataclasses.MISSING
+    fields = {}
+    for each in listed(kind) if refusal.has_fields else ():
+        defaults = each.default, getattr(each, "default_factory", attrs.NOTHING)
+        is_optional = not each.init or any(it not in missing for it in defaults)
+        fields[each.name] = Part(refusal.fields[each.name].shape(), is_optional)
+    return Refusal(
+        [RefusalType(each, renamed).stored_name for each in bases],
+        writer.members(fields),
+        "" if kind.__name__ == refusal.stored_name else kind.__name__,
+    )
+
+
+def _queues(kind: Any, workers: Sequence[Worker], writer: _Writer) -> dict[str, Queue]:
+    renamed = renamed_in_bases(kind)
+    enqueued: defaultdict[str, dict[str, Shape]] = defaultdict(dict)
+    handled: defaultdict[str, dict[str, Shape]] = defaultdict(dict)
+    for queue, cls in enqueued_by(kind):
+        with suppress(Misfit):
+            if (shape := node_of(cls, renamed).shape()).kind == "record":
+                enqueued[queue][shape.tag] = shape
+    for dispatcher in (it for worker in workers for it in worker._dispatchers()):
+        queue = dispatcher.queue
+        for tag, hint in dispatcher.hints().items():
+            shape = node_of(hint, renamed).shape()
+            handled[queue][tag and shape.tag] = shape
+        for tag in enqueued[queue].keys() - handled[queue].keys():
+            with suppress(LookupError):
+                hint = dispatcher.hint_for(all_names(tag, renamed))
+                handled[queue][tag] = node_of(hint, renamed).shape()
+
+    def written(shapes: Mapping[str, Shape]) -> dict[str, str]:
+        return {tag: writer.type(shapes[tag]) for tag in sorted(shapes)}
+
+    return {at: Queue(written(enqueued[at]), written(handled[at])) for at in sorted(enqueued)}
+
+
+class _Writer:
+    """Writes shapes as strings, and collects the `types` that those name."""
+
+    def __init__(self, retired: Sequence[str]) -> None:
+        self.types: dict[str, Type] = {}
+        self._owners = {each.partition(".")[0] for each in retired}
+
+    def members(self, parts: Mapping[str, Part]) -> dict[str, Member]:
+        found = {}
+        for at, part in sorted(parts.items()):
+            name = (at, *part.names)[-1]
+            default = to_json(without_marks(unpack(part.default))[0]) if part.default else UNSET
+            is_optional = part.optional and not part.default
+            found[at] = Member(self.type(part.shape), name * (name != at), is_optional, default)
+        return found
+
+    def type(self, shape: Shape) -> str:
+        if shape.tagged:
+            return f"tagged[{self.type(replace(shape, tagged=False))}]"
+        # The order within a union or a Literal depends on the caches of `typing`.
+        is_union = shape.kind == "union"
+        inner = sorted(shape.items, key=_place_in_union) if is_union else shape.items
+        items = [*map(self.type, inner)]
+        if shape == Shape(shape.kind, shape.items):
+            if is_union and items[1:]:
+                return " | ".join(items)
+            if shape.kind in KINDS:
+                return f"{shape.kind}[{', '.join(items)}]" if items else shape.kind
+        found = Type(
+            shape.kind,
+            items,
+            self.members(shape.fields),
+            [*map(to_json, sorted(shape.values, key=ascii))],
+            {name: to_json(each) for name, each in shape.members.items()},
+            shape.name,
+            # Only `retired` needs a base's name, and those of libraries vary with their versions.
+            [*shape.classes[:1], *filter(self._owners.__contains__, shape.classes[1:])],
+            shape.recursive,
+            shape.back,
+            shape.extras,
+        )
+        name = (*shape.classes, "Literal" if shape.kind == "enum" else shape.kind)[0]
+        return self._label(re.sub(r"[][,| ]", "_", name) + "^" * shape.back, found)
+
+    def _label(self, name: str, found: Type) -> str:
+        """Return the key of a type. Namesakes, and the uses of a generic class, get numbers."""
+        labels = (f"{name}#{number}" if number > 1 else name for number in count(1))
+        # In Python, the value 1 equals True.
+        return next(
+            each
+            for each in labels
+            if each not in KINDS and ascii(self.types.setdefault(each, found)) == ascii(found)
+        )
+
+
+def _place_in_union(shape: Shape) -> tuple[bool, str]:
+    return shape.kind == "None", shape.tag
