@@ -400,6 +400,7 @@ FORMATS = {
     "survivor.pending": "raft.storage.directory.survivor",
     "checkpoint": "raft.storage.directory.checkpoint",
     "diverged": "raft.storage.directory.divergence",
+    "restart.snap": "raft.storage.directory.restart_snapshot",
     "Hints": "raft.storage.directory.hints",
     "repair": "raft.storage.repair.execution",
     "Recordings of raft replay": "raft.tools.replay.recording",

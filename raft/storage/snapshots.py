@@ -146,6 +146,7 @@ class SnapshotWriter:
     _offset: int
     _checksum: int
     _cipher: ChunkCipher
+    _final: str
     _count: int = 0
     _size_bytes: int = 0
     _open: bool = True
@@ -167,12 +168,11 @@ class SnapshotWriter:
         self._put_chunk(b"")
         footer = FOOTER.pack(0, self._checksum, self._count, self._size_bytes)
         self._put([footer, crc32(footer).to_bytes(4, "little")])
-        snapshots, meta = self._snapshots, self._meta
+        snapshots, meta, final = self._snapshots, self._meta, self._final
         try:
             sync(snapshots.files, self._fd)
             self._open = False
             snapshots.files.close(self._fd)
-            final = name(meta.index, meta.term)
             snapshots.files.rename(self._path, os.path.join(snapshots.directory, final))
             snapshots.files.sync_directory(snapshots.directory)
         except OSError as error:
@@ -253,8 +253,8 @@ class SnapshotFiles:
         finally:
             self.files.close(fd)
 
-    def create(self, meta: SnapshotMeta) -> SnapshotWriter:
-        """Begin a snapshot file under a temporary name of its own."""
+    def create(self, meta: SnapshotMeta, final: str = "") -> SnapshotWriter:
+        """Begin a snapshot file under a temporary name. `final` replaces its usual final name."""
         # Two may be written at once: this node's own, and one from the leader.
         filename = f"{name(meta.index, meta.term)}.{secrets.token_hex(4)}.tmp"
         path = os.path.join(self.directory, filename)
@@ -264,7 +264,8 @@ class SnapshotFiles:
             fd = self.files.open(path, create=True)
         except OSError as error:
             raise self.failed(path, error) from error
-        writer = SnapshotWriter(self, meta, path, fd, 0, checksum, cipher)
+        final = final or name(meta.index, meta.term)
+        writer = SnapshotWriter(self, meta, path, fd, 0, checksum, cipher, final)
         writer._put([header])
         return writer
 

@@ -3,10 +3,14 @@
 A longer log makes a restart slower, while more snapshots cost more writing. By default the log may
 grow to four times the size of the last snapshot, which bounds both costs for a state of any size. A
 minimum log size avoids frequent snapshots of a small state.
+
+A log of that size may still take long to replay, so the time spent applying entries triggers a
+restart snapshot in between [RULES N9].
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 
 from attrs import define
@@ -25,6 +29,15 @@ AFTER_FAILURE_SHARE = 0.1
 RECENT_SECONDS = 60.0
 """The leader keeps entries for a follower that has responded within this time."""
 
+REPLAY_SECONDS = 2.0
+"""A restart snapshot is due only when applying the entries since the last one took this long."""
+
+REPLAY_FACTOR = 40
+"""Applying must also have taken this many times as long as a snapshot, which limits their cost."""
+
+WRITE_BYTES_PER_SECOND = 500e6
+"""The estimated speed of checksumming and writing a snapshot, which is done in another thread."""
+
 
 @define(eq=False)
 class SnapshotPolicy:
@@ -38,10 +51,14 @@ class SnapshotPolicy:
 
     Attributes:
         size_bytes: the size of the state in the last snapshot, or 0 if it is not known.
+        replay_seconds: the time spent applying the entries since the last snapshot of either kind.
+        replay_limit_seconds: the value of `replay_seconds` at which a restart snapshot is due.
     """
 
     bounds: Bounds
     size_bytes: int = 0
+    replay_seconds: float = 0.0
+    replay_limit_seconds: float = math.inf
     _is_in_step: bool = False
     _failed_at: float = 0.0
     """The share of a period at which the last attempt failed, or 0."""
@@ -67,9 +84,18 @@ class SnapshotPolicy:
     def is_far(self, server: Server, last_applied: int) -> bool:
         """Return whether a snapshot is certainly not due. This is a cheap test before `is_due`."""
         bounds = self.bounds
-        return server.log.held_bytes < bounds.snapshot_floor_bytes and not (
-            0 < bounds.snapshot_entries <= last_applied - server.snapshot_index
+        return (
+            server.log.held_bytes < bounds.snapshot_floor_bytes
+            and not 0 < bounds.snapshot_entries <= last_applied - server.snapshot_index
+            and self.replay_seconds < self.replay_limit_seconds
         )
+
+    def limit_replay(self, server: Server, machine_seconds: float, size_bytes: int) -> None:
+        """Set `replay_limit_seconds` from a snapshot's time in the state machine and its size."""
+        if self.is_enabled:
+            cost_seconds = machine_seconds + size_bytes / WRITE_BYTES_PER_SECOND
+            limit_seconds = max(REPLAY_SECONDS, REPLAY_FACTOR * cost_seconds)
+            self.replay_limit_seconds = limit_seconds * (1 + stagger(server))
 
     def is_due(self, server: Server, last_applied: int, sending: bool) -> bool:
         """Return whether to begin a snapshot up to `last_applied`.

@@ -22,7 +22,7 @@ from raft.core import events as ev
 from raft.core import outputs as out
 from raft.errors import NodeStopped, NotFound, Overloaded, RaftError, RestoreInProgress, StorageFull
 from raft.formats.records import Kind, encode_sessions
-from raft.interfaces import SnapshotMeta
+from raft.interfaces import ISnapshotWriter, SnapshotMeta
 from raft.node.context import NodeContext
 from raft.node.integrity.agreement import Agreement
 from raft.node.log.node_log import NodeLog
@@ -32,6 +32,7 @@ from raft.node.requests.pending import PendingRequests
 from raft.node.snapshots.installing import Installing
 from raft.node.snapshots.policy import SnapshotPolicy, first_kept
 from raft.node.snapshots.receiving import Receiving
+from raft.node.snapshots.restart import RestartSnapshot
 from raft.node.snapshots.sending import ByteRateLimiter, SendingSnapshots
 from raft.replica.damage import IDamageCheck
 from raft.replica.snapshot_format import GivenUp
@@ -116,6 +117,8 @@ class Snapshots:
     pending: PendingRequests
     policy: SnapshotPolicy
     agreement: Agreement
+    restart: RestartSnapshot | None = None
+    """None if the node takes no restart snapshots."""
     taken_count: int = 0
     failed_count: int = 0
     last_error: str = ""
@@ -127,6 +130,8 @@ class Snapshots:
     _askers: list[Deferred[int]] = Factory(list)
     is_taking: bool = False
     _by_policy: bool = False
+    _machine_seconds: float = 0.0
+    """The time that the state machine has spent on the present snapshot."""
     _pause: Deferred[None] | None = None
     """The cancellable Deferred that `_take` is awaiting: a reactor turn, or the log marker."""
     _open: Iterator[bytes] | None = None
@@ -181,6 +186,31 @@ class Snapshots:
         self._by_policy = self.policy.is_due(server, last_applied, self.sending.is_busy)
         if self._by_policy or (is_unverified and self.policy.is_enabled):
             self.take().addErrback(self._failed_to_take)
+        elif self.restart is not None and self._is_restart_due():
+            self.is_taking = True
+            Deferred.fromCoroutine(self._take_for_restart(self.restart))
+
+    def _is_restart_due(self) -> bool:
+        machine = self.context.replica.class_machine
+        # Only a replay of the switch makes a regular snapshot due; see `is_log_unverifiable`.
+        if machine is not None and machine.format_switch_index:
+            return False
+        return self.policy.replay_seconds >= self.policy.replay_limit_seconds
+
+    async def _take_for_restart(self, restart: RestartSnapshot) -> None:
+        """Write the restart snapshot. Callers of `take` that come meanwhile get a regular one."""
+        try:
+            await self._write(restart.create)
+        except Exception as error:
+            self.policy.replay_limit_seconds *= 2
+            if self.context.turns.is_open:
+                _log.warn(
+                    "No restart snapshot was taken: {error}; the next start may take longer",
+                    error=error,
+                )
+        self._release()
+        if self._askers:
+            self._begin()
 
     def _failed_to_take(self, failure: Failure) -> None:
         if self.context.turns.is_open:
@@ -200,9 +230,12 @@ class Snapshots:
         asker: Deferred[int] = Deferred(self._askers.remove)
         self._askers.append(asker)
         if not self.is_taking:
-            self.is_taking = True
-            Deferred.fromCoroutine(self._take()).addBoth(self._taken)
+            self._begin()
         return asker
+
+    def _begin(self) -> None:
+        self.is_taking = True
+        Deferred.fromCoroutine(self._take()).addBoth(self._taken)
 
     def take_current(self) -> Deferred[int]:
         """Like `take`, but take another snapshot if the one in progress lacks applied entries."""
@@ -237,10 +270,9 @@ class Snapshots:
             self._closing = None
         return self._closing is None
 
-    def _taken(self, result: int | Failure) -> None:
+    def _release(self) -> None:
         self.is_taking = False
         self._by_policy = False
-        self.last_error = ""
         self._open = None
         check = self._check
         self._check = None
@@ -248,6 +280,10 @@ class Snapshots:
             check.cancel()
         if self.context.replica.restorations.is_waiting:
             self.context.turns.schedule()
+
+    def _taken(self, result: int | Failure) -> None:
+        self._release()
+        self.last_error = ""
         if isinstance(result, Failure) and not result.check(RestoreInProgress):
             if self.context.replica.damage.stops_at(result.value):
                 result = Failure(NodeStopped(self.context.replica.damage.damage_in(result.value)))
@@ -269,13 +305,37 @@ class Snapshots:
                     "no entry has been applied yet, so there is nothing to take a snapshot of"
                 )
             return context.server.snapshot_index
+        if self.restart is not None and context.storage.full:
+            # Only this snapshot can compact the log, so it gets the space.
+            self.restart.file.remove()
+        meta, size_bytes = await self._write(context.storage.create_snapshot)
+        if meta.index > context.server.snapshot_index:
+            # Otherwise a newer snapshot from the leader has been installed in the meantime.
+            await self._mark(meta.index, meta.term)
+            self.policy.taken(size_bytes, self._by_policy)
+            self.taken_count += 1
+        self._drop_restart_snapshot()
+        return max(meta.index, context.server.snapshot_index)
+
+    def _drop_restart_snapshot(self) -> None:
+        if self.restart is not None and self.restart.is_stored:
+            self.restart.is_stored = False
+            self.threads.call(self.restart.file.remove)
+
+    async def _write(
+        self, create: Callable[[SnapshotMeta], ISnapshotWriter]
+    ) -> tuple[SnapshotMeta, int]:
+        """Write the applied state to a new file, and return its metadata and its size in bytes."""
+        context, began = self.context, self.context.clock()
+        covered_seconds = self.policy.replay_seconds
         meta, chunks = context.calls.run("snapshot", context.replica.snapshot)
+        self._machine_seconds = context.clock() - began
         writer = None
         size_bytes = 0
         self._open = chunks
         try:
             self._begin_check()
-            writer = context.storage.create_snapshot(meta)
+            writer = create(meta)
             size_bytes = await self._copy(chunks, lambda it: self.threads.call(writer.write, it))
             await self.threads.call(writer.commit)
             self._check_running()
@@ -285,12 +345,10 @@ class Snapshots:
             await self._abandon_in_steps()
             if not isinstance(error, _Abandoned):
                 raise
-        if meta.index > context.server.snapshot_index:
-            # Otherwise a newer snapshot from the leader has been installed in the meantime.
-            await self._mark(meta.index, meta.term)
-            self.policy.taken(size_bytes, self._by_policy)
-            self.taken_count += 1
-        return max(meta.index, context.server.snapshot_index)
+        if self.restart is not None:
+            self.policy.replay_seconds = max(0.0, self.policy.replay_seconds - covered_seconds)
+            self.policy.limit_replay(context.server, self._machine_seconds, size_bytes)
+        return meta, size_bytes
 
     def stream(self, write: Write) -> tuple[SnapshotMeta, Deferred[int]]:
         """Pass a snapshot to `write` and store nothing, for a node that has lost its directory.
@@ -357,7 +415,10 @@ class Snapshots:
     def _next_chunk(self, chunks: Iterator[bytes]) -> bytes | None:
         if self._open is not chunks:
             raise _Abandoned
-        return self.context.calls.run("snapshot", lambda: next(chunks, None))
+        began = self.context.clock()
+        chunk = self.context.calls.run("snapshot", lambda: next(chunks, None))
+        self._machine_seconds += self.context.clock() - began
+        return chunk
 
     def _giving_up(self, chunks: Iterator[bytes]) -> Iterator[None]:
         """Abort the state machine's snapshot, and let it clean up in steps while the node runs."""
@@ -423,6 +484,11 @@ class Snapshots:
         """
         self.context.replica.copied_index = index
         self.policy.taken(self.receiving.stored_bytes, by_policy=False)
+        self.policy.replay_seconds = 0.0
+        if self.restart is not None:
+            # The time of the state machine is not known yet, so the size has to do.
+            self.policy.limit_replay(self.context.server, 0.0, self.policy.size_bytes)
+        self._drop_restart_snapshot()
 
     def role_changed(self, change: out.RoleChanged) -> None:
         """Cancel the transfers that the new role, term or leader has made obsolete."""

@@ -17,6 +17,7 @@ from typing import Final
 
 from raft.formats.encryption import FileCipher
 from raft.runtime.defaults import SEGMENT_SIZE_BYTES
+from raft.storage.directory.restart_snapshot import RestartSnapshotFile
 from raft.storage.files import Files, keys_of, read_all, replace_file, sync, write_all
 from raft.storage.snapshots import SnapshotFiles
 from raft.storage.wal import frames, segments
@@ -38,6 +39,7 @@ def rewrite(files: Files, directory: str, incarnation: int) -> int:
     finish(files, directory)
     writer = Recovery(files, directory, SEGMENT_SIZE_BYTES, incarnation).run()
     writer.close()
+    RestartSnapshotFile(files, directory, incarnation).remove()
     count, checksum = _rewrite_snapshots(files, directory, incarnation), 0
     try:
         for segment in writer.segment_index.segments:

@@ -1,0 +1,93 @@
+"""The restart snapshot, which limits the time that a start spends on replaying the log [RULES N9].
+
+It is newer than the regular snapshot, but only the node's own start reads it. It compacts nothing
+and begins no period, so the log and the regular snapshots are the same with and without it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from attrs import define
+from twisted.logger import Logger
+
+from raft.errors import RaftError
+from raft.interfaces import ISnapshotWriter, Recovered, SnapshotMeta
+from raft.replica import Replica
+from raft.replica.chain import NO_BASIS
+from raft.storage.directory.restart_snapshot import Origin, RestartSnapshotFile
+
+_log = Logger()
+
+
+@define(eq=False)
+class RestartSnapshot:
+    """Writes a node's restart snapshot, and decides whether a start may use it.
+
+    Attributes:
+        code: the digest of the running code.
+        restore_seconds: how long the start took to restore a snapshot of either kind.
+        is_stored: whether the file may exist.
+    """
+
+    file: RestartSnapshotFile
+    replica: Replica
+    code: bytes
+    restore_seconds: float = 0.0
+    is_stored: bool = False
+
+    def create(self, meta: SnapshotMeta) -> ISnapshotWriter:
+        """Begin the file for the state that the replica has now."""
+        chain, checked = self.replica.chain, meta.index
+        if chain is not None and chain.basis != NO_BASIS:
+            # A `Durable` class logs rows, so only the entries of a former base class run code.
+            checked = chain.takeover_index
+        self.is_stored = True
+        return self.file.create(meta, Origin(checked, self.code))
+
+    def restore(self, recovered: Recovered, run: Callable[..., object]) -> None:
+        """Restore the state from the file, if that gives what a replay would give and check.
+
+        Raises:
+            RaftError: as `Replica.restore`. The next start does without the file.
+        """
+        if not self._is_usable(recovered):
+            return
+        meta, _, chunks = self.file.open()
+        try:
+            run("restore", self.replica.restore, meta, chunks)
+        except RaftError:
+            self.file.remove()
+            _log.warn("The restart snapshot was deleted, so the next start replays the log instead")
+            raise
+        _log.info("Restored the restart snapshot up to entry {index}", index=meta.index)
+
+    def _is_usable(self, recovered: Recovered) -> bool:
+        try:
+            meta, origin, chunks = self.file.open()
+            for _ in chunks:
+                pass
+        except KeyError:
+            return False
+        except (RaftError, OSError):
+            _log.warn("The restart snapshot cannot be read, so the node replays more of its log")
+            self.file.remove()
+            return False
+        self.is_stored = True
+        regular = recovered.snapshot.index if recovered.snapshot else 0
+        # A repair of the log may have removed the entry.
+        term = next((run.term for run in recovered.runs if meta.index < run.end), None)
+        if meta.index <= regular or term != meta.term:
+            self.file.remove()
+            return False
+        # If a command was skipped after this node had applied it, the state is meant to change.
+        if any(regular < named <= meta.index < at for at, named in recovered.skips.items()):
+            self.file.remove()
+            return False
+        if origin.code != self.code and origin.checked_index > regular:
+            _log.info(
+                "The code has changed, so the node checks it against all entries from {first} on",
+                first=regular + 1,
+            )
+            return False
+        return True
