@@ -172,3 +172,15 @@ def test_no_benchmark_is_without_a_test() -> None:
     tests = "".join(path.read_text("utf-8") for path in (ROOT / "tests").rglob("*.py"))
     for name in {path.stem for path in (ROOT / "benchmarks").glob("*.py")} - RUNS.keys():
         assert re.search(rf"benchmarks\W+{name}\b", tests), f"add {name} to RUNS"
+
+
+@pytest.mark.slow
+@pytest.mark.integration
+def test_a_disturbed_pair_of_turns_is_repeated_and_counted(tmp_path: Path) -> None:
+    program = (
+        f"import sys; sys.path.insert(0, {str(ROOT / 'benchmarks/peers')!r}); "
+        "import side_by_side as b; "
+        "pairs = iter([({'n': 1}, {}), ({'disturbed': 'an election'}, {}), ({'n': 2}, {})]); "
+        "print(b.undisturbed(pairs.__next__, 2))"
+    )
+    assert "([({'n': 1}, {}), ({'n': 2}, {})], 1)" in output_of(["-c", program], tmp_path)

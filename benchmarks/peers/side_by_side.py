@@ -15,6 +15,7 @@ import os
 import statistics
 import sys
 import tempfile
+from collections.abc import Callable
 from contextlib import ExitStack
 from itertools import product
 from pathlib import Path
@@ -42,7 +43,9 @@ LINE = (
     "{workload:5}{outstanding:>5}{value_bytes:>8}  {system:15}"
     "{ours:9,.0f} and{ops_per_second:9,.0f} per second: "
     "{ours_by_it:.2f} x (quartiles {quartiles[0]:.2f}, {quartiles[1]:.2f}), p50 {our_p50_by_its} x"
+    ", {repeated} repeated"
 )
+SPARE_ROUNDS = 5
 Pair = tuple[Measurements, Measurements]
 
 
@@ -79,11 +82,11 @@ def main() -> None:
         for shape, other in product(SHAPES, others):
             if shape.workload in (other.workloads or names()) & set(given.workloads or names()):
                 try:
-                    pairs = in_turns(other, shape, span, given.rounds, Path(place))
+                    pairs, repeated = in_turns(other, shape, span, given.rounds, Path(place))
                 except CannotRun as error:
                     print(f"{shape.workload} beside {other.name}: {error}", file=sys.stderr)
                     continue
-                row = summary(other, shape, pairs)
+                row = summary(other, shape, pairs) | {"repeated": repeated}
                 line = json.dumps({**row, "machine": machine}) if given.json else LINE.format(**row)
                 print(line, flush=True)
 
@@ -93,15 +96,31 @@ def names() -> set[str]:
     return {shape.workload for shape in SHAPES}
 
 
-def in_turns(other: System, shape: Shape, span: Span, rounds: int, place: Path) -> list[Pair]:
-    """Start txraft and `other`, and return the results of `rounds` pairs of turns."""
+def in_turns(
+    other: System, shape: Shape, span: Span, rounds: int, place: Path
+) -> tuple[list[Pair], int]:
+    """Start txraft and `other`; return `rounds` pairs of turns, and how many were repeated."""
     with ExitStack() as stack:
         turns = []
         for system in Ours(), other:
             own = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=place)))
             turns.append(system.start(stack, shape, span, own))
         # The first pair waits for the clusters to start.
-        return [(turns[0](), turns[1]()) for _ in range(rounds + 1)][1:]
+        turns[0](), turns[1]()
+        return undisturbed(lambda: (turns[0](), turns[1]()), rounds)
+
+
+def undisturbed(measure: Callable[[], Pair], rounds: int) -> tuple[list[Pair], int]:
+    """Repeat each pair in which a turn had an election or a failure, and count those pairs."""
+    pairs: list[Pair] = []
+    repeated = 0
+    while len(pairs) < rounds:
+        pair = measure()
+        if not (why := pair[0].get("disturbed") or pair[1].get("disturbed")):
+            pairs.append(pair)
+        elif (repeated := repeated + 1) > rounds + SPARE_ROUNDS:
+            raise CannotRun(f"{repeated} pairs were disturbed ({why}); use a less busy host")
+    return pairs, repeated
 
 
 def summary(other: System, shape: Shape, pairs: list[Pair]) -> Measurements:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -11,10 +12,12 @@ from typing import Any
 
 import pytest
 import pytest_twisted
+from twisted.internet import reactor
 from twisted.internet.threads import deferToThread
 
 from raft.client import RaftClient
 from raft.testing.processes import ProcessCluster
+from raft.tools.bench.worker import Worker
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(60)]
 
@@ -102,3 +105,22 @@ async def test_nobody_there_is_told_in_one_line(tmp_path: Path) -> None:
     assert ended.returncode == 1
     assert ended.stderr.splitlines()[-1].startswith("raft: bench: ")
     assert "Traceback" not in ended.stderr
+
+
+@pytest_twisted.ensureDeferred
+async def test_plain_connections_follow_a_new_leader(shared: ProcessCluster, connect: Any) -> None:
+    client, worker = connect(shared), Worker(reactor)
+    first, address = await client.leader()
+    job = {"target": "connections", "leader": address, "connections": 3, "outstanding": 6}
+    job |= {"tls": None, "token": "", "allow_plaintext": False, "timeout_seconds": 10}
+    job |= {"operations": "read", "value_bytes": 1, "seed": 0, "prefix": "", "fill": False}
+    await worker.execute({"order": "start", **job})
+    try:
+        await client.transfer_leadership(next(id for id in shared.nodes if id != first))
+        order = {"order": "measure", "seconds": 0.3, "count": 0, "latencies": os.devnull}
+        for _ in range(50):
+            if not (failures := (await worker.execute(order))["failures"]):
+                break
+        assert failures == {}
+    finally:
+        await worker.execute({"order": "stop"})

@@ -280,6 +280,13 @@ class LocalCluster(Loaded):
         self.leader = await self.cluster.start(START_SECONDS)
         await self.cluster.wait_until_equal(1)
 
+    async def find_leader(self) -> None:
+        """Aim the next load at the present leader. Call it while no load runs."""
+        leader = await self.cluster.wait_for_leader(START_SECONDS)
+        if leader != self.leader and self.task.workload.target == "inside":
+            self._loaders.pop().close()
+        self.leader = leader
+
     async def close(self) -> None:
         """Stop the load and every node, and delete their files."""
         await super().close()

@@ -95,6 +95,7 @@ class Loop:
     Attributes:
         latencies: the seconds taken by each operation that finished during the measurement.
         failures: the number of failed operations, by the name of the error's class.
+        on_error: is called with the error of each failed operation.
     """
 
     def __init__(
@@ -103,6 +104,7 @@ class Loop:
         """Prepare the generator without starting it."""
         self.latencies = array("d")
         self.failures: dict[str, int] = {}
+        self.on_error: Callable[[BaseException | None], None] = lambda _: None
         self._reactor = reactor
         self._issue = issue
         self._next_key = cycle(drawn.keys).__next__
@@ -127,6 +129,7 @@ class Loop:
     def _fail(self, error: BaseException | None) -> None:
         name = type(error).__name__
         self.failures[name] = self.failures.get(name, 0) + 1
+        self.on_error(error)
 
     def _end_one(self) -> None:
         self._open -= 1

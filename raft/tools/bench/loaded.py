@@ -20,7 +20,7 @@ from pathlib import Path
 from attrs import Factory, asdict, define, field, frozen
 from twisted.internet.defer import Deferred, gatherResults
 
-from raft.errors import InvariantViolated, RaftError
+from raft.errors import RaftError
 from raft.ops.process_usage import Usage, usage
 from raft.security.credentials import Credentials
 from raft.testing.processes import start_process
@@ -201,7 +201,7 @@ class Loaded(ABC):
         Returns a dict with the throughput, latencies, failures, elections and resource usage.
 
         Raises:
-            InvariantViolated: no operation succeeded.
+            RaftError: no operation succeeded.
         """
         count_each = -(-count // len(self._loaders))
         orders: list[Row] = [
@@ -224,7 +224,7 @@ class Loaded(ABC):
         row["elections"] = most_term(after.counts) - most_term(before.counts)
         row["load"] = [answer.get("load", {}) for answer in answers]
         if not latencies:
-            raise InvariantViolated(
+            raise RaftError(
                 f"nothing was answered in {taken:.1f} s (elections: {row['elections']}, "
                 f"failures: {failures or 'none'}): is this host busy with something else?"
             )

@@ -23,8 +23,8 @@ from raft.codec import PLAIN
 from raft.errors import InvariantViolated
 from raft.node.service import RaftService
 from raft.security.credentials import Credentials
+from raft.tools.bench.connections import LeaderConnections
 from raft.tools.bench.generators import ClosedLoop, Issue, OpenLoop, keys, operations
-from raft.transport.client.dialling import dial
 from raft.transport.client.protocol import ClientConnection
 from raft.transport.tls.client_side import client_tls
 
@@ -42,6 +42,7 @@ class Worker:
         self._node = node
         self._load: ClosedLoop | OpenLoop | None = None
         self._close: list[Callable[[], Any]] = []
+        self._connections: LeaderConnections | None = None
 
     async def execute(self, order: Job) -> Job:
         """Carry out the benchmark's `start`, `measure` or `stop`, and return the answer."""
@@ -63,6 +64,8 @@ class Worker:
             self._load = OpenLoop(self._reactor, issue, drawn, job["per_second"] / job["loaders"])
         else:
             self._load = ClosedLoop(self._reactor, issue, drawn, job["outstanding"])
+        if self._connections is not None:
+            self._load.on_error = self._connections.follow
         self._load.start()
         return {}
 
@@ -79,6 +82,7 @@ class Worker:
         if self._load is not None:
             load, self._load = self._load, None
             await load.stop()
+        self._connections = None
         closing, self._close = self._close, []
         for close in closing:
             await (close() or _nothing())
@@ -93,12 +97,10 @@ class Worker:
                 return among([through(await self._client(job)) for _ in range(count)])
             case "connections":
                 tls = client_tls(_credentials(job), job["token"], job["allow_plaintext"])
-                connections = [
-                    await dial(self._reactor, job["leader"], tls=tls)
-                    for _ in range(job["connections"])
-                ]
-                self._close += [connection.close for connection in connections]
-                return alone(connections, job["timeout_seconds"])
+                self._connections = LeaderConnections(self._reactor, tls)
+                self._close.append(self._connections.close)
+                await self._connections.connect(job["leader"], job["connections"])
+                return alone(self._connections.open, job["timeout_seconds"])
         raise InvariantViolated(f"this worker does not support the target {job['target']!r}")
 
     async def _client(self, job: Job) -> RaftClient:
