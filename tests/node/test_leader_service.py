@@ -206,10 +206,13 @@ def test_a_child_that_never_stops_delays_the_node_for_a_bounded_time(scene: Scen
 
 
 def test_no_child_starts_on_a_node_that_is_stopping(scene: Scene) -> None:
-    stopping = scene.first.stopService()
-    scene.serve(scene.first)
-    scene.cluster.run(stopping)
-    assert scene.events == []
+    class Slow(Child):
+        def stopService(self) -> Any:
+            return deferLater(self.node.reactor, 1, super().stopService)
+
+    scene.serve(scene.first, Slow)
+    scene.cluster.run(scene.first.stopService())
+    assert scene.of(scene.first) == [("start", 0), ("stop", 0)]
 
 
 async def coroutine(term: int) -> None: ...
