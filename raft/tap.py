@@ -70,14 +70,14 @@ class Options(usage.Options):
     synopsis = "--config node.toml"
     longdesc = (
         "Run one node of a Raft cluster. `raft init` writes its configuration file; "
-        "docs/reference/configuration.md explains every key."
+        '"node.toml" in the manual explains every key.'
     )
     optParameters: ClassVar = [["config", "c", None, "The node's configuration file."]]
     optFlags: ClassVar = [
         [
             "hold",
             None,
-            "Vote and replicate, but apply no entries, for `raft skip`; see docs/howto/skip.md.",
+            "Vote and replicate, but apply no entries, so that `raft skip` can be used.",
         ]
     ]
 

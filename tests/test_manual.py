@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import re
 from pathlib import Path
 
@@ -25,6 +26,21 @@ def test_what_is_generated_is_what_the_code_says(page: Path) -> None:
 
 def test_the_plot_shows_the_measured_figures() -> None:
     assert PLOT.read_text("utf-8") == comparison_plot(), REMEDY
+
+
+def test_messages_name_a_page_by_its_title_because_the_package_has_no_manual() -> None:
+    titles = {page.read_text("utf-8").partition("\n")[0].removeprefix("# ") for page in PAGES}
+    named = set()
+    for path in Path(raft.__file__).parent.rglob("*.py"):
+        if "docs/" in (source := path.read_text("utf-8")) or "in the manual" in source:
+            nodes = list(ast.walk(ast.parse(source)))
+            docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+            for node in nodes:
+                if isinstance(node, ast.Constant) and node not in docstrings:
+                    assert "docs/" not in str(node.value), path
+                    named.update(re.findall(r'"([^"]+)" in the manual', str(node.value)))
+    assert "Troubleshooting" in named
+    assert named <= titles
 
 
 def test_every_part_stands_somewhere() -> None:

@@ -206,9 +206,10 @@ def describe_backup(found: Backup) -> str:
     meta = found.meta
     # An unversioned state machine reports version 0, which is equivalent to version 1.
     version = max(1, meta.machine_version)
-    # A replicated class reports the format of its schema, and not its own `version`.
-    kind = "schema format" if meta.machine == "objects" else "version"
-    machine = f"{meta.machine or 'unnamed state machine'}, {kind} {version}"
+    machine = f"{meta.machine or 'unnamed state machine'}, version {version}"
+    if meta.machine == "objects":
+        # Its version is that of txraft's format, which a reader would take for the class's own.
+        machine = "a replicated class"
     message = (
         f"cluster {meta.cluster_id or 'without an id'} up to entry {meta.index} of term "
         f"{meta.term}, {machine}, {found.size_bytes} bytes, taken {moment(meta.taken_at)} from "

@@ -32,6 +32,7 @@ raft member list
 raft member add node4 10.0.0.4:7001 10.0.0.4:8001
 raft member add-learner node4 10.0.0.4:7001 10.0.0.4:8001
 raft member promote node4
+raft member demote node4
 raft member remove node2 --yes --cluster orders
 raft member replace node2 node4 10.0.0.4:7001 10.0.0.4:8001
 raft member move node2 10.0.1.2:7001 10.0.1.2:8001

@@ -136,7 +136,10 @@ def verify(directory: str, keys: Keyring, as_json: bool) -> None:
     message = "\n".join(map(str, found)) or f"{directory} is intact."
     print_result(as_json, message, whole=not found, damages=[asdict(each) for each in found])
     if found:
-        raise click.ClickException(f"{directory} is damaged; see docs/howto/troubleshooting.md")
+        raise click.ClickException(
+            f"{directory} is damaged; set repair = true under [node] and start the node, or let it "
+            'join again with an empty directory; see "Troubleshooting" in the manual'
+        )
 
 
 def _marked_database(directory: Path) -> list[Damage]:

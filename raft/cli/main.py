@@ -72,6 +72,17 @@ The summaries are repeated here so that the help imports no subcommand. Some of 
 which takes longer than everything else together.
 """
 
+SECTIONS: Mapping[str, str] = {
+    "Run a cluster": "dev init certs keys worker",
+    "Operate it": (
+        "status version member members join transfer snapshot backup release upgrade context completion"
+    ),
+    "Work with its data": "write read data timers kv sql lock watch coordination",
+    "Repair it": "restore recover skip log replay",
+    "Try and test": "demo chaos check bench",
+}
+"""The headings of `raft --help`, each with its subcommands."""
+
 
 class LazyGroup(click.Group):
     """A group that imports a subcommand only when it is used."""
@@ -102,8 +113,12 @@ class LazyGroup(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the list of subcommands without importing them."""
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, line) for name, (_, line) in COMMANDS.items()])
+        width = max(map(len, COMMANDS))
+        for heading, names in SECTIONS.items():
+            with formatter.section(heading):
+                formatter.write_dl(
+                    [(name.ljust(width), COMMANDS[name][1]) for name in names.split()]
+                )
 
 
 @click.group(

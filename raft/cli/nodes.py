@@ -91,7 +91,11 @@ def snapshot(cluster: Cluster, as_json: bool, ids: Sequence[str], wait_seconds: 
 @click.command()
 @cluster_options
 def version(cluster: Cluster, as_json: bool) -> None:
-    """Show the release of this command and of each node, and the state machine's versions."""
+    """Show the release of this command and of each node, and the state machine's versions.
+
+    The last two columns are about the state machine or class: the version as which it runs now,
+    and the versions that the node's code can run. They differ while an upgrade is waiting.
+    """
     keys = ("version", "machine_version", "machine_versions", "class_version", "code_version")
     nodes = [
         {"id": row.id or None, "address": row.address, "error": row.error}
@@ -110,7 +114,8 @@ def version(cluster: Cluster, as_json: bool) -> None:
             )
             for each in nodes
         ]
+        heads = ("node", "txraft release", "state machine's version", "its code can run")
         own = ("(this command)", VERSION, "", "")
-        print_table(("node", "release", "machine", "supports"), [*rows, own])
+        print_table(heads, [*rows, own])
     if all(each["error"] for each in nodes):
         raise click.ClickException(f"no node answered: {nodes[0]['error']}")

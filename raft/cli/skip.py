@@ -198,7 +198,8 @@ def check(plan: SkipPlan, force: bool) -> None:
     if (past := plan.past()) and not force:
         raise Refused(
             f"entry {plan.index} was already applied by {', '.join(past)}: run the same "
-            "release on the other nodes, or follow docs/howto/skip.md to let them join again; "
+            "release on the other nodes, or let them join again with empty directories (see "
+            '"Skip a command at which all nodes stop" in the manual); '
             "if a minority has applied it with the wrong code, use --force "
             "instead; a node that has applied it may then stop and must join again, and writes "
             "that were acknowledged after it may be lost"

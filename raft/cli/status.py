@@ -25,7 +25,7 @@ IN_THE_VERDICT = ("outage", "no-writes")
 NO_ANSWER = (
     "Check that the nodes run. One that runs but gives no answer in time may be busy with a "
     "migration or another slow call, which its log reports; then wait. Otherwise check the "
-    "addresses and the certificate: docs/howto/troubleshooting.md."
+    'addresses and the certificate; see "Troubleshooting" in the manual.'
 )
 
 
@@ -50,6 +50,7 @@ def status(cluster: Cluster, as_json: bool) -> int:
         say(_verdict(rows), "green" if is_well else "red", bold=True)
         heads = "node role term leader commit applied last members address".split()
         print_table(heads, [_cells(row) for row in rows], [_colour(row) for row in rows])
+        _print_errors(rows)
         _print_remarks(rows)
         _print_authorities(rows)
         _print_problems(rows)
@@ -93,6 +94,14 @@ def _verdict(rows: Sequence[Row]) -> str:
         return "No member of a cluster has answered."
     facts = {key: leader.get(key) for key in ("role", "unusable_fields")}
     return verdict(facts | {"writes_work": _writes_work(leader), "reads_work": _reads_work(leader)})
+
+
+def _print_errors(rows: Sequence[Row]) -> None:
+    """Print why each node has not answered, or has failed."""
+    for row in rows:
+        failure = (row.status or {}).get("failure")
+        if error := row.error if row.status is None else failure and f"failed: {failure}":
+            say(f"{row.id or readable(row.address)}: {error}", "red")
 
 
 def _print_remarks(rows: Sequence[Row]) -> None:
@@ -255,7 +264,7 @@ def _cells(row: Row) -> list[object]:
             row.id or (row.foreign or {}).get("id"),
             "foreign" if row.foreign else "unreachable",
         )
-        return [id or "?", role, *[""] * 5, row.error, readable(row.address)]
+        return [id or "?", role, *[""] * 6, readable(row.address)]
     columns = ("role", "term", "leader", "commit_index", "last_applied", "last_index")
     said = [row.status.get(column, "") for column in columns]
     return [row.id or "?", *said, _members_text(row), readable(row.address)]
@@ -300,7 +309,7 @@ def _switch_text(status: dict[str, Any]) -> str:
         if status.get("migration_error"):
             return (
                 "An upgrade is waiting: `raft upgrade finalize` tries the switch again. Before you "
-                "go back instead, read docs/howto/migrations.md."
+                'go back instead, read "Change a class" in the manual.'
             )
         if status.get("unusable_fields") is not None and status.get("takeover") != "waiting":
             return (
@@ -310,7 +319,7 @@ def _switch_text(status: dict[str, Any]) -> str:
         return (
             "An upgrade is waiting: all members run the new code, but still behave as the "
             "previous version. `raft upgrade finalize` makes the switch. Until then you can roll "
-            "back, within the limits in docs/howto/upgrade.md."
+            'back, within the limits of "Rolling upgrades" in the manual.'
         )
     spans, waited = status.get("machine_versions"), status.get("switch_waits_for")
     active = status.get("machine_version")
@@ -355,8 +364,8 @@ def _divergence_texts(rows: Sequence[Row]) -> list[str]:
         "finish the upgrade of SQLite"
         if len(engines) > 1
         else "and no side is a majority: start the nodes that are down, but restart, add and "
-        "remove none, whatever else is advised here; docs/howto/troubleshooting.md says how to "
-        "keep the right state"
+        'remove none, whatever else is advised here; "Troubleshooting" in the manual says how '
+        "to keep the right state"
     )
     return texts + [
         f"The states of the nodes differ ({sides}), {advice}." for sides in sorted(disputes)
@@ -370,5 +379,4 @@ def _members_text(row: Row) -> str:
         for member in listed or ()
         if isinstance(member, dict) and "id" in member
     ]
-    failure = row.status.get("failure") if row.status else ""
-    return f"failed: {failure}" if failure else ", ".join(names)
+    return ", ".join(names)

@@ -117,7 +117,7 @@ class RaftClient:
         """Create the client. It connects when the first request is made.
 
         Args:
-            endpoints: the client addresses of some nodes, such as `tcp:127.0.0.1:7001`. The other
+            endpoints: the client addresses of some nodes, such as `tcp:127.0.0.1:8001`. The other
                 nodes are discovered. A single address need not be in a list.
             reactor: the reactor to use; the default is the global one.
             timeout_seconds: the default timeout of calls.

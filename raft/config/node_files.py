@@ -28,7 +28,7 @@ HEAD = string.Template("""\
 #     $start
 #
 # Lines such as "# forward = false" are defaults: remove the "# " to change one.
-# txraft's docs/reference/configuration.md explains each key.
+# The page "node.toml" in the manual of txraft explains each key.
 
 [node]
 $node

@@ -129,7 +129,7 @@ class NodeTable:
     machine: str = config_key(
         as_machine,
         'The state machine, the same on all nodes: `"kv"`, `"coordination"`, `"sqlite"`, '
-        '`"echo"`, `"stack"`, or a class of yours as `"package.module:ClassName"`. Its module '
+        'or a class of yours as `"package.module:ClassName"`. Its module '
         "is looked for on Python's path, then in `machine_path`, and then beside this file.",
         default="kv",
     )

@@ -30,6 +30,12 @@ QUOTA_FULL_SHARE: Final = 0.95
 BACKLOG_SECONDS: Final = 600
 BACKLOG_JOBS: Final = 10_000
 """So many waiting jobs are a backlog if their age is unknown."""
+_LOST_MAJORITY: Final = '"When most nodes are permanently lost" in the manual'
+_SKIP: Final = '"Skip a command at which all nodes stop" in the manual'
+_FINISH_SQLITE: Final = (
+    "Stop the programs that write, and finish the upgrade of SQLite by the steps of "
+    '"Replicate a SQLite database" in the manual.'
+)
 NEW_NODE: Final = "a new node (raft init --join) to replace it:"
 CLIENT_PORT_REMEDY: Final = (
     "Open the leader's client port in the firewall, or correct its address (raft member move)."
@@ -264,7 +270,10 @@ def _damaged_database(id: str, others: str) -> Problem:
             ),
             "",
         ),
-        ("If the damage returns, see docs/howto/troubleshooting.md.", ""),
+        (
+            'If the damage returns, replace the disk or host; see "Troubleshooting" in the manual.',
+            "",
+        ),
     )
 
 
@@ -370,7 +379,7 @@ def _dispute(status: Facts) -> Problem:
             "disputed",
             "",
             f"{since} Their versions of SQLite may read the same file differently.",
-            ("Remove no node. Finish the upgrade of SQLite: docs/howto/sqlite.md.", ""),
+            (f"Remove no node. {_FINISH_SQLITE}", ""),
         )
     return _problem(
         "disputed",
@@ -384,7 +393,7 @@ def _dispute(status: Facts) -> Problem:
             ),
             "raft backup -e ADDRESS FILE",
         ),
-        ("Then restore it into a new cluster: docs/howto/troubleshooting.md.", ""),
+        ('Then restore it into a new cluster; see "Troubleshooting" in the manual.', ""),
     )
 
 
@@ -417,7 +426,7 @@ def _must_join(status: Facts, id: str, member: Facts, others: str) -> Problem:
     elif id == status["id"] and not _may_have_majority(status):
         say = (
             "Too few voters seem to have their data, and then only `raft recover` helps "
-            "(docs/howto/lost-majority.md). Ask a node that has it:"
+            f"(see {_LOST_MAJORITY}). Ask a node that has it:"
         )
         steps = [(say, f"raft status --endpoint {_address({'members': [member]})}")]
     return _problem("refused", id, _refusal_text(reason, others), *steps)
@@ -458,7 +467,10 @@ def _split(id: str, recovered: str) -> Problem:
         f"It was force-recovered while {id} and a majority kept running. Each side may have "
         "accepted writes that the other lacks.",
         ("Stop the clients, and take a backup of each side:", "raft backup FILE -e ADDRESS"),
-        ("Keep one side, and let the others join it again: docs/howto/troubleshooting.md.", ""),
+        (
+            'Keep one side, and let the others join it again; see "Troubleshooting" in the manual.',
+            "",
+        ),
     )
 
 
@@ -470,7 +482,13 @@ def _refused(id: str, member: Facts, others: str) -> Problem:
         )
         remedy = say, "raft certs show FILE"
     else:
-        remedy = "Look up the message, and correct its cause: docs/howto/troubleshooting.md.", ""
+        remedy = (
+            (
+                "Correct the cause that the message names, and restart that node. "
+                '"Troubleshooting" in the manual explains each message.'
+            ),
+            "",
+        )
     return _problem("refused", id, _refusal_text(member["refusal"], others), remedy)
 
 
@@ -487,7 +505,13 @@ def _of_code(status: Facts) -> Iterator[Problem]:
             f"Replaying entries {entries[0]:,} to {entries[1]:,} gave different results than "
             "before the restart.",
             ("If the state machine was changed by mistake, run the previous code again.", ""),
-            ("Otherwise find out what is not deterministic: docs/howto/replay.md.", ""),
+            (
+                (
+                    "Otherwise find out with `raft replay` what is not deterministic; see "
+                    '"Replay a node\'s log" in the manual.'
+                ),
+                "",
+            ),
         )
     again = "Correct the state machine or the data, and then restart each node.", ""
     if "ticks" in status.get("paused", ()):
@@ -514,7 +538,7 @@ def _of_code(status: Facts) -> Iterator[Problem]:
             "engines",
             "",
             f"{named}. The same statement may store different values.",
-            ("Finish the upgrade as described in docs/howto/sqlite.md.", ""),
+            (_FINISH_SQLITE, ""),
         )
 
 
@@ -554,7 +578,13 @@ def _failing_timers(status: Facts, count: int) -> Problem:
     remedy = [("Correct the data, or deploy corrected code. Each is retried by itself.", "")]
     if status.get("unusable_fields") is None or status.get("takeover") == "waiting":
         remedy = [
-            ("Correct the data, or the code in a new version: docs/reference/replicated.md.", ""),
+            (
+                (
+                    "Correct the data, or the code in a new version; see "
+                    '"Replicated and Coordinated" in the manual.'
+                ),
+                "",
+            ),
             ("New code has no effect until every node has it and the switch has happened.", ""),
             ("Then resume or cancel each timer:", "raft timers resume NAME"),
         ]
@@ -697,7 +727,7 @@ def _no_majority(status: Facts) -> Problem:
         which = _names(missing, "or") if needed == 1 else f"{needed} of {_names(missing)}"
         start = _started(missing[0]) if away else ""
         is_durable = status.get("unusable_fields") is not None
-        stuck = "restart them" if is_durable else "see docs/howto/skip.md"
+        stuck = "restart them" if is_durable else f"use `raft skip`; see {_SKIP}"
         remedy = [
             (f"Start {which} again, with the data directory as it is:", start),
             (f"If they are running, check the network: they may be serving without {id}.", ""),
@@ -738,11 +768,11 @@ def _recovery(status: Facts) -> tuple[str, str]:
         each["state"] not in GONE or each["role"] != "voter" for each in others
     ):
         say = (
-            "read docs/howto/lost-majority.md, and stop all nodes. Only the survivor with the most "
+            f"read {_LOST_MAJORITY}, and stop all nodes. Only the survivor with the most "
             f"recent log may be recovered, so compare them, each on its host; for {id}:"
         )
         return say, f"raft recover --survey {directory}"
-    say = f"read docs/howto/lost-majority.md, stop {id}, and preview a recovery:"
+    say = f"read {_LOST_MAJORITY}, stop {id}, and preview a recovery:"
     return say, f"raft recover --dry-run {directory}"
 
 
@@ -905,7 +935,7 @@ def _diverged(status: Facts, id: str, index: int, others: str) -> Problem:
         id,
         f"Its state has differed from the majority's since entry {index:,}, so it no longer "
         f"serves. {others}".strip(),
-        ("Keep its data directory, and find out why: docs/howto/troubleshooting.md.", ""),
+        ('Keep its data directory, and find out why; see "Troubleshooting" in the manual.', ""),
         (f"Start {NEW_NODE}", _replaced(status, id)),
     )
 

@@ -15,7 +15,7 @@ from raft.errors import Diverged
 
 REPAIR: Final = (
     "check the disk, set repair = true under [node], and restart the node, which then builds the "
-    "database again from its snapshot and log (docs/howto/troubleshooting.md)"
+    'database again from its snapshot and log (see "Troubleshooting" in the manual)'
 )
 
 

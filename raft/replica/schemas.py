@@ -135,7 +135,7 @@ def check_unfinished_switch(
             f"entry {unfinished} of the log is a switch with a migration that this node has not "
             "completed, and this code has another schema than that switch, so the migration could "
             f"lose data. If entry {unfinished} has stopped the nodes, start every node with "
-            f"--hold, run raft skip {unfinished} (docs/howto/skip.md), and only then start this "
+            f"--hold, run raft skip {unfinished}, and only then start this "
             "code on any; if that is done, this node needs --hold until it has caught up. "
             "Otherwise run the release that asked for the switch until the node has applied it"
         )

@@ -477,7 +477,8 @@ def test_the_list_of_subcommands_imports_none_of_them() -> None:
     ran = subprocess.run([sys.executable, "-c", code], check=False, capture_output=True, text=True)
     assert ran.returncode == 0, ran.stderr
     for name, (_, line) in cli.COMMANDS.items():
-        assert re.search(rf"^  {name} +{re.escape(line)}$", ran.stdout, re.MULTILINE)
+        assert len(re.findall(rf"^  {name} +{re.escape(line)}$", ran.stdout, re.MULTILINE)) == 1
+    assert re.search(r"^Repair it:\n(  .*\n)*  recover ", ran.stdout, re.MULTILINE)
 
 
 @pytest.mark.parametrize("name", cli.COMMANDS)

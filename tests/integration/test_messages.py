@@ -54,6 +54,8 @@ async def test_commands_about_missing_nodes_name_them(
     # An address is the member's in whichever way it is written.
     _, said = await raft("status", "-e", first, "-e", third.removeprefix("tcp:"))
     assert re.findall(r"(?m)^(\S+) +unreachable", said) == ["node3"]
+    # The cause stands below the table, whose columns it would widen.
+    assert re.search(r"(?m)^node3 +unreachable +tcp:\S+\nnode3: \w", said), said
 
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))

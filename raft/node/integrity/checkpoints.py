@@ -25,7 +25,7 @@ PERIOD_SECONDS: Final = 1.0
 BURST: Final = 16
 """After an idle period, this many checkpoints may be written without waiting for the period."""
 
-_GUIDE: Final = "docs/howto/replay.md"
+_GUIDE: Final = '"Replay a node\'s log" in the manual'
 
 
 def usable_checkpoint(
@@ -85,13 +85,17 @@ def replay_to_checkpoint(
         )
     if not may_refuse_start(context, stored):
         _log.error(
-            "The state may be wrong, because {cause}; see {guide}", cause=cause, guide=_GUIDE
+            "The state may be wrong, because {cause}. `raft replay` finds the first command that "
+            "differs; see {guide}",
+            cause=cause,
+            guide=_GUIDE,
         )
         return first, last
     raise BadConfiguration(
         f"{cause}. The data is unchanged, so the node can still be started with the former code. "
         "To find the first command that differs, run `raft replay` with --record on the former "
-        f"code and with --compare on this one; {_GUIDE} also says how to accept the new state"
+        f"code and with --compare on this one; {_GUIDE} also says how to accept "
+        "the new state"
     )
 
 

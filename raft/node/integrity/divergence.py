@@ -55,7 +55,7 @@ _log = Logger()
 
 REMEDY: Final = (
     "keep its data directory to find out why, then remove it from the cluster and let it join "
-    "again with empty directories (docs/howto/troubleshooting.md)"
+    'again with empty directories (see "Troubleshooting" in the manual)'
 )
 
 
@@ -404,7 +404,7 @@ class DivergenceWatch:
                 "The states of the nodes differ at entry {index}: {sides}. No side is a majority "
                 "of the voters{uncounted}, so it is unknown which is right, and all nodes keep "
                 "running. Compare their data, and restore a backup of the right node into a new "
-                "cluster (docs/howto/troubleshooting.md)",
+                'cluster (see "Troubleshooting" in the manual)',
                 index=dispute.index,
                 sides=" | ".join(", ".join(side) for side in dispute.sides),
                 uncounted=f" (not counted, their state is copied: {copies})" if copies else "",

@@ -137,7 +137,7 @@ def check_reused_names(plan: Plan, stored: Schema) -> None:
             f"{plan.name}.{name} was retired in version {stored.version} of the stored data, and a "
             "class with a migration cannot use such a name again; keep it retired, and give a new "
             "field another name. If the switch to that version has stopped the nodes, skip it "
-            "first (docs/howto/skip.md)"
+            "first, with `raft skip`"
         )
 
 

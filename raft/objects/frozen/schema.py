@@ -111,7 +111,7 @@ class Schema(Struct, frozen=True, omit_defaults=True):
             raise BadConfiguration(
                 f"{class_name} cannot replay the stored data: {'; '.join(found)}. Run the release "
                 f"that has version {stored.version}, or a later one. If the switch to it stops all "
-                "nodes, skip that entry first (docs/howto/skip.md)"
+                "nodes, first skip that entry with `raft skip`"
             )
         if found:
             raise BadConfiguration(

@@ -156,7 +156,7 @@ async def test_a_follower_that_diverges_is_named_with_the_entry_and_stops(
     await until(lambda: healthy.status()["diverged"] == {follower.id: odd})
     said = critical(events)
     assert any(f"The state of {follower.id} has diverged from entry {odd}" in line for line in said)
-    assert any("troubleshooting.md" in line for line in said)
+    assert any("Troubleshooting" in line for line in said)
     # Should it not have understood, others let it in no more.
     healthy.divergence.accused[follower.id].since -= 10.0
     incarnation = follower.identity.incarnation
