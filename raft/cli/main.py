@@ -75,7 +75,8 @@ which takes longer than everything else together.
 SECTIONS: Mapping[str, str] = {
     "Run a cluster": "dev init certs keys worker",
     "Operate it": (
-        "status version member members join transfer snapshot backup release upgrade context completion"
+        "status version member members join transfer snapshot backup release upgrade context "
+        "completion"
     ),
     "Work with its data": "write read data timers kv sql lock watch coordination",
     "Repair it": "restore recover skip log replay",
