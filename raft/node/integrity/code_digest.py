@@ -17,13 +17,11 @@ from typing import Final
 
 from zlib_ng.zlib_ng import crc32
 
-from raft.release import VERSION
-
 _LEFT_OUT: Final = sys.stdlib_module_names | {"raft", "twisted", "cryptography"}
 """Python and txraft are covered by their versions. The other two are large, and hold no state."""
 
 
-def code_digest(machine: object) -> bytes:
+def code_digest(machine: object, release: str) -> bytes:
     """Return the digest for a node with `machine`. Call it before privileges are dropped."""
     kind = type(machine)
     # A class in a .tac file belongs to no module.
@@ -34,7 +32,7 @@ def code_digest(machine: object) -> bytes:
         if isinstance(each, FunctionType)
     }
     own = sorted(_checksum(path, None) for path in paths)
-    facts = sys.version, VERSION, kind.__module__, kind.__qualname__, own, _modules_digest()
+    facts = sys.version, release, kind.__module__, kind.__qualname__, own, _modules_digest()
     return sha256(repr(facts).encode()).digest()
 
 

@@ -90,6 +90,10 @@ class SnapshotPolicy:
             and self.replay_seconds < self.replay_limit_seconds
         )
 
+    def replayed(self, seconds: float) -> None:
+        """Count the replay at this node's start, which the next start would repeat."""
+        self.replay_seconds += seconds
+
     def limit_replay(self, server: Server, machine_seconds: float, size_bytes: int) -> None:
         """Set `replay_limit_seconds` from a snapshot's time in the state machine and its size."""
         if self.is_enabled:

@@ -277,7 +277,7 @@ def test_a_durable_class_uses_it_with_new_code_too(monkeypatch):
         monkeypatch.setattr(
             Replica, "restore", lambda *it: (restored.append(it[1].index), restore(*it))
         )
-        monkeypatch.setattr(code_digest, "VERSION", "another")
+        monkeypatch.setattr("raft.node.components.VERSION", "another")
         cluster.install("n1", shop(True))
         cluster.write(["add", {"price": 5}])
         assert (restored, cluster.read(["total", {}])) == ([index], 12)
@@ -286,7 +286,7 @@ def test_a_durable_class_uses_it_with_new_code_too(monkeypatch):
 def test_the_digest_covers_every_loaded_module(tmp_path, monkeypatch):
     def digest():
         code_digest._modules_digest.cache_clear()
-        return code_digest.code_digest(Slow())
+        return code_digest.code_digest(Slow(), "1")
 
     (helper := tmp_path / "prices.py").write_text("RATE = 1\n")
     module = type(pytest)("prices")
