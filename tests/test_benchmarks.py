@@ -105,6 +105,15 @@ def test_the_comparison_of_failovers_measures_this_library(tmp_path: Path) -> No
     assert re.search(r'"median_ms": [1-9]', output)
 
 
+@pytest.mark.deep
+@pytest.mark.slow
+@pytest.mark.integration
+def test_the_comparison_of_restarts_measures_this_library(tmp_path: Path) -> None:
+    script = str(ROOT / "benchmarks/peers/restart.py")
+    output = output_of([script, "--writes=10", "--starts=1", f"--against={ROOT}"], tmp_path)
+    assert re.search(r'"cpu_seconds": .*"ratio": ', output)
+
+
 @pytest.mark.slow
 @pytest.mark.integration
 @pytest.mark.parametrize("machine", VERBS)
