@@ -60,6 +60,9 @@ RESERVE_BYTES = 8 << 20
 """Address space that a node releases when it runs out of memory, so that it can report that."""
 KEPT_BYTES = 32 << 20
 """How much freed memory the allocator may keep instead of returning it to the system."""
+LATE_SECONDS = 2.0
+"""How long after its start a node imports the modules that it has not needed yet."""
+LATE_PAUSE_SECONDS = 0.05
 
 _log = Logger()
 
@@ -135,16 +138,23 @@ class NodeProcess(MultiService):
         self.node.usage = own_usage
         self.node.components.owns_process = True
         # Import these now, because Python's files may be inaccessible after --uid or --chroot.
-        importlib.import_module("twisted.internet.endpoints")
-        importlib.import_module("raft.transport.unix_sockets")
-        if config.listen.http:
-            importlib.import_module("raft.ops.http")
-        if config.listen.http_api:
-            importlib.import_module("raft.ops.api.server")
+        self._late_modules = _import_modules(config)
         self.node.setServiceParent(self)
         self.node.ended.addCallback(self._ended)
+        self._importing: Any = None
         self.log: ProcessLog | None = None
         self._supervisor = Supervisor(reactor, self.node.unready)
+
+    def import_late_modules(self) -> None:
+        """Import at once what the node would otherwise import after its start."""
+        while self._late_modules:
+            importlib.import_module(self._late_modules.pop(0))
+
+    def _import_next(self) -> None:
+        """Import one module in each turn, before an upgrade can replace the installed files."""
+        if self._late_modules:
+            importlib.import_module(self._late_modules.pop(0))
+            self._importing = self._reactor.callLater(LATE_PAUSE_SECONDS, self._import_next)
 
     def setServiceParent(self, parent: Any) -> None:
         """Join twistd's application, and give it this process's log."""
@@ -155,6 +165,8 @@ class NodeProcess(MultiService):
     def stopService(self) -> Any:
         """Transfer the leadership, answer pending requests, and close everything."""
         self._supervisor.stop()
+        if self._importing is not None and self._importing.active():
+            self._importing.cancel()
         globalLogPublisher.removeObserver(cast("ILogObserver", self._logged))
         return super().stopService()  # type: ignore[no-untyped-call]
 
@@ -204,6 +216,8 @@ class NodeProcess(MultiService):
             )
             self._reactor.callWhenRunning(self._supervisor.watch)
             globalLogPublisher.addObserver(cast("ILogObserver", self._logged))
+            if self._late_modules:
+                self._importing = self._reactor.callLater(LATE_SECONDS, self._import_next)
             freeze_heap()
             keep_freed_memory()
         finally:
@@ -230,6 +244,15 @@ class NodeProcess(MultiService):
         if not self._failed:
             self._failed, self._reserve = True, b""
             fatal(self._reactor, f"{self._config.path}: {error}", log=self.log)
+
+
+def _import_modules(config: NodeConfig) -> list[str]:
+    """Import the modules that the node's start needs, and return those that can wait."""
+    importlib.import_module("twisted.internet.endpoints")
+    importlib.import_module("raft.transport.unix_sockets")
+    if config.listen.http_api:
+        importlib.import_module("raft.ops.api.server")
+    return list(importlib.import_module("raft.ops.http").LATE_MODULES) if config.listen.http else []
 
 
 def session_limits_of(limits: LimitsTable) -> SessionLimits:
@@ -339,6 +362,8 @@ def makeService(options: Options) -> IService:
         parent: Any = options.parent or {}
         daemonized = not parent.get("nodaemon", True)
         node = NodeProcess(config, reactor, daemonized, bool(options["hold"]))
+        if any(parent.get(each) is not None for each in ("uid", "gid", "chroot")):
+            node.import_late_modules()
         node.log = _log_of(parent)
     except BadConfiguration as error:
         refuse(str(error))

@@ -44,6 +44,7 @@ def serve_forks() -> None:
 
     for name in ("tap", "node.service", "ops.http", "machines.kv", "objects.durable.takeover"):
         __import__(f"raft.{name}")
+    sys.modules["raft.ops.http"].import_late_modules()
     assert "twisted.internet.reactor" not in sys.modules, "forks would share the reactor"
     gc.freeze()
     parent, base_path = os.getppid(), list(sys.path)

@@ -36,7 +36,7 @@ from raft.node.bounds import Bounds
 from raft.node.log import entries
 from raft.ops.api.routes import STATUSES
 from raft.ops.application_metrics import DURATIONS, LISTS
-from raft.ops.http import ROUTES
+from raft.ops.http_pages import ROUTES
 from raft.ops.metrics import COUNTERS, DERIVED, GAUGES, HISTOGRAMS
 from raft.ops.status_keys import KEYS as STATUS_KEYS
 from raft.tap import Options

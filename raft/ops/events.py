@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from twisted.internet.interfaces import IPushProducer
-from twisted.web.server import Request
 from zope.interface import implementer
 
 from raft.ops.chronicle import Chronicle
 from raft.ops.shown import ShownNode
+
+if TYPE_CHECKING:
+    from twisted.web.server import Request
 
 MOST_STREAMS: Final = 16
 MOST_UNREAD: Final = 10

@@ -6,12 +6,11 @@ token.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from twisted.internet.interfaces import IHandshakeListener, IUNIXTransport
 from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
-from twisted.web.server import Request
 from zope.interface import implementer
 
 from raft.errors import Unauthorized
@@ -21,6 +20,9 @@ from raft.security.names import Principal
 from raft.transport.endpoints import parse_listen
 from raft.transport.tls.node_side import NodeTls
 from raft.transport.tls.session import FIRST_BYTE, TlsSession
+
+if TYPE_CHECKING:
+    from twisted.web.server import Request
 
 
 def needs_https(endpoint: str) -> bool:

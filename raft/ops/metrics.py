@@ -2,34 +2,25 @@
 
 The metrics keep almost no counters of their own. Each scrape reads them from one `status()` call,
 in the reactor thread. Each HTTP server has its own registry, because several nodes may run in one
-process.
+process. The Prometheus library is imported at the first scrape, so that a node starts sooner.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
+from functools import cached_property
 from operator import itemgetter
-from typing import Any
-
-from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, generate_latest
-from prometheus_client.core import (
-    CounterMetricFamily,
-    GaugeMetricFamily,
-    HistogramMetricFamily,
-    Metric,
-)
-from prometheus_client.process_collector import ProcessCollector
-from prometheus_client.registry import Collector
+from typing import TYPE_CHECKING, Any
 
 from raft.core.outputs import Change, Role, RoleChanged
-from raft.ops.application_metrics import application_metrics
 from raft.ops.problem_kinds import KINDS
 from raft.ops.shown import ShownNode
 from raft.ops.status_keys import KEYS
 from raft.release import VERSION
 
-CONTENT_TYPE = CONTENT_TYPE_LATEST
+if TYPE_CHECKING:
+    from prometheus_client.core import CollectorRegistry, Metric
 
 GAUGES = {
     "last_applied_index": "last_applied",
@@ -239,7 +230,7 @@ The function takes a status. For a metric with a label, it returns the values by
 """
 
 
-class Metrics(Collector):
+class Metrics:
     """The Prometheus collector of one node, exported together with the process's own metrics.
 
     Attributes:
@@ -252,9 +243,23 @@ class Metrics(Collector):
         self._node = node
         self._leader: str | None = None
         self._forget: Callable[[], None] | None = None
-        self._registry = CollectorRegistry(auto_describe=False)
-        self._registry.register(self)
-        ProcessCollector(registry=self._registry)
+
+    @cached_property
+    def _registry(self) -> CollectorRegistry:
+        from prometheus_client import CollectorRegistry, ProcessCollector
+
+        registry = CollectorRegistry(auto_describe=False)
+        collector: Any = self
+        registry.register(collector)
+        ProcessCollector(registry=registry)
+        return registry
+
+    @property
+    def content_type(self) -> str:
+        """The media type of `page`."""
+        from prometheus_client import CONTENT_TYPE_LATEST
+
+        return CONTENT_TYPE_LATEST
 
     def start(self) -> None:
         """Start counting leader changes, which `status()` does not record."""
@@ -269,6 +274,8 @@ class Metrics(Collector):
 
     def page(self) -> bytes:
         """Return all metrics in Prometheus's text format."""
+        from prometheus_client import generate_latest
+
         return generate_latest(self._registry)
 
     def _changed(self, change: Change) -> None:
@@ -282,6 +289,14 @@ class Metrics(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics from a single reading of the node's status."""
+        from prometheus_client.core import (
+            CounterMetricFamily,
+            GaugeMetricFamily,
+            HistogramMetricFamily,
+        )
+
+        from raft.ops.application_metrics import application_metrics
+
         status: dict[str, Any] = {**self._node.status(), "changes": self.leader_changes}
         for kind, table in ((GaugeMetricFamily, GAUGES), (CounterMetricFamily, COUNTERS)):
             for name, key in table.items():
@@ -296,6 +311,8 @@ class Metrics(Collector):
 
 
 def _derived(status: Mapping[str, Any]) -> Iterator[Metric]:
+    from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+
     for name, label, text, read in DERIVED:
         try:
             found = read(status)

@@ -15,7 +15,8 @@ from raft import config as node_config
 from raft.errors import BadConfiguration, StorageDamaged
 from raft.machines.kv import KeyValueStore
 from raft.node.settings import NodeSettings
-from raft.ops.http import MOST_BODY_BYTES, HttpServer
+from raft.ops.http import HttpServer
+from raft.ops.http_pages import MOST_BODY_BYTES
 from raft.storage.directory.data_directory import (
     DirectoryIdentity,
     decode_identity,

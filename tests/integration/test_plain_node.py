@@ -128,6 +128,7 @@ async def test_a_class_runs_as_a_user_who_cannot_read_the_package(
         await cluster.start()
         assert call(node, "/v1/methods/visit", {}) == 1
         assert "/v1/methods/visit" in json.loads(fetch(node, "/v1/openapi.json"))["paths"]
+        assert "raft_term" in str(fetch(node, "/metrics"))
         assert node.data_directory.stat().st_uid == user.pw_uid
     finally:
         cluster.destroy()

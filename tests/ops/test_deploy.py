@@ -17,7 +17,7 @@ from raft.config import read_config
 from raft.node.components import CLOSE_SECONDS
 from raft.node.service import STOP_SECONDS
 from raft.ops.application_metrics import DURATIONS, LISTS
-from raft.ops.http import ROUTES
+from raft.ops.http_pages import ROUTES
 from raft.ops.metrics import COUNTERS, DERIVED, GAUGES, HISTOGRAMS
 
 DEPLOY = Path(__file__).parents[2] / "examples" / "deploy"

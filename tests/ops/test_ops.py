@@ -23,7 +23,7 @@ from raft.node.integrity.divergence import DivergenceFound
 from raft.node.log.entries import KEYS as ENTRY_KEYS
 from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
-from raft.ops import http
+from raft.ops import http, http_pages
 from raft.ops.metrics import DERIVED, GAUGES, HISTOGRAMS
 from raft.ops.process_usage import own_usage
 from raft.ops.status_keys import KEYS as STATUS_KEYS
@@ -180,7 +180,7 @@ async def test_the_status_page_is_the_status(node: RaftService) -> None:
     # The node takes new figures once a second, perhaps between the two looks.
     for _ in range(20):
         told = (await fetch(node, "/status")).json
-        known = json.loads(http.as_json(node.status()))
+        known = json.loads(http_pages.as_json(node.status()))
         for status in (told, known):
             del status["uptime_seconds"], status["cluster_time"]
         if told == known:
@@ -216,7 +216,7 @@ async def test_a_status_costs_the_same_however_large_log_and_state_are(node: Raf
     """sc-O9: it may be asked for at any time, so it walks over nothing that grows."""
 
     def status() -> object:
-        return http.as_json(node.status())
+        return http_pages.as_json(node.status())
 
     status()
     before = calls_of(status)
@@ -365,7 +365,7 @@ async def test_a_monitor_that_speaks_http_1_0_sends_no_host(node: RaftService) -
 
 
 async def test_who_sends_a_large_body_is_cut_off(node: RaftService) -> None:
-    body = b"x" * (http.MOST_BODY_BYTES + 1)
+    body = b"x" * (http_pages.MOST_BODY_BYTES + 1)
     answer = await fetch(node, "/", "POST", more=b"Content-Length: 999999\r\n\r\n" + body)
     assert answer.status == 0
 
@@ -470,7 +470,7 @@ async def test_a_node_is_live_before_it_is_ready_and_neither_after_it_failed(
 
 async def test_streams_are_few_outlast_a_crowd_and_hold_no_value(node: RaftService) -> None:
     request = b"GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n"
-    streams = [await connected(node, request) for _ in range(http.MOST_STREAMS)]
+    streams = [await connected(node, request) for _ in range(http_pages.MOST_STREAMS)]
     await until(lambda: all(b"event: history" in each.received for each in streams))
     assert (await fetch(node, "/events")).status == 503
     crowd = [await connected(node, b"") for _ in range(http.MOST_CONNECTIONS + 1)]

@@ -2,4 +2,14 @@
 
 from twisted.application.service import ServiceMaker
 
-raft = ServiceMaker("raft", "raft.tap", "Run a node of a replicated state machine.", "raft")
+
+class _NodeMaker(ServiceMaker):
+    @property
+    def options(self):  # type: ignore[no-untyped-def]
+        from raft.runtime.heap import loading
+
+        with loading():
+            return super().options
+
+
+raft = _NodeMaker("raft", "raft.tap", "Run a node of a replicated state machine.", "raft")

@@ -237,6 +237,9 @@ class Recovery:
         )
 
     def _check_tail(self, segment: Segment, content: bytes, offset: int) -> None:
+        # The usual tail is megabytes of zeros, which a comparison passes far faster than a search.
+        if content.endswith(bytes(max(0, len(content) - offset))):
+            return
         found = frames.successor(content, offset, segment.id, self._sequence + 1)
         if found is not None:
             raise StorageDamaged(

@@ -1,0 +1,44 @@
+"""A node's process loads the web server and the Prometheus library only when it needs them."""
+
+import subprocess
+import sys
+
+import pytest
+
+from raft.testing.processes import ProcessCluster
+
+PROGRAM = """
+import gc, sys
+from twisted.scripts.twistd import ServerOptions
+
+options = ServerOptions()
+options.parseOptions(sys.argv[1:])
+print(gc.isenabled(), gc.get_freeze_count() > 10_000)
+node = options.loadedPlugins["raft"].makeService(options.subOptions)
+def loaded():
+    print(*(name in sys.modules for name in ("twisted.web.server", "prometheus_client")))
+loaded()
+
+from twisted.internet import reactor
+import raft.tap
+raft.tap.LATE_SECONDS = raft.tap.LATE_PAUSE_SECONDS = 0
+def end():
+    reactor.callLater(0.01, end) if node._late_modules else reactor.stop()
+node.startService()
+reactor.addSystemEventTrigger("before", "shutdown", node.stopService)
+reactor.callWhenRunning(end)
+reactor.run()
+loaded()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.integration
+@pytest.mark.parametrize(("words", "is_early"), [([], False), (["--uid=0"], True)])
+def test_late_modules_are_loaded_before_a_change_of_user_or_after_the_start(
+    tmp_path, words, is_early
+):
+    (node,) = ProcessCluster(tmp_path, 1).nodes.values()
+    command = [sys.executable, "-c", PROGRAM, "-n", *words, *node.arguments]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=60, cwd=tmp_path)
+    assert ended.stdout.splitlines() == ["True True", f"{is_early} {is_early}", "True True"]
