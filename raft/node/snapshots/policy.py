@@ -32,10 +32,10 @@ RECENT_SECONDS = 60.0
 REPLAY_SECONDS = 2.0
 """A restart snapshot is due only when applying the entries since the last one took this long."""
 
-REPLAY_FACTOR = 40
+REPLAY_FACTOR = 50
 """Applying must also have taken this many times as long as a snapshot, which limits their cost."""
 
-WRITE_BYTES_PER_SECOND = 500e6
+WRITE_BYTES_PER_SECOND = 250e6
 """The estimated speed of checksumming and writing a snapshot, which is done in another thread."""
 
 

@@ -112,7 +112,7 @@ def test_the_replay_at_a_start_counts_towards_the_next_one():
 
 def test_a_slow_snapshot_is_taken_rarely():
     class Large(Slow):
-        snapshot_seconds = 0.25 * SECOND
+        snapshot_seconds = 0.2 * SECOND
 
     with Timed(Large) as cluster:
         cluster.fill(4 + 2 * 20)
