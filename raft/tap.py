@@ -291,6 +291,7 @@ def settings_of(config: NodeConfig, hold: bool = False) -> NodeSettings:
         slow_reactor_seconds=timings.slow_reactor,
         segment_size_bytes=limits.segment_bytes,
         repair=config.node.repair,
+        priority=config.node.priority,
         upgrades=config.node.upgrades,
         inherits_upgrades=config.inherits_upgrades,
         log_tracebacks=config.node.log_tracebacks,

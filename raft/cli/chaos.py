@@ -137,7 +137,7 @@ def chaos(
     partitions, delays and corrupts their connections, makes disks fail or fill up, steps clocks,
     and changes the membership. Then it heals all faults. The run passes if there is a leader, no
     acknowledged write is lost, all nodes have the same state, and the clients' history is
-    linearizable.
+    linearizable. With an odd seed, the nodes get random priorities.
 
     It never touches an existing cluster: from --config it takes only the state machine, timings and
     limits. If the run fails, it keeps the nodes' files and logs with a list of all faults, and

@@ -22,11 +22,17 @@ from raft.transport.endpoints import readable
 @click.argument("id", default="")
 @cluster_options
 def transfer(cluster: Cluster, as_json: bool, id: str) -> None:
-    """Transfer the leadership to the voter ID, or to the voter with the longest log."""
+    """Transfer the leadership to the voter ID, or to the voter with the longest log.
+
+    If priorities differ, a higher one counts first. The new leader keeps its term, whatever its
+    own priority.
+    """
     with cluster.connect() as client:
         before, _ = client.leader()
         try:
-            leader = before if before == id else client.transfer_leadership(id)
+            # A leader that is about to yield to a higher priority must learn of the choice.
+            is_done = before == id and not client.leader_status().get("preference")
+            leader = before if is_done else client.transfer_leadership(id)
         except Timeout as error:
             if error.appended or not (message := _why_not_taken(client, id)):
                 raise

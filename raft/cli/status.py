@@ -52,6 +52,7 @@ def status(cluster: Cluster, as_json: bool) -> int:
         print_table(heads, [_cells(row) for row in rows], [_colour(row) for row in rows])
         _print_errors(rows)
         _print_remarks(rows)
+        _print_priorities(rows)
         _print_authorities(rows)
         _print_problems(rows)
         _print_stale_endpoints(rows, cluster.context)
@@ -129,6 +130,22 @@ def _print_stale_endpoints(rows: Sequence[Row], context: str) -> None:
             f"No member has the address {' or '.join(strays)}; "
             f"correct the context {context} with `raft context set`."
         )
+
+
+def _print_priorities(rows: Sequence[Row]) -> None:
+    """Print the members' priorities if they differ, and why the preferred voter does not lead."""
+    statuses = [row.status for row in sorted(rows, key=lambda row: row.leads) if row.status]
+    members = (each for status in statuses for each in status.get("members") or ())
+    known = {
+        each["id"]: each["priority"]
+        for each in members
+        if isinstance(each, dict) and each.get("priority") is not None
+    }
+    if len(set(known.values())) > 1:
+        say(f"Priorities: {', '.join(f'{id} {known[id]}' for id in sorted(known))}.")
+    reasons = [status["preference"] for status in statuses if "preference" in status]
+    if reasons and reasons[-1]:
+        say(reasons[-1])
 
 
 def _print_authorities(rows: Sequence[Row]) -> None:

@@ -34,7 +34,13 @@ from raft.config.readers import (
 from raft.core.options import Options
 from raft.formats.records import SessionLimits
 from raft.node.bounds import Bounds
-from raft.runtime.defaults import REQUEST_TIMEOUT_SECONDS, SEGMENT_SIZE_BYTES, SESSION_RESULTS
+from raft.runtime.defaults import (
+    HIGHEST_PRIORITY,
+    PRIORITY,
+    REQUEST_TIMEOUT_SECONDS,
+    SEGMENT_SIZE_BYTES,
+    SESSION_RESULTS,
+)
 from raft.security.credentials import TLS_VERSIONS, NodeCredentials
 from raft.security.keys import Keyring
 from raft.transport.host_names import host_patterns
@@ -165,6 +171,12 @@ class NodeTable:
         "your users' data. With `false`, only its class and line are logged. Without this key, it "
         "is true for a `Durable` class and false for other state machines.",
         default=None,
+    )
+    priority: int = config_key(
+        as_whole(0, HIGHEST_PRIORITY),
+        "The healthy, current voter with the highest priority, from 0 to 100, leads. It is a "
+        "preference: any voter leads if no better one can.",
+        default=PRIORITY,
     )
 
 

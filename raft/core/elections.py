@@ -34,7 +34,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
-from raft.core import failover, founding, replication
+from raft.core import failover, founding, priorities, replication
 from raft.core.messages import PreVote, PreVoteResult, RequestVote, RequestVoteResult
 from raft.core.roles import Candidate, Follower, Leader, PreCandidate
 
@@ -56,7 +56,7 @@ def reset_timer(server: Server) -> None:
             server.now + server.election_wait_seconds if follows else math.inf
         )
         return
-    timeout = server.options.election_timeout_seconds * (1 + server.rng.random())
+    timeout = priorities.draw_timeout(server)
     server.election_wait_seconds = timeout * min(2.0, 1 + 0.25 * server.failed_elections)
     begin = max(server.now, founding.waits_until(server))
     server.election_deadline = begin + server.election_wait_seconds
@@ -188,6 +188,10 @@ def answer_pre_vote(server: Server, sender: str, request: PreVote) -> None:
     server.send(sender, PreVoteResult(term, granted))
     if server.crashed_leader:
         failover.pre_vote_answered(server, sender, request, granted)
+    elif server.priorities and granted:
+        priorities.give_way(server, sender)
+    elif server.priorities:
+        failover.remember_pre_vote(server, sender, request)
 
 
 def count_pre_vote(server: Server, sender: str, result: PreVoteResult) -> None:

@@ -176,6 +176,13 @@ class Unreachable:
 
 
 @value
+class Priorities:
+    """The voters' priorities have changed. They are empty if all are equal [RULES E14]."""
+
+    of_voters: dict[str, int]
+
+
+@value
 class PeerDown:
     """The connections of `peer` are closed, and its host refuses a new one [RULES E12]."""
 
@@ -231,6 +238,7 @@ Event = (
     | Overtook
     | Unreachable
     | PeerDown
+    | Priorities
     | Resumed
     | SnapshotSaved
     | SnapshotSent

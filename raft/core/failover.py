@@ -5,9 +5,9 @@ both forgets its leader, and therefore grants pre-votes. If the follower is mist
 still hear the leader and refuse its pre-vote, so nothing changes. Safety never depends on this
 evidence.
 
-The voters campaign in the order of their ids, a tenth of an election timeout apart, to avoid a
-split vote. A voter that refuses a pre-vote because its own log is longer moves up in that order.
-Voters with many entries to apply come after all others.
+The voters campaign in the order of their priorities and then of their ids, a tenth of an election
+timeout apart, to avoid a split vote. A voter that refuses a pre-vote because its own log is longer
+moves up in that order. Voters with many entries to apply come after all others.
 
 This module enforces these rules:
 
@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from raft.core import elections, founding
+from raft.core import elections, founding, priorities
 from raft.core.messages import PreVote
 from raft.core.roles import PreCandidate
 
@@ -44,6 +44,21 @@ def peer_down(server: Server, peer: str, has_backlog: bool) -> None:
         server.become_follower(None)
         server.crashed_leader = peer
         _plan_turn(server, after="", is_last=has_backlog)
+        early, server.early_pre_vote = server.early_pre_vote, None
+        if early is not None and server.now - early[0] < options.election_timeout_seconds:
+            elections.answer_pre_vote(server, *early[1:])
+
+
+def remember_pre_vote(server: Server, sender: str, request: PreVote) -> None:
+    """Keep the refused pre-vote of a voter with a higher priority, to answer it again at a crash.
+
+    A distant voter learns of the crash last. It would otherwise refuse all that come before it in
+    the order, and then win the election itself [RULES E14].
+    """
+    early, timeout = server.early_pre_vote, server.options.election_timeout_seconds
+    rival = early[1] if early is not None and server.now - early[0] < timeout else server.id
+    if priorities.order_key(server, sender) < priorities.order_key(server, rival):
+        server.early_pre_vote = server.now, sender, request
 
 
 def pre_vote_answered(server: Server, sender: str, request: PreVote, granted: bool) -> None:
@@ -54,11 +69,12 @@ def pre_vote_answered(server: Server, sender: str, request: PreVote, granted: bo
     """
     log = server.log
     is_equal = (request.last_log_index, request.last_log_term) == (log.last_index, log.last_term)
+    own, other = ((priorities.order_key(server, id), id) for id in (server.id, sender))
     if not granted:
         if not server.would_elect(request.last_log_index, request.last_log_term):
             _plan_turn(server, after=sender)
-    # If two servers with equal logs are both pre-candidates, only the higher id yields.
-    elif not (isinstance(server.state, PreCandidate) and is_equal and server.id < sender):
+    # If two servers with equal logs are both pre-candidates, only the later in order yields.
+    elif not (isinstance(server.state, PreCandidate) and is_equal and own < other):
         server.become_follower(None)
         elections.reset_timer(server)
 
@@ -66,14 +82,14 @@ def pre_vote_answered(server: Server, sender: str, request: PreVote, granted: bo
 def _plan_turn(server: Server, after: str, is_last: bool = False) -> None:
     """Schedule an early campaign, delayed by this server's rank among the voters.
 
-    The voters are ranked in cyclic order of their ids, starting after the id `after`.
+    The voters are ranked by priority, and then in cyclic order of their ids after the id `after`.
     """
     if not server.may_campaign:
         return
     voters = server.configuration.ids - {server.crashed_leader, after}
     order = sorted(
         (id for id in voters | {server.id} if id == server.id or server.configuration.is_voter(id)),
-        key=lambda id: (id < after, id),
+        key=lambda id: (priorities.order_key(server, id), id < after, id),
     )
     timeout = server.options.election_timeout_seconds
     begin = max(server.now, founding.waits_until(server))

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import assert_never
 
 from attrs import Factory, define, field
@@ -25,6 +25,7 @@ from raft.core import (
     keepalives,
     membership,
     ordinary,
+    priorities,
     reads,
     replication,
     snapshots,
@@ -125,6 +126,10 @@ class Server:
     """Whether its last candidacy followed a leadership transfer. No rule of Raft reads it."""
     crashed_leader: str = ""
     """The leader of the current term, while it is believed to be down [RULES E12]."""
+    priorities: Mapping[str, int] = field(factory=dict, eq=False, repr=False)
+    """The voters' priorities, or nothing while they are equal [RULES E14]."""
+    early_pre_vote: tuple[float, str, ms.PreVote] | None = field(default=None, eq=False, repr=False)
+    """(time, sender, request) of a refused pre-vote; see `failover.remember_pre_vote`."""
     incarnation: str = ""
     """The random id of the server's data directory, or empty if it is not checked."""
     awaits_fitness: bool = False
@@ -416,6 +421,8 @@ class Server:
                 replication.unreachable(self, event.peer)
             case ev.PeerDown():
                 failover.peer_down(self, event.peer, event.has_backlog)
+            case ev.Priorities():
+                priorities.update(self, event.of_voters)
             case ev.Resumed():
                 keepalives.resume(self, event.began_at, event.progress_seconds)
             case ev.SnapshotSaved():

@@ -13,7 +13,13 @@ from raft.core.server import Options
 from raft.errors import BadConfiguration
 from raft.formats.records import SessionLimits
 from raft.node.bounds import Bounds
-from raft.runtime.defaults import REQUEST_TIMEOUT_SECONDS, SEGMENT_SIZE_BYTES, SESSION_RESULTS
+from raft.runtime.defaults import (
+    HIGHEST_PRIORITY,
+    PRIORITY,
+    REQUEST_TIMEOUT_SECONDS,
+    SEGMENT_SIZE_BYTES,
+    SESSION_RESULTS,
+)
 from raft.security.credentials import NodeCredentials
 from raft.security.keys import NO_KEYS, Keyring
 from raft.transport.endpoints import UNCHECKED_TLS, parse_listen, require_private
@@ -73,6 +79,8 @@ class NodeSettings:
         call_timeout_seconds: how long a command or timer of a `Durable` class may run once nobody
             waits for it and it reaches no new rows. None means six times `busy_timeout_seconds`,
             and 0 turns all time limits of calls off.
+        priority: from 0 to 100. The healthy, current voter with the highest priority leads. It
+            needs `reports`.
     """
 
     id: str
@@ -105,6 +113,7 @@ class NodeSettings:
     inherits_upgrades: bool = field(default=False, kw_only=True)
     log_tracebacks: bool | None = field(default=None, kw_only=True)
     call_timeout_seconds: float | None = field(default=None, kw_only=True)
+    priority: int = field(default=PRIORITY, kw_only=True)
 
 
 def check_settings(settings: NodeSettings) -> None:
@@ -124,6 +133,7 @@ def check_settings(settings: NodeSettings) -> None:
         raise BadConfiguration(f'upgrades is {settings.upgrades!r}; give "automatic" or "manual"')
     if not (settings.call_timeout_seconds or 0) >= 0:
         raise BadConfiguration("call_timeout_seconds must be 0 or more, or None")
+    _check_priority(settings)
     if settings.http_api and not settings.http_endpoint:
         raise BadConfiguration("http_api needs an http_endpoint")
     try:
@@ -146,6 +156,16 @@ def check_settings(settings: NodeSettings) -> None:
                 "the nodes in first_members need a cluster id that all of them share; set "
                 "cluster_id"
             )
+
+
+def _check_priority(settings: NodeSettings) -> None:
+    priority = settings.priority
+    if type(priority) is not int or not 0 <= priority <= HIGHEST_PRIORITY:
+        raise BadConfiguration(
+            f"priority is {priority!r}; give an integer from 0 to {HIGHEST_PRIORITY}"
+        )
+    if priority != PRIORITY and not settings.reports:
+        raise BadConfiguration("priority travels in the health reports; set reports=True")
 
 
 def _check_endpoint(settings: NodeSettings, endpoint: str) -> None:

@@ -36,6 +36,7 @@ KEYS: Final[Mapping[str, str]] = {
         "`hung-disk`."
     ),
     "handover_reason": "Why it last gave up leadership, or empty.",
+    "preference": "Why the voter with the highest priority does not lead, or empty.",
     "refusals": "The number of client requests that were answered with an error, by error code.",
     "queued_write_bytes": "The size of the commands that are waiting to be appended.",
     "queued_read_bytes": "The size of the queries that are waiting for their answers.",
@@ -70,6 +71,7 @@ KEYS: Final[Mapping[str, str]] = {
     "leader also `match_index`, how far the member's log is known to match, and `pace`, how the "
     "leader sends to it. `state` is leader, follower, candidate, learner, joining, unreachable, "
     "set-aside or unknown. From the members' reports, or null: `behind_entries`, `behind_seconds`, "
+    "`priority`, "
     "`diverged_index`, `sync_seconds` and `stall_seconds` (medians of 10 s), `slow`, `log_bytes`, "
     "`snapshot_index`, `snapshot_bytes`, `snapshot_error`, `uptime_seconds`, `storage_full`, "
     "`directory_lost`, `machine_held`, "

@@ -14,3 +14,7 @@ SESSION_RESULTS: Final = 4096
 It exceeds the format's default of 1,000 because it also limits a client's commands in flight, and
 so the size of its batches. Results that the client has received are not kept.
 """
+
+PRIORITY: Final = 50
+"""The default of `node.priority`, and the priority of a node of an earlier release."""
+HIGHEST_PRIORITY: Final = 100

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from raft.core.events import PeerDown
-from raft.core.messages import PreVote
+from raft.core.events import PeerDown, Priorities
+from raft.core.messages import PreVote, PreVoteResult
 from raft.core.outputs import Role
 from tests.core.cluster import answer, append, build, configuration, elapse, hear, only, step
 
@@ -112,3 +112,45 @@ def test_voters_with_a_backlog_campaign_after_all_others(id, share):
     server = follower(id, members=FIVE)
     step(server, PeerDown("a", has_backlog=True))
     assert (server.leader_id, waits(server)) == (None, pytest.approx(share))
+
+
+PRIORITIES = Priorities({"a": 100, "b": 0, "c": 50, "d": 50, "e": 80})
+
+
+@pytest.mark.parametrize(("id", "share"), [("e", 0.005), ("c", 0.105), ("d", 0.205), ("b", 0.305)])
+def test_voters_campaign_in_the_order_of_their_priorities(id, share):
+    """E14: after a crash."""
+    server = follower(id, members=FIVE)
+    step(server, PRIORITIES, PeerDown("a"))
+    assert waits(server) == pytest.approx(share)
+
+
+@pytest.mark.parametrize(("id", "low"), [("e", 1.0), ("c", 1.4), ("d", 1.4), ("b", 1.8)])
+def test_voters_time_out_in_the_order_of_their_priorities(id, low):
+    """E14: and all between T and 2T."""
+    server = follower(id, members=FIVE)
+    for _ in range(20):
+        step(server, PRIORITIES)
+        hear(server, "a", append((1, 1)))
+        assert low <= waits(server) <= low + 0.2
+
+
+@pytest.mark.parametrize(("asker", "answers"), [("e", [True]), ("d", []), ("b", [])])
+def test_a_voter_that_learns_of_the_crash_late_answers_a_better_one_again(asker, answers):
+    """E14: or the most distant voter would win."""
+    server = follower("c", members=FIVE)
+    step(server, PRIORITIES)
+    assert not answer(hear(server, asker, PreVote(2, 1, 1))).vote_granted
+    again = only(step(server, PeerDown("a")), PreVoteResult)
+    assert [each.vote_granted for each in again] == answers
+
+
+@pytest.mark.parametrize(("asker", "gives_way"), [("e", True), ("d", False)])
+def test_a_voter_leaves_a_better_one_time_for_its_election(asker, gives_way):
+    """E14: over a slow link, that election lasts into the next voter's turn."""
+    server = follower("c", members=FIVE)
+    step(server, PRIORITIES)
+    hear(server, "a", append((1, 1)))
+    elapse(server, 1.39 * T)
+    assert answer(hear(server, asker, PreVote(2, 1, 1))).vote_granted
+    assert (waits(server) > 0.4) == gives_way

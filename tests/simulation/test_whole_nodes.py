@@ -19,7 +19,7 @@ from tests.simulators.choices import Choices
 from tests.simulators.shrinking import Budget
 from tests.simulators.whole.run import Failure, simulate
 from tests.simulators.whole.shrink import as_test, shrink
-from tests.simulators.whole.swarm import FAULT_KINDS, Swarm
+from tests.simulators.whole.swarm import FAULT_KINDS, PRIORITY_SEEDS, Swarm
 from tests.simulators.whole.writer import ClockedWait
 from tests.tiers import ci_and_deep
 
@@ -155,6 +155,24 @@ def test_the_commands_of_a_durable_class_take_effect_once_and_in_order(seed: int
     assert report.commits
     assert seed != -2 or report.fired["stale entry"]
     assert seed != -22 or report.fired["backup restored"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("number", ci_and_deep([*range(2, 26, 2), *range(-8, 0, 2)], 1))
+def test_the_best_healthy_voter_leads_once_the_faults_end(number: int) -> None:
+    """L7, E14."""
+    seed = number + (PRIORITY_SEEDS if number > 0 else -PRIORITY_SEEDS)
+    assert Swarm.draw(seed).priorities
+    assert simulate(seed).commits
+
+
+@pytest.mark.deep
+@pytest.mark.slow
+def test_a_leader_that_ignores_priorities_is_found(monkeypatch) -> None:
+    """L7."""
+    monkeypatch.setattr("raft.node.health.preferred_leader.PreferredLeader.update", lambda _: None)
+    with pytest.raises(Failure, match="L7"):
+        simulate(1, swarm=evolve(QUIET, priorities=(0, 0, 100)))
 
 
 @pytest.mark.deep

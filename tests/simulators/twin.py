@@ -32,7 +32,7 @@ _CHANGING = {list, deque, dict, *_NAMES}
 def _copied(value: Any) -> Any:
     kind = type(value)
     if kind is dict:
-        return {key: _copied(each) for key, each in value.items()}
+        return {key: it if type(it) is int else _copied(it) for key, it in value.items()}
     if kind is list or kind is deque:
         return value.copy()
     copy = object.__new__(kind)

@@ -69,6 +69,8 @@ class Forwarder:
     failed_dials: int = 0
     _address: str = ""
     _connection: ClientConnection | None = None
+    _former: tuple[ClientConnection, Any] | None = None
+    """The connection to the former leader, and the timer that closes it."""
     _dialling: Deferred[None] | None = None
     _waiting: list[Forwarded] = Factory(list)
     _dials: OverlappingDials = Factory(
@@ -166,7 +168,7 @@ class Forwarder:
             refuse(NotAppended("this node cannot forward the request to the leader in time"))
             return
         if address != self._address:
-            self.close()
+            self._leave_leader()
             self._address = address
         request = Forwarded(size_bytes, self.context.clock() + left, ask, refuse, caller)
         if self._connection is not None:
@@ -179,6 +181,27 @@ class Forwarder:
             refuse(Overloaded("too many writes are waiting for the connection to the leader"))
         else:
             self._wait(request, left)
+
+    def _leave_leader(self) -> None:
+        """Close the connection to the former leader, or first let it deliver its answers.
+
+        A leader that has transferred to a preferred voter still answers each request. If the
+        connection were closed, their outcome would be unknown.
+        """
+        former = self._connection
+        if former is None or not (former.outstanding and self.context.server.priorities):
+            self.close()
+            return
+        self._connection = None
+        self.close()
+        self._former = former, self.context.reactor.callLater(DIAL_SECONDS, self._close_former)
+
+    def _close_former(self) -> None:
+        former, self._former = self._former, None
+        if former is not None:
+            if former[1].active():
+                former[1].cancel()
+            former[0].close()
 
     def _wait(self, request: Forwarded, seconds: float) -> None:
         request.timer = self.context.reactor.callLater(seconds, self._expire, request)
@@ -288,6 +311,7 @@ class Forwarder:
         if dialling is not None:
             dialling.cancel()
         self._dials.close()
+        self._close_former()
         if self._watch is not None:
             self._watch.cancel()
             self._watch = None

@@ -32,6 +32,9 @@ from raft.node.requests.reads import ReadBatch
 from raft.numbering import SessionCall
 from raft.transport.arguments import pack_array, pack_result, unpack_results
 
+Encoder = Callable[[Any], bytes]
+"""Takes the place of the codec, for a command that is encoded already."""
+
 _ONE_RESULT: Final = pack_array([pack_result(b"")])
 """The bytes before the value in the answer to a single command that succeeded."""
 
@@ -108,10 +111,11 @@ class LocalWrites:
         timeout_seconds: float,
         indexed: bool = False,
         session: SessionCall | None = None,
+        encode: Encoder | None = None,
     ) -> Deferred[Any]:
         """Queue `command`, and fire with its result, or with an `Indexed` if `indexed` is set."""
         try:
-            payload = self.codec.encode(command)
+            payload = (encode or self.codec.encode)(command)
             if session is not None:
                 return self._write_in_session(payload, timeout_seconds, indexed, session)
             joined = self._indexed if indexed else self._plain
@@ -222,11 +226,15 @@ class LocalWrites:
         deferred.errback(NotAppended("cancelled"))
 
     def forward(
-        self, command: object, write_batch: Callable[[bytes, StatedAnswer], None], indexed: bool
+        self,
+        command: object,
+        write_batch: Callable[[bytes, StatedAnswer], None],
+        indexed: bool,
+        encode: Encoder | None = None,
     ) -> Deferred[Any]:
         """Forward `command` to the leader through `write_batch`, and fire as `write` does."""
         try:
-            payload = self.codec.encode(command)
+            payload = (encode or self.codec.encode)(command)
         except RaftError as error:
             return fail(error)
         unknown = OutcomeUnknown("cancelled after it was forwarded to the leader")

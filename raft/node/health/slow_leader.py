@@ -97,7 +97,7 @@ class SlowLeader:
         """Return the most up-to-date healthy voter that has applied entry `index`, or None.
 
         That entry was slow on this node. A voter that is healthy after it is not slowed down by the
-        load itself.
+        load itself. A higher priority counts for more than a longer log.
         """
         server, reports = self.context.server, self.reports
         fit = [
@@ -106,7 +106,9 @@ class SlowLeader:
             if reports.is_near(id) and (report := reports.newest.get(id)) and report.is_fit
             if self._has_applied(id, report.last_applied, index)
         ]
-        return max(fit, key=server.match_index, default=None)
+        return max(
+            fit, key=lambda id: (server.priorities.get(id, 0), server.match_index(id)), default=None
+        )
 
     def _has_applied(self, id: str, reported: int | None, index: int) -> bool:
         if reported is not None:

@@ -7,7 +7,7 @@ from typing import Final
 
 from attrs import Factory, define
 from twisted.internet.defer import Deferred
-from twisted.logger import Logger
+from twisted.logger import Logger, LogLevel
 
 from raft.core.outputs import Role
 from raft.errors import RaftError
@@ -31,6 +31,8 @@ class UnfitLeader:
         can_lead: returns whether another voter can serve, according to its reports.
         transfer: transfers leadership to a node, with a timeout in seconds.
         first_seconds: see `FIRST_SECONDS`.
+        is_urgent: whether clients suffer from the fault. If not, the node stays on the fast path
+            during the wait, and logs the transfer without a warning.
     """
 
     context: NodeContext
@@ -38,10 +40,16 @@ class UnfitLeader:
     can_lead: Callable[[str], bool]
     transfer: Callable[[str, float], Deferred[str]]
     first_seconds: float = FIRST_SECONDS
+    is_urgent: bool = True
     _wait_seconds: float = Factory(lambda self: self.first_seconds, takes_self=True)
     _since: float | None = None
     _ended_at: float = 0.0
     _tried: str = ""
+
+    @property
+    def wait_seconds(self) -> float:
+        """How long a fault must last before the next transfer."""
+        return self._wait_seconds
 
     def update(self) -> None:
         """Transfer leadership if a fault has persisted. Call this at the end of a turn."""
@@ -53,7 +61,8 @@ class UnfitLeader:
                 self._wait_seconds = self.first_seconds
             return
         self._ended_at = now
-        context.turns.review_by(now)
+        if self.is_urgent:
+            context.turns.review_by(now)
         if self._since is None:
             self._since = now
         elif now >= self._since + self._wait_seconds and (target := self._target()):
@@ -64,16 +73,22 @@ class UnfitLeader:
         """Return the next connected voter that could serve clients as the leader, or None.
 
         Voters are tried in cyclic order of their ids, after this node or the last failed target.
+        Until one has failed, only those with the highest priority are considered.
         """
         context = self.context
         voters = sorted(context.server.configuration.voters - {context.id})
         able = [id for id in voters if context.network.is_connected(id) and self.can_lead(id)]
+        if not self._tried:
+            priorities = context.server.priorities
+            highest = max((priorities.get(id, 0) for id in able), default=0)
+            able = [id for id in able if priorities.get(id, 0) == highest]
         after = self._tried or context.id
         return next((id for id in able if id > after), able[0] if able else None)
 
     async def _transfer(self, fault: str, target: str) -> None:
         id = self.context.id
-        _log.warn(
+        _log.emit(
+            LogLevel.warn if self.is_urgent else LogLevel.info,
             "{id} is transferring the leadership to {target}, because {fault}",
             id=id,
             target=target,

@@ -399,6 +399,14 @@
       (member) => memberRow(member.id),
       fillRow,
     );
+    drawPriorities();
+  }
+
+  function drawPriorities() {
+    const told = state.members.filter((member) => Number.isInteger(member.priority));
+    const each = told.map((member) => `${member.id} ${member.priority}`).join(", ");
+    $("priorities").hidden = new Set(told.map((member) => member.priority)).size < 2;
+    say($("priorities"), `Priorities: ${each}. ${state.preference ?? ""}`.trim());
   }
 
   function memberRow(id) {

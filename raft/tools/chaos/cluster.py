@@ -7,7 +7,7 @@ import ctypes
 import os
 import shutil
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,6 +16,7 @@ from attrs import frozen
 from raft.client import RaftClient
 from raft.config import NodeConfig, read_config
 from raft.config.node_files import NodePlace, content, places, write_file
+from raft.runtime.defaults import PRIORITY
 from raft.runtime.programs import start_command
 from raft.testing.ports import HOST, free_base_port
 from raft.testing.processes import PORTS_ABOVE, NodeProcess, ProcessCluster, with_settings
@@ -99,6 +100,7 @@ class ChaosCluster(ProcessCluster):
         template: Template,
         reactor: Any,
         small_disks: bool = False,
+        priority: Callable[[str], int] = lambda _: PRIORITY,
     ) -> None:
         """Write the nodes' files and start the proxies, but do not start the nodes.
 
@@ -109,6 +111,7 @@ class ChaosCluster(ProcessCluster):
             template: the configuration that the nodes share.
             reactor: the reactor for the proxies and the clients.
             small_disks: mount a small file system for each node, if that is allowed.
+            priority: returns the priority of a node, by its id.
         """
         self.mesh = mesh
         self.template = template
@@ -116,6 +119,7 @@ class ChaosCluster(ProcessCluster):
         self.disks: list[str] = []
         self._proxied: dict[str, DialledPlace] = {}
         self._small_disks = small_disks
+        self._priority = priority
         self._numbers = size
         super().__init__(
             directory,
@@ -127,6 +131,7 @@ class ChaosCluster(ProcessCluster):
             dialled=self.dialled,
         )
         for node in self.nodes.values():
+            self._set_priority(node)
             self._equip(node)
 
     def dialled(self, place: NodePlace) -> DialledPlace:
@@ -142,6 +147,11 @@ class ChaosCluster(ProcessCluster):
             )
             self._proxied[place.id] = found
         return found
+
+    def _set_priority(self, node: NodeProcess) -> None:
+        if (priority := self._priority(node.id)) != PRIORITY:
+            text = node.config_path.read_text()
+            node.config_path.write_text(with_settings(text, {"priority": priority}))
 
     def _equip(self, node: NodeProcess) -> None:
         self.set_clock(node.id, 0.0)
@@ -197,6 +207,7 @@ class ChaosCluster(ProcessCluster):
         start = start_command(node.config_path)
         text = content(self.dialled(node.place), [], "chaos", self.template.machine, start)
         write_file(node.config_path, with_settings(text, self.template.settings))
+        self._set_priority(node)
 
     def member(self, id: str) -> dict[str, object]:
         """Return the dict of id and proxy addresses with which node `id` is added as a member."""

@@ -21,6 +21,7 @@ from twisted.internet.task import LoopingCall
 from raft.client import RaftClient
 from raft.errors import CommandError, CommandFailed, RaftError, ResultDropped
 from raft.interfaces import Value
+from raft.runtime.defaults import HIGHEST_PRIORITY, PRIORITY
 from raft.tools.chaos.changes import reconcile
 from raft.tools.chaos.clients import KEYS, ClientGroup, ClientRecords
 from raft.tools.chaos.cluster import ChaosCluster, Template
@@ -81,6 +82,11 @@ class ChaosPlan:
     small_disks: bool = True
     draw: Callable[[random.Random], Value] | None = None
 
+    def priority(self, id: str) -> int:
+        """Draw the priority of node `id`. With an even seed, all nodes have the default."""
+        rng = random.Random(f"{self.seed}/priority/{id}")
+        return rng.choice((0, PRIORITY, 80, HIGHEST_PRIORITY)) if self.seed % 2 else PRIORITY
+
 
 @define
 class ChaosResult:
@@ -133,7 +139,7 @@ class Run:
         self._events = (directory / "events.log").open("a", buffering=1)
         self._mesh = Mesh(reactor)
         self._cluster = ChaosCluster(
-            directory, plan.nodes, self._mesh, template, reactor, plan.small_disks
+            directory, plan.nodes, self._mesh, template, reactor, plan.small_disks, plan.priority
         )
         self._client: RaftClient = self._cluster.client(timeout_seconds=10.0, sessions=False)
         self.stage = Stage(

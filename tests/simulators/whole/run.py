@@ -2,8 +2,8 @@
 
 After healing a leader must be known to all within 12 election timeouts (L1), beside the time
 that connections need to find out that they are dead; a fresh write and read be answered within 4
-more (L2); the leader stay (L4); and all logs become the same (L3). Then the clients' history is
-checked (I18), and all nodes stop in good order.
+more (L2); the best voter lead (L7); the leader stay (L4); and all logs become the same (L3). Then
+the clients' history is checked (I18), and all nodes stop in good order.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from attrs import define, field, frozen
+from tests.simulators.whole.preference import Preference
 
 from raft.storage.repair.execution import DONE
 from raft.testing.linearizability import Verdict, check
@@ -111,6 +112,7 @@ class Run:
                 self._await_leader()
                 Settling(self.world, self.healthy, self._violated).run()
                 self._await_service()
+                Preference(world, self.healthy, self._violated).run()
                 self._steady()
                 self._await_switch()
                 self._converge()

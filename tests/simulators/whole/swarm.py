@@ -46,6 +46,9 @@ FAULT_KINDS: Final = (
 COPYING: Final = ("copy", "put back", "put back", "second")
 """What becomes of copies of directories; see `tests.simulators.whole.copies`."""
 
+PRIORITY_SEEDS: Final = 1_000_000_000
+"""Every other seed from this one on, and from its negative down, draws priorities."""
+
 RELEASES: Final[tuple[tuple[Release, ...], ...]] = (
     ((1, 1), (1, 2)),
     ((1, 1), (1, 2), (1, 3)),
@@ -94,6 +97,8 @@ class Swarm:
     """Whether the machine is a `Durable` class; see `durable`. Negative seeds draw such worlds."""
     restores: bool = False
     """Whether backups of that class are taken and restored."""
+    priorities: tuple[int, ...] = ()
+    """The priority of each server. Only such worlds exchange health reports."""
 
     clients: int = 3
     keys: int = 3
@@ -144,6 +149,8 @@ class Swarm:
         for and_so_on in (_with_changes, _with_leases, _with_minority, _with_repair, _with_copies):
             world = and_so_on(world)
         world = _with_slow_calls(_with_releases(world))
+        if abs(seed) >= PRIORITY_SEEDS and seed % 2 == 0:
+            world = _with_priorities(world)
         return _with_durable(world) if seed < 0 else world
 
     @property
@@ -253,6 +260,17 @@ def _with_durable(world: Swarm) -> Swarm:
         session_limits=rng.choice((world.session_limits, SessionLimits())),
         restores=rng.random() < 1 / 3,
         options=evolve(world.options, max_uncommitted_bytes=most_bytes),
+    )
+
+
+def _with_priorities(world: Swarm) -> Swarm:
+    """Give each server a priority. Most faults are rarer, so that transfers fall between them."""
+    rng = random.Random(f"{world.seed}/whole priorities")
+    servers = range(world.voters + world.spares)
+    return evolve(
+        world,
+        priorities=tuple(rng.choice((0, 50, 50, 80, 100)) for _ in servers),
+        fault_seconds=world.fault_seconds * rng.choice((1, 4, 8)),
     )
 
 

@@ -267,8 +267,12 @@ class Faults:
         if service is None or not host.is_serving or host.process is None:
             return False
 
+        def chosen(_leader: str) -> None:
+            self.world.chosen_terms.add(service.context.server.current_term)
+
         def ask() -> None:
-            service.transfer_leadership(target, 1.0).addErrback(lambda why: why.trap(RaftError))
+            transferred = service.transfer_leadership(target, 1.0)
+            transferred.addCallbacks(chosen, lambda why: why.trap(RaftError))
 
         host.process.enter(ask)
         return True

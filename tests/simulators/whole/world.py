@@ -70,6 +70,8 @@ class World:
     rates: dict[str, float] = Factory(dict)
     errors: Counter[str] = Factory(Counter)
     """The errors that clients got, by name."""
+    chosen_terms: set[int] = Factory(set)
+    """The terms whose leaders an operator has chosen."""
     fired: Counter[str] = Factory(Counter)
     """How often each fault came about."""
     journal: deque[str] = Factory(lambda: deque(maxlen=JOURNAL_LINES))
@@ -120,7 +122,7 @@ class World:
             cluster_id=CLUSTER_ID,
             forward=swarm.forward,
             repair=swarm.repair,
-            reports=False,
+            reports=bool(swarm.priorities),
             segment_size_bytes=swarm.segment_size_bytes,
             options=swarm.options,
             bounds=swarm.bounds,
@@ -130,6 +132,8 @@ class World:
             if id == f"n{swarm.voters + 1}":
                 # Spares wait until somebody lets them join.
                 model = evolve(model, first_members=(), cluster_id="")
+            if swarm.priorities:
+                model = evolve(model, priority=swarm.priorities[ids.index(id)])
             bias = skew.uniform(-swarm.clock_skew, swarm.clock_skew)
             if swarm.extreme_clocks:
                 bias = math.copysign(swarm.clock_skew, bias)
