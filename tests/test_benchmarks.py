@@ -39,6 +39,7 @@ RUNS = {
     "durable": ({"JOBS": 10}, "--rows 100", "main()", r"migration .* \d+ elections"),
     "coordination": ({"LOCKS": 1}, "locks", "main()", r"lock and release [\d.]+ ms"),
     "command_line": ({"ASKING": ("status",)}, "", "main(1)", r"--config, TLS +median +\d+ ms"),
+    "preferred_leader": ({"FAILOVERS": 1}, "failovers", "task.react(b.main)", r"\d of 1 elections"),
     "snapshot_pauses": (
         {},
         "--keys 100 --snapshots 1 --seconds 0.05",

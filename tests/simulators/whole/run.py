@@ -12,7 +12,6 @@ from collections.abc import Iterable
 from typing import Final
 
 from attrs import define, field, frozen
-from tests.simulators.whole.preference import Preference
 
 from raft.storage.repair.execution import DONE
 from raft.testing.linearizability import Verdict, check
@@ -22,6 +21,7 @@ from tests.simulators.cores.swarm import TIMEOUT_SECONDS
 from tests.simulators.whole.client import TIMEOUTS_SECONDS, Client
 from tests.simulators.whole.host import Host
 from tests.simulators.whole.minority import WAIT_SECONDS, Minority
+from tests.simulators.whole.preference import Preference
 from tests.simulators.whole.settling import Settling
 from tests.simulators.whole.swarm import Swarm
 from tests.simulators.whole.troubles import Faults
