@@ -15,6 +15,7 @@ from raft.errors import BadConfiguration, NotAppended
 from raft.node.frontend.http_calls import HttpCalls
 from raft.node.health.reports import NodeReport
 from raft.objects import Durable, command, migration
+from raft.ops.chronicle import Chronicle
 from tests.node.deployment import Adder, Deployment, Second
 
 
@@ -298,3 +299,14 @@ def test_an_invalid_priority_is_refused(settings, tmp_path):
         RaftService(
             NodeSettings("n1", str(tmp_path), "tcp:0:interface=127.0.0.1", **settings), Adder()
         )
+
+
+def test_the_page_gets_the_priorities_and_the_reason():
+    with Sites(100, 50, 0) as cluster:
+        cluster.settle("n1")
+        cluster.crash("n1")
+        cluster.advance(2)
+        chronicle = Chronicle(0.0)
+        chronicle.take(cluster.nodes["n3"].status(), 1.0)
+        assert [each["priority"] for each in chronicle.state["members"]] == [100, 50, 0]
+        assert chronicle.state["own"]["preference"].endswith("it is unreachable.")

@@ -406,7 +406,7 @@
     const told = state.members.filter((member) => Number.isInteger(member.priority));
     const each = told.map((member) => `${member.id} ${member.priority}`).join(", ");
     $("priorities").hidden = new Set(told.map((member) => member.priority)).size < 2;
-    say($("priorities"), `Priorities: ${each}. ${state.preference ?? ""}`.trim());
+    say($("priorities"), `Priorities: ${each}. ${state.own.preference ?? ""}`.trim());
   }
 
   function memberRow(id) {
