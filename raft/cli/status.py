@@ -344,10 +344,9 @@ def _switch_text(status: dict[str, Any]) -> str:
         return ""
     members = ", ".join(map(str, waited))
     if spans[-1:] == [active]:
-        return (
-            "The replicated class still uses its stored schema; the new one is waiting for "
-            f"{members}."
-        )
+        verb = "runs" if len(waited) == 1 else "run"
+        names = " and ".join(members.rsplit(", ", 1))
+        return f"{names} still {verb} the previous release, so the migration has not run."
     return (
         f"The state machine runs as version {active}; version {spans[-1]} is waiting for {members}."
     )

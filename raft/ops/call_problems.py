@@ -62,5 +62,5 @@ def _other_callers(id: str, callers: Facts) -> Problem:
         "other-callers",
         id,
         " ".join(text.format(", ".join(callers[at])) for at, text in texts.items() if callers[at]),
-        ("Finish the deploy before you store a new kind of value, or begin a migration.", ""),
+        ("Finish the plan of `raft release check` before you store a new kind of value.", ""),
     )

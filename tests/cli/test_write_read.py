@@ -372,10 +372,10 @@ async def test_a_switch_that_waits_is_told_below_the_table(raft: Any, node: Node
     say(node, "follower", members(node))
     node.said |= {"machine_version": 1, "machine_versions": [1, 1], "switch_waits_for": ["b"]}
     _, out, _ = await raft("status", "-e", node.address)
-    assert (
-        "The replicated class still uses its stored schema; the new one is waiting for b."
-        in out.splitlines()
-    )
+    assert "b still runs the previous release, so the migration has not run." in out.splitlines()
+    node.said |= {"switch_waits_for": ["a", "b", "c"]}
+    _, out, _ = await raft("status", "-e", node.address)
+    assert "a, b and c still run the previous release, so the migration has not run." in out
     for nothing in ([], None, "?"):
         node.said |= waits | {"switch_waits_for": nothing}
         assert "machine" not in (await raft("status", "-e", node.address))[1]

@@ -12,7 +12,9 @@ from raft.objects.durable.methods.description import Difference, Gap
 from raft.objects.durable.schema.evolution import recorded_for
 from raft.objects.durable.serving.served import Served
 from raft.objects.durable.values import unpack
+from raft.objects.durable.values.job_names import all_names
 from raft.objects.durable.values.models import nodes_in
+from raft.objects.durable.values.nodes import Node
 from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.shapes import Part
 from raft.objects.roles import by_request_name
@@ -30,8 +32,8 @@ class Change:
         fails_newer: those in which new callers fail on older nodes.
         breaks: whether something fails, whatever the order.
         workers: "first" or "last", if its jobs need the workers before or after the nodes.
-        wait: what must wait until the previous release is gone.
-        limits_rollback: whether the previous release cannot read what is stored after that wait.
+        wait: what must wait until the previous release is gone. With workers that go last, it is
+            what they must wait for.
         conditions: what must be true of the data or the callers.
     """
 
@@ -43,7 +45,6 @@ class Change:
     remedy: str = ""
     workers: str = ""
     wait: str = ""
-    limits_rollback: bool = False
     conditions: list[str] = Factory(list)
 
     def say(self, sentence: str) -> None:
@@ -70,6 +71,7 @@ class Changes:
         self.due = {at: it for at, it in served.plan.migrations.items() if at > old.version}
         self.new_fields: set[str] = set()
         self._retired = served.kind._retired
+        self._nested = {it.tag for each in served.fields for it in _nested_records(each.node)}
         self._widened: set[tuple[str, ...]] = set()
         self._compare_versions()
         self._compare_fields()
@@ -87,7 +89,8 @@ class Changes:
 
     def _edits(self, root: Edit) -> Iterator[tuple[Edit, Change]]:
         for edit in edits_in(root, self._retired):
-            yield edit, self._change(edit.name, _sentence(edit))
+            is_known = edit.records and edit.name in self.found
+            yield edit, self._change(edit.name, "" if is_known else _sentence(edit))
 
     def _members(
         self, old: dict[str, Member], new: dict[str, Member], name: str, label: str
@@ -138,7 +141,6 @@ class Changes:
                     self._widened.add(values)
                     change.say(f"The previous release cannot read {listed(values)} there.")
                     change.wait = f"store {listed(values)} in {edit.label}"
-                    change.limits_rollback = True
 
     @property
     def _both(self) -> tuple[Description, Description]:
@@ -189,7 +191,8 @@ class Changes:
         label = f"The argument {{}} of {name}()"
         for edit, change in self._members(old.arguments, new.arguments, f"{name}.{{}}", label):
             self._judge_argument(edit, change, name, "command" in (old.kind, new.kind))
-            if name in change.fails_older and old.kind == "command":
+            # A timer, unlike a caller, cannot give a deleted field that is not `retired`.
+            if old.kind == "command" and (name in change.fails_older or edit.new is None):
                 change.conditions.append(f"No pending timer or pass calls {name}().")
         results = Part(self.old.shape(old.result)), Part(self.new.shape(new.result))
         for edit, change in self._edits(
@@ -206,11 +209,15 @@ class Changes:
         if is_refused:
             change.fails_older.add(method)
         if edit.records and edit.name in self.new_fields and may_store and not is_refused:
-            # Until then the field has its default, which an older node ignores in an argument.
             record = edit.records[1]
-            change.say(f"Deploy every caller that writes {record} before you store values in it.")
-            change.wait = f"store values in {edit.name}"
-            return
+            if record.tag in self._nested:
+                change.say(
+                    f"Deploy every caller that writes {record} before you store values in it."
+                )
+                # Until then it has its default, which an older node ignores in an argument.
+                change.wait = f"store values in {edit.name}"
+                return
+            change.say(f"It keeps its value if an older caller's {record} replaces the row.")
         if edit.old is None or (
             _fails(edit.new, edit.old, None, is_argument=True) and not self._waits(edit, change)
         ):
@@ -316,9 +323,10 @@ class Changes:
     def _compare_queue(self, queue: str, old: Queue, new: Queue) -> None:
         # Callers may put jobs too, and without `--worker` a worker is taken to share the classes.
         old_jobs, new_jobs = old.handled | old.enqueued, new.handled | new.enqueued
-        old_readers, new_readers = old.handled or old.enqueued, new.handled or new.enqueued
+        old_readers = old.handled or old.enqueued
+        new_readers = new.handled if old.handled or new.handled else new.enqueued
         for tag in sorted(old_jobs | new_jobs):
-            name = self._job_name(tag, (old_jobs | new_jobs)[tag])
+            name = all_names(tag, self.served.kind._renamed)[-1]
             jobs, key = f"{name or 'plain'} jobs", f"{queue}.{name or 'plain'}"
             if tag in new_jobs and tag not in new_readers:
                 self._change(key).refuse(
@@ -341,9 +349,6 @@ class Changes:
                     self._compare_job(key, label, old_readers[tag], new_jobs[tag], is_pending=False)
                 else:
                     self._change(key, f"{name} has a handler now.").workers = "first"
-
-    def _job_name(self, tag: str, text: str) -> str:
-        return tag and text.partition("#")[0] if text != "any" else tag
 
     def _compare_job(self, name: str, label: str, old: str, new: str, is_pending: bool) -> None:
         """Judge the old jobs in new workers if `is_pending`, and otherwise the reverse."""
@@ -369,6 +374,14 @@ class Changes:
         old, new = edit.records
         is_retired = edit.old.is_among(self._retired, edit.key, new.classes)
         return bool(new.fields.keys() - old.fields) and not is_retired
+
+
+def _nested_records(row: Node) -> Iterator[Record]:
+    """Yield the records within a row. Without a key, a node cannot tell which one is replaced."""
+    for member in row.items if row.kind == "union" else [row]:
+        slots = member.slots if isinstance(member, Record) else ()
+        for inner in (*member.items, *(each.node for each in slots)):
+            yield from (each for each in nodes_in(inner) if isinstance(each, Record))
 
 
 def _fails(
@@ -424,7 +437,7 @@ def _remedy(edit: Edit) -> str:
         return (
             "To avoid that, first deploy a release in which it is optional, and no caller uses it."
         )
-    return "To avoid that, keep it as it was, and add a second one that a later release keeps."
+    return "To avoid that, add a second one with the new type, and delete this one later."
 
 
 def _lower(label: str) -> str:

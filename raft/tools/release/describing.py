@@ -60,8 +60,8 @@ def describe(served: Served, workers: Sequence[Worker] = ()) -> Description:
         kind._version,
         writer.members(fields),
         {
-            name: Index(it.field.stored_name, writer.type(it.values.key_shape), it.is_unique)
-            for name, it in sorted(served.indexes.definitions.items())
+            it.name: Index(it.field.stored_name, writer.type(it.values.key_shape), it.is_unique)
+            for it in sorted(served.indexes.definitions.values(), key=lambda it: it.name)
         },
         {each.stored_name: _method(each, writer) for each in operations},
         {name: _refusal(each, kind._renamed, writer) for name, each in refusals},
@@ -133,22 +133,24 @@ class _Writer:
         self.types: dict[str, Type] = {}
         self._owners = {each.partition(".")[0] for each in retired}
 
-    def members(self, parts: Mapping[str, Part]) -> dict[str, Member]:
+    def members(self, parts: Mapping[str, Part], depth: int = 0) -> dict[str, Member]:
         found = {}
         for at, part in sorted(parts.items()):
             name = (at, *part.names)[-1]
             default = to_json(without_marks(unpack(part.default))[0]) if part.default else UNSET
             is_optional = part.optional and not part.default
-            found[at] = Member(self.type(part.shape), name * (name != at), is_optional, default)
+            found[at] = Member(
+                self.type(part.shape, depth), name * (name != at), is_optional, default
+            )
         return found
 
-    def type(self, shape: Shape) -> str:
+    def type(self, shape: Shape, depth: int = 0) -> str:
         if shape.tagged:
-            return f"tagged[{self.type(replace(shape, tagged=False))}]"
+            return f"tagged[{self.type(replace(shape, tagged=False), depth)}]"
         # The order within a union or a Literal depends on the caches of `typing`.
         is_union = shape.kind == "union"
         inner = sorted(shape.items, key=_place_in_union) if is_union else shape.items
-        items = [*map(self.type, inner)]
+        items = [self.type(each, depth) for each in inner]
         if shape == Shape(shape.kind, shape.items):
             if is_union and items[1:]:
                 return " | ".join(items)
@@ -157,18 +159,18 @@ class _Writer:
         found = Type(
             shape.kind,
             items,
-            self.members(shape.fields),
+            self.members(shape.fields, depth + 1),
             [*map(to_json, sorted(shape.values, key=ascii))],
             {name: to_json(each) for name, each in shape.members.items()},
             shape.name,
             # Only `retired` needs a base's name, and those of libraries vary with their versions.
             [*shape.classes[:1], *filter(self._owners.__contains__, shape.classes[1:])],
             shape.recursive,
-            shape.back,
+            shape.back and depth + 2 - shape.back,
             shape.extras,
         )
         name = (*shape.classes, "Literal" if shape.kind == "enum" else shape.kind)[0]
-        return self._label(re.sub(r"[][,| ]", "_", name) + "^" * shape.back, found)
+        return self._label(re.sub(r"[][,| ]", "_", name) + "^" * bool(shape.back), found)
 
     def _label(self, name: str, found: Type) -> str:
         """Return the key of a type. Namesakes, and the uses of a generic class, get numbers."""

@@ -6,7 +6,9 @@ a `name` where the code has another one.
 
 A type is a string such as `list[Line] | None`. Each word in it is one of `KINDS`, or a key of
 `types`. `tagged[X]` is a member of a union that is stored with its tag. The attributes of a `Type`
-are those of a `Shape`. A value that JSON cannot hold is `{"$msgpack": its encoding in hex}`.
+are those of a `Shape`, except that `back` is 1 + the number of records that have begun since the
+definition. So a class has one entry, however deeply it is nested. A value that JSON cannot hold is
+`{"$msgpack": its encoding in hex}`.
 """
 
 from __future__ import annotations
@@ -110,54 +112,54 @@ class Description(Struct, omit_defaults=True):
         """Return the content of its file."""
         return json.dumps(msgspec.to_builtins(self), indent=2, sort_keys=True) + "\n"
 
-    def shape(self, text: str) -> Shape:
-        """Return the shape of a type."""
+    def shape(self, text: str, depth: int = 0) -> Shape:
+        """Return the shape of a type within `depth` records."""
         words = ["", *re.findall(r"[][,|]|[^][,| ]+", text)[::-1]]
-        found = self._union(words)
+        found = self._union(words, depth)
         if words != [""]:
             raise ValueError(f"{text!r} is no type")
         return found
 
-    def parts(self, members: dict[str, Member]) -> dict[str, Part]:
+    def parts(self, members: dict[str, Member], depth: int = 0) -> dict[str, Part]:
         """Return fields or arguments as a node has them."""
         found = {}
         for at, each in members.items():
             default = b"" if each.default is UNSET else pack(from_json(each.default))
             is_optional = each.optional or bool(default)
-            found[at] = Part(self.shape(each.type), is_optional, default, (each.name or at,))
+            found[at] = Part(self.shape(each.type, depth), is_optional, default, (each.name or at,))
         return found
 
-    def _union(self, words: list[str]) -> Shape:
-        members = [self._member(words)]
+    def _union(self, words: list[str], depth: int) -> Shape:
+        members = [self._member(words, depth)]
         while words[-1] == "|":
             words.pop()
-            members.append(self._member(words))
+            members.append(self._member(words, depth))
         return Shape("union", tuple(members)) if members[1:] else members[0]
 
-    def _member(self, words: list[str]) -> Shape:
+    def _member(self, words: list[str], depth: int) -> Shape:
         if (word := words.pop()) not in KINDS:
-            return self._named(word)
+            return self._named(word, depth)
         items: list[Shape] = []
         while words[-1] == ("," if items else "["):
             words.pop()
-            items.append(self._union(words))
+            items.append(self._union(words, depth))
         if (items and words.pop() != "]") or len(items) != _ITEM_COUNTS.get(word, len(items)):
             raise ValueError(f"the items of a {word} are malformed")
         return replace(items[0], tagged=True) if word == "tagged" else Shape(word, tuple(items))
 
-    def _named(self, word: str) -> Shape:
+    def _named(self, word: str, depth: int) -> Shape:
         if (found := self.types.get(word)) is None:
             raise ValueError(f"the type {word!r} is not defined")
         return Shape(
             found.kind,
-            tuple(map(self.shape, found.items)),
-            self.parts(found.fields),
+            tuple(self.shape(each, depth) for each in found.items),
+            self.parts(found.fields, depth + 1),
             tuple(map(from_json, found.values)),
             {name: from_json(each) for name, each in found.members.items()},
             found.name,
             tuple(found.classes),
             recursive=found.recursive,
-            back=found.back,
+            back=found.back and depth + 2 - found.back,
             extras=found.extras,
         )
 

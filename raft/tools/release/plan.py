@@ -52,14 +52,14 @@ def report_on(changes: Changes, accepted: Collection[str] = ()) -> Report:
     if changes.old.queues or changes.new.queues:
         order.insert(0 if workers_first else order.index("nodes") + 1, "workers")
     findings = [_finding(each, order, bool(changes.due), accepted) for each in found]
-    is_limited = any(each.limits_rollback for each in found)
+    is_limited = any(each.wait and each.workers != "last" for each in found)
     switches = changes.new.version > changes.old.version
     return Report(
         all(each.verdict != "breaks" for each in findings),
         findings,
         [*dict.fromkeys(_conditions(changes, order))],
         order,
-        [*_steps(changes, order), _rollback(switches, is_limited)],
+        [*_steps(changes, order), _rollback(changes, is_limited)],
         "impossible" if switches else "limited" if is_limited else "possible",
         sorted({*accepted} - {each.name for each in findings if each.verdict == "accepted"}),
     )
@@ -109,7 +109,7 @@ def _conditions(changes: Changes, order: list[str]) -> Iterator[str]:
         )
     newer = {it for each in found for it in each.fails_newer}
     if newer and _before_nodes("workers", order):
-        yield f"For the jobs of older nodes, new workers use nothing new in {_calls(newer)}."
+        yield f"Until the nodes are deployed, no handler uses what is new in {_calls(newer)}."
     older = {it for each in found for it in each.fails_older}
     if older and "workers" in order[1:] and _before_nodes("callers", order):
         yield f"Older workers do not call {_calls(older)}."
@@ -159,9 +159,14 @@ def _steps_of_nodes(changes: Changes) -> Iterator[str]:
         )
 
 
-def _rollback(switches: bool, is_limited: bool) -> str:
-    if switches:
+def _rollback(changes: Changes, is_limited: bool) -> str:
+    if changes.new.version > changes.old.version:
         return "You can roll back until the switch, in reverse order. After it, you cannot."
     if is_limited:
-        return "You can roll back in reverse order, until a value of a wider type is stored."
-    return "You can roll back at any time, in reverse order."
+        return "You can roll back, in reverse order. But the older code can fail at those values."
+    text = "You can roll back at any time, in reverse order."
+    if fields := sorted(each for each in changes.new_fields if "." in each):
+        return (
+            f"{text} An older command then fails only if it would drop a value of {listed(fields)}."
+        )
+    return text
