@@ -106,12 +106,10 @@ def _print(report: Report) -> None:
     for each in sorted(report.changes, key=lambda each: each.verdict != "safe"):
         prefix = {"safe": "", "breaks": "BREAKS: ", "accepted": "Accepted: "}[each.verdict]
         say(prefix + each.text, "red" if each.verdict == "breaks" else None)
+        if each.verdict == "breaks" and each.remedy:
+            say(f"  {each.remedy}")
         if each.verdict == "breaks" and each.name:
-            say(
-                f"  {each.remedy} To deploy it anyway, add --accept {each.name}".replace(
-                    "   ", "  "
-                )
-            )
+            say(f"  If that does not concern you, add --accept {each.name}")
     if not report.changes:
         say("Nothing has changed that another release depends on.")
     for name in report.unused_accepts:

@@ -34,7 +34,7 @@ def test_a_break_exits_with_1_until_each_one_is_accepted(check):
     code, out, _ = check(module := shop(*RENAMED), "--accept", "visit.day")
     assert code == 1
     assert "BREAKS: The argument when of visit() is new." in out
-    assert "To deploy it anyway, add --accept visit.when" in out
+    assert "If that does not concern you, add --accept visit.when" in out
     code, out, _ = check(module, "--accept=visit.day", "--accept=visit.when", "--accept=x")
     assert code == 0
     assert "x breaks nothing; remove --accept x" in out

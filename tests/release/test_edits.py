@@ -240,7 +240,12 @@ ROWS = {
     "Change a type or a key, or delete an enum member": [
         case("nodes", "Each value of Order.price is a valid Decimal", *DECIMAL, *TO_DECIMAL),
         case("", "A node would refuse", *DECIMAL),
-        case("", "The migration would fail", *DECIMAL, *migration("self.visits.clear()")),
+        case(
+            "",
+            "does not convert orders, and would fail",
+            *DECIMAL,
+            *migration("self.visits.clear()"),
+        ),
         case(
             *("nodes", "The migration converts visits"),
             *("Table[int, int]", "Table[str, int]", "visits[0]", "visits['0']"),
@@ -317,7 +322,7 @@ OTHERS = [
     ),
 ]
 CASES = [each for cases in (*ROWS.values(), OTHERS) for each in cases]
-FIRSTS = [cases[0] for cases in ROWS.values()]
+IN_CI = CASES[::18]
 
 
 def name_of(case):
@@ -351,7 +356,7 @@ def test_the_report_names_the_edit_and_who_goes_first(case):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "case",
-    [it if it in FIRSTS else pytest.param(it, marks=pytest.mark.deep) for it in CASES],
+    [it if it in IN_CI else pytest.param(it, marks=pytest.mark.deep) for it in CASES],
     ids=name_of,
 )
 def test_a_cluster_agrees_with_the_verdict(case):

@@ -79,11 +79,11 @@ class Callers:
                     save(rows[-1][0], value)
 
 
-def outcomes(seed):
+def outcomes(seed, step=1):
     """Yield the name and the outcome of each edit, and of some pairs of edits."""
     team = Team(rng := random.Random(seed))
     first = team.first()
-    for names in *zip(EDITS), *(rng.sample(HARMLESS, 2) for _ in range(3)):
+    for names in [*zip(EDITS), *(rng.sample(HARMLESS, 2) for _ in range(3))][::step]:
         try:
             second = first
             for name in names:
@@ -101,10 +101,13 @@ def outcomes(seed):
             raise
 
 
-@pytest.mark.parametrize(
-    "seeds", ci_and_deep([range(1), range(1, 15), range(15, 30), range(30, 45)], 1), ids=str
-)
+SEEDS = range(1, 2), range(15), range(15, 30), range(30, 45)
+
+
+@pytest.mark.parametrize("seeds", ci_and_deep(SEEDS, 1), ids=str)
 def test_no_call_fails_after_a_verdict_of_0_and_few_verdicts_of_1_are_needless(seeds):
-    counts = Counter(found for seed in seeds for _, found in outcomes(seed))
+    # CI takes each fourth edit of one program.
+    step = 1 if seeds[1:] else 4
+    counts = Counter(found for seed in seeds for _, found in outcomes(seed, step))
     print(dict(counts))
     assert counts["clean"] > counts["true 1"] > 4 * counts["needless 1"]

@@ -130,7 +130,9 @@ class Changes:
                 change.say(f"The migration converts {field.name}.")
             else:
                 remedy = f"Let it use convert_rows() or self.former({field.name!r})."
-                change.refuse(f"The migration would fail, since {field.problem}.", remedy)
+                change.refuse(
+                    f"The migration does not convert {field.name}, and would fail.", remedy
+                )
         unfit = {each.stored_name for each in served.fields if each.problem}
         for key in sorted(self.old.fields | self.new.fields):
             old, new = ({key: it.fields[key]} if key in it.fields else {} for it in self._both)
@@ -173,8 +175,8 @@ class Changes:
             change = self._change(name, f"{name}() is deleted.")
             change.fails_older.add(name)
             change.remedy = (
-                "To avoid that, keep it until a release in which no caller uses it is deployed. If "
-                f"it was renamed, write renamed={{'NEW_NAME': '{name}'}} in the class statement."
+                "To avoid that, delete it in a release of its own. If it was renamed, write "
+                f"renamed={{'NEW_NAME': '{name}'}} in the class statement."
             )
             if old.kind == "command" and name not in self._retired:
                 change.conditions.append(f"No pending timer or pass calls {name}().")
@@ -225,7 +227,7 @@ class Changes:
         change.remedy = change.remedy or _remedy(edit)
 
     def _judge_result(self, edit: Edit, change: Change, method: str) -> None:
-        self._judge_meaning(edit, change)
+        self._judge_meaning(edit, change, is_result=True)
         is_replaced = edit.new is None and self._access(edit, change) is Access.REPLACED
         if is_replaced or (_fails(edit.new, edit.old, change) and not self._waits(edit, change)):
             change.fails_older.add(method)
@@ -237,7 +239,7 @@ class Changes:
             change.fails_newer.add(method)
         change.remedy = change.remedy or _remedy(edit)
 
-    def _judge_meaning(self, edit: Edit, change: Change) -> None:
+    def _judge_meaning(self, edit: Edit, change: Change, is_result: bool = False) -> None:
         """Find the values that would arrive as other ones, without any error."""
         if edit.successor and self._access(edit, change) is not Access.REPLACED:
             owner, _, name = edit.name.rpartition(".")
@@ -246,13 +248,10 @@ class Changes:
                 f"In the class statement, write renamed={{'{owner}.{edit.successor}': '{name}'}}, "
                 f"or retired=['{edit.name}'] if that is another field.",
             )
-        if (
-            edit.old
-            and edit.new
-            and any(it.is_misread for it in unread(edit.old.shape, edit.new.shape))
-        ):
+        writer, reader = (edit.new, edit.old) if is_result else (edit.old, edit.new)
+        if writer and reader and any(it.is_misread for it in unread(writer.shape, reader.shape)):
             change.refuse(
-                "A value of the previous release could be taken for another one.",
+                "Between the releases, a value could be taken for another one.",
                 "Keep the former type and the values of its members, and add a second field or "
                 "argument for the new type.",
             )
