@@ -17,6 +17,9 @@ N6  If the log holds the last entry of a received snapshot, the entries after it
     the log is discarded, and starts again after the snapshot.
 N7  At startup, a server uses its newest snapshot if that is intact, and otherwise the previous one.
 N8  A restored backup replaces the state at one log index, after all earlier entries.
+N9  A restart snapshot shortens the replay at a start, and compacts nothing. A start uses it only if
+    the log has its last entry, no later entry skips one that it covers, and the code that those
+    entries run is unchanged.
 """
 
 from __future__ import annotations
