@@ -273,7 +273,6 @@ ROWS = {
 }
 OTHERS = [
     case("nodes", "No pending timer or pass calls place()", *NO_NOTE),
-    case("", "No worker has a handler for Mail jobs", 'handler("mail")', 'handler("post")'),
     case("nodes", "Nothing"),
     case("", "Write version=2 again", ", version=2", "", before=keywords("version=2")),
     case("nodes", "After it, you cannot", *keywords("version=2")),
@@ -369,3 +368,10 @@ def test_a_new_value_that_does_not_wait_fails_an_older_caller():
     deploy = Deploy(old, new, use, checked(old, new))
     deploy.is_free = True
     assert "would reset Address.flat" in str(deploy.failure(deploy.report.order))
+
+
+@pytest.mark.slow
+def test_a_queue_that_loses_its_last_handler_is_a_break():
+    # No attempt fails, but these jobs never run.
+    report = checked(shop(), shop('handler("mail")', 'handler("post")'))
+    assert [each.name for each in report.changes if each.verdict == "breaks"] == ["mail.Mail"]
