@@ -12,7 +12,7 @@ from hashlib import sha256
 from raft.errors import BadConfiguration, NodeFailed, StateMachineFailed, cause_of
 from raft.formats.records import BadRecord, Kind, Record, decode_schema, encode_schema
 from raft.interfaces import Context, ISchemaStateMachine
-from raft.internal_interfaces import IClassMachine, MigrationFailed
+from raft.internal_interfaces import IClassMachine, IOutcomeMachine, MigrationFailed, NewerState
 from raft.replica.outcomes import skip_remedy, where
 from raft.replica.restoration import ends_restore
 
@@ -62,7 +62,10 @@ def switch(machine: ISchemaStateMachine | None, payload: bytes, context: Context
     except MigrationFailed:
         raise
     except BadConfiguration as error:
-        raise StateMachineFailed(f"at entry {index}, {error}; {skip_remedy(index)}") from error
+        # A `Durable` node is only too old for the entry, and the error names the right release.
+        is_too_old = isinstance(error, NewerState) and IOutcomeMachine.providedBy(machine)
+        remedy = "" if is_too_old else f"; {skip_remedy(index)}"
+        raise StateMachineFailed(f"at entry {index}, {error}{remedy}") from error
     except Exception as error:
         reason = cause_of(error) if isinstance(error, NodeFailed) else type(error).__name__
         raise StateMachineFailed(
