@@ -65,12 +65,15 @@ def toctree(pages: list[str], option: str) -> str:
 
 
 def add_navigation(_: Sphinx, name: str, source: list[str]) -> None:
-    """Append the navigation to the two pages that lead to others."""
+    """Append the navigation to the pages that lead to others."""
     if name == root_doc:
         manual = source[0].partition("\n## Manual\n")[2]
         for part, links in re.findall(r"^\| (.+?) \| (\[.*) \|$", manual, re.MULTILINE):
             pages = re.findall(r"\]\((.+?)\.md\)", links)
             source[0] += toctree(pages, f":hidden:\n:caption: {part}")
+    elif name.endswith("/index"):
+        pages = re.findall(r"^\| \[.+?\]\((.+?)\.md\)", source[0], re.MULTILINE)
+        source[0] += toctree(pages, ":hidden:")
     elif name == "docs/reference/api":
         source[0] += toctree([f"/docs/api/{each}" for each in API_PAGES], ":hidden:")
 

@@ -162,12 +162,22 @@ def command_page(command: click.Command, path: str, shared: list[tuple[str, str]
         yield f"## {path}"
     if not isinstance(command, click.Group):
         yield usage
-    yield description(command, path)
+    if path.removeprefix("raft ") not in SELF_EXPLANATORY:
+        yield description(command, path)
     if own := [row for row in rows if row not in shared]:
         yield table(("option", "meaning"), own)
 
 
 DESCRIBED_IN = {
+    "raft demo": "[the README](../../README.md#install-run-test)",
+    "raft member add": "[Membership](../howto/membership.md#add-a-node)",
+    "raft member add-learner": "[Membership](../howto/membership.md#add-a-node)",
+    "raft member replace": "[Membership](../howto/membership.md#replace-a-dead-host)",
+    "raft member move": "[Membership](../howto/membership.md#move-a-node)",
+    "raft upgrade finalize": "[Rolling upgrades](../howto/upgrade.md#the-steps)",
+    "raft data": "[Inspect and correct data](../howto/data.md)",
+    "raft data export": "[Export and import](../howto/data.md#export-and-import-a-table)",
+    "raft timers release": "[Hold timers and jobs](../howto/backup.md#hold-timers-and-jobs)",
     "raft certs": "[TLS](../howto/tls.md)",
     "raft keys new": "[Encryption](../howto/encryption.md#rotate-the-key)",
     "raft keys rewrite": "[Encryption](../howto/encryption.md)",
@@ -181,11 +191,17 @@ DESCRIBED_IN = {
     "raft kv export": "[Import and export](kv.md#import-and-export)",
     "raft sql load": "[Load and dump](sqlite.md#load-and-dump)",
     "raft sql dump": "[Load and dump](sqlite.md#load-and-dump)",
-    "raft check": "[Histories](histories.md)",
+    "raft check": "[Histories](../internals/histories.md)",
     "raft chaos": "[Fault injection](chaos.md)",
-    "raft bench": "[raft bench](bench.md)",
+    "raft bench": "[raft bench](../internals/bench.md)",
 }
 """The commands that have a page or section of their own, which has the details of their help."""
+
+SELF_EXPLANATORY = (
+    "member, member list, members, context list, context delete, kv set, kv count, upgrade, "
+    "coordination, coordination drop, data delete, data tables, keys"
+).split(", ")
+"""The commands whose help adds nothing to their names and options."""
 
 
 def description(command: click.Command, path: str) -> str:
@@ -273,13 +289,49 @@ def error_with_attributes(error: type[errors.RaftError]) -> str:
     return f"`{error.__name__}({', '.join(error.facts)})`".replace("()", "")
 
 
+STATUS_SUBJECTS = {
+    "Health": "unready writes_work reads_work outage problems failure load",
+    "The node": """id role version uptime_seconds data_directory encryption_key tls cpu_seconds
+        resident_bytes most_resident_bytes memory_limit_bytes""",
+    "The leader": """term leader leader_address voted_for leaderless_reason leaderless_seconds
+        preference election_count handovers handover_reason""",
+    "The cluster": """cluster cluster_id incarnation cluster_time members voters voters_up
+        voters_needed configuration_index joint target removed founding_waits_for recovered""",
+    "The log and the disk": """commit_index last_applied last_index first_index saved_index
+        checkpoint_index log_bytes oldest_log_age_seconds uncommitted_bytes cache_bytes save_count
+        entry_count sync_count storage_full directory_lost repair""",
+    "Snapshots and backups": """snapshot_index snapshot_bytes snapshot_count snapshot_failed_count
+        snapshot_error snapshot_running restoring snapshot_sent_bytes snapshots_sending
+        last_backup_at""",
+    "Clients and connections": """forward client_count refusals refused_count queued_write_bytes
+        queued_read_bytes session_count session_evicted_count session_expired_count
+        session_refused_count copies_joined_count bad_record_count malformed_count stalled_count
+        connection_refused_count log_left_out_count""",
+    "Slowness": """stall_count stall_longest_seconds slow_call slow_call_count
+        slow_call_longest_seconds slow_save_count slow_save_longest_seconds silence_count
+        silence_longest_seconds slow_answer_count slow_answer_longest_seconds""",
+    "The state": """state_bytes quota_bytes machine_held skipped paused digest compared_index
+        rows_compared_index changed_replay diverged database_damaged disputed_index disputed""",
+    "Upgrades": """upgrade upgrades machine_version machine_versions switch_waits_for class_version
+        code_version migration_error unusable_fields takeover""",
+    "Classes, timers and queues": """methods tables indexes schedules passes timer_count
+        failing_timer_count timers_held queues queues_truncated failed_jobs failed_job_count
+        limits""",
+}
+
+
 def status_keys() -> str:
-    """Return the keys of the status, each with the metric that has its value."""
+    """Return the keys of the status by subject, each with the metric that has its value."""
     exported = {key: f"`raft_{name}`" for name, key in GAUGES.items()}
     exported |= {key: f"`raft_{name}_total`" for name, key in COUNTERS.items()}
-    rows = [(f"`{key}`", help, exported.pop(key, "")) for key, help in STATUS_KEYS.items()]
+    listed = " ".join(STATUS_SUBJECTS.values()).split()
+    assert sorted(listed) == sorted(STATUS_KEYS), "give each key one of STATUS_SUBJECTS"
+    parts = []
+    for subject, keys in STATUS_SUBJECTS.items():
+        rows = [(f"`{key}`", STATUS_KEYS[key], exported.pop(key, "")) for key in keys.split()]
+        parts += [f"### {subject}", table(("key", "meaning", "metric"), rows)]
     assert not exported
-    return table(("key", "meaning", "metric"), rows)
+    return "\n\n".join(parts)
 
 
 def helped(keys: Mapping[str, str]) -> str:

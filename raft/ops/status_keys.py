@@ -62,43 +62,18 @@ KEYS: Final[Mapping[str, str]] = {
     "joint": "Whether a membership change is in the phase in which two sets of voters must agree.",
     "target": "The members after the change that is in progress.",
     "removed": "Whether this node was removed from the cluster.",
-    "members": "A list with each member's `id`, `voter`, `role` (voter, joining or learner), "
-    "`peer_address`, `client_address`, `incarnation`, `connected`, `refusal` (why the last "
-    "connection with it was refused, or empty), `refusal_kind` (stale-directory, left-behind, "
-    "recovered, tls, other, or empty), `stale_node` (the node that must join again because of "
-    "it, or empty), `machine_versions`, `version` "
-    "(of txraft) and `engine` (the version of SQLite, if that is the state machine). On a "
-    "leader also `match_index`, how far the member's log is known to match, and `pace`, how the "
-    "leader sends to it. `state` is leader, follower, candidate, learner, joining, unreachable, "
-    "set-aside or unknown. From the members' reports, or null: `behind_entries`, `behind_seconds`, "
-    "`priority`, "
-    "`diverged_index`, `sync_seconds` and `stall_seconds` (medians of 10 s), `slow`, `log_bytes`, "
-    "`snapshot_index`, `snapshot_bytes`, `snapshot_error`, `uptime_seconds`, `storage_full`, "
-    "`directory_lost`, `machine_held`, "
-    "`slow_call` (one that is running, or that ended in the last minute), "
-    "`low_memory`, `log_damaged`, `database_damaged`, `quota_bytes` (the quota that the member "
-    "wants), `signed_by` and `trusts` (as in `tls`). For a `Durable` class also `long_calls` (the "
-    "queries and migrations that are running in threads, each like `slow_call`), `migration` "
-    "(rehearsing, rehearsed, running, or empty), `rehearsal_error`, `rehearsal_warning`, "
-    "`rehearsal_seconds` (of one that has succeeded, until the switch, or null), "
-    "`rehearsal_changes` (for up to 50 fields, the number of rows that it has changed), "
-    "`blocking_queries` (why long ones have lately stayed in the reactor's thread), "
-    "`paused_calls` (each with `method`, `calls` and the `seconds` that are left), "
-    "`other_callers` (if proxies with other types have called it in the last minute: up to 20 each "
-    "of their `methods`, `lacked_fields`, `extra_fields` and `other_types`), "
-    "`index_fault` (why the look-ups of an index fail, or empty) and "
-    "`unindexed_rows` (while calls would wait for its indexes, or else 0).",
+    "members": "A list with an object for each member.",
     "indexes": "The indexes of a `Durable` class, each with `name`, `table`, `entries`, "
     "`size_bytes`, `quota_share`, `failed_rows` (for which its function fails) and "
     "`duplicates`.",
-    "tables": "Its tables, each with `name`, `rows`, `size_bytes` and `quota_share` (1 for the "
-    "whole quota, or null without one).",
-    "methods": "Its methods, with what this node has run since its start; only a leader runs "
-    "commands. Each has `name`, `kind`, `calls`, `refusals`, `failures`, `total_seconds`, "
+    "tables": "The class's tables, each with `name`, `rows`, `size_bytes` and `quota_share` (1 for "
+    "the whole quota, or null without one).",
+    "methods": "The class's methods, with what this node has run since its start; only a leader "
+    "runs commands. Each has `name`, `kind`, `calls`, `refusals`, `failures`, `total_seconds`, "
     "`longest_seconds`, and `buckets`: pairs of seconds and the calls that took no longer.",
-    "schedules": "Its schedules, each with `name`, `schedule`, the planned dates `last_at` and "
-    "`next_at` or null, and the class of the last run's `error` or refusal.",
-    "passes": "Up to 200 of its running passes, each with `name`, `method`, `table`, and the rows: "
+    "schedules": "The class's schedules, each with `name`, `schedule`, the planned dates "
+    "`last_at` and `next_at` or null, and the class of the last run's `error` or refusal.",
+    "passes": "Up to 200 running passes, each with `name`, `method`, `table`, and the rows: "
     "`total` at its start, `done`, `refused` and `failed`.",
     "queues": "The 50 longest or oldest among the first 1,000 queues by name and those with 100 "
     "waiting jobs, each with `name`; the jobs that "

@@ -21,6 +21,7 @@ RECIPES = "coordination/recipes.py"
 EXCERPTS = {
     "singleton": ("coordination/singleton.tac",),
     "presence": ("presence.tac",),
+    "ledger": ("ledger.py",),
     "lock": (RECIPES, "report"),
     "election": (RECIPES, "lead", "follow"),
     "watch": (RECIPES, "mirror"),

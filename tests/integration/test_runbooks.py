@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow]
 ROOT = Path(__file__).parents[2]
 BLOCKS = {
     f"{page.stem}/{step.words[0]}": step
-    for page in (ROOT / "docs" / "howto").glob("*.md")
+    for page in (ROOT / "docs").rglob("*.md")
     for step in steps(page.read_text("utf-8"))
     if isinstance(step, Directive) and step.verb == "runbook"
 }
@@ -333,7 +333,7 @@ def test_a_cluster_is_upgraded_taken_back_and_upgraded_for_good(
     present.mkdir()
     as_former = shlex.join(unpacked(FORMER_COMMIT, releases))
 
-    going_back = "earlier-releases/remove-key", "upgrade/install"
+    going_back = "from-0-1/remove-key", "upgrade/install"
 
     def install(checkout: Path, blocks: tuple[str, ...], release: str) -> None:
         operator.follow_on_each(*blocks, before=f"cd {shlex.quote(str(checkout))}\n")
@@ -347,14 +347,12 @@ def test_a_cluster_is_upgraded_taken_back_and_upgraded_for_good(
         host.run(f"/opt/raft/bin/pip install {shlex.quote(str(former))}")
     deploy(operator)
     operator.follow("upgrade/back-up")
-    install(present, ("earlier-releases/record", "earlier-releases/compare"), VERSION)
+    install(present, ("from-0-1/record", "from-0-1/compare"), VERSION)
     operator.follow("upgrade/watch")
     operator.desk.run("raft snapshot")
     install(former, going_back, "0.1.0")
     # A built-in state machine needs no replays, and one member's key is enough.
-    operator.follow_on(
-        1, "earlier-releases/record", "earlier-releases/compare", before=f"cd {present}\n"
-    )
+    operator.follow_on(1, "from-0-1/record", "from-0-1/compare", before=f"cd {present}\n")
     for number in (2, 3):
         operator.follow_on(number, "upgrade/install", before=f"cd {present}\n")
     operator.follow("upgrade/watch")
@@ -370,5 +368,5 @@ def test_a_cluster_is_upgraded_taken_back_and_upgraded_for_good(
 
 
 def test_every_runbook_of_the_manual_is_followed() -> None:
-    named = set(re.findall(r'"([a-z-]+/[a-z-]+)"', Path(__file__).read_text()))
+    named = set(re.findall(r'"([a-z][a-z0-9-]*/[a-z-]+)"', Path(__file__).read_text()))
     assert named == set(BLOCKS)

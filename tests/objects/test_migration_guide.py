@@ -19,7 +19,7 @@ from tests.node.deployment import Deployment, roll_out
 
 ROOT = Path(__file__).parents[2]
 EXAMPLES = Path(__file__).with_name("frozen_examples")
-_, WIDER, OTHER = (ROOT / "docs/reference/replicated.md").read_text().split("| From | To |")
+_, WIDER, OTHER = (ROOT / "docs/earlier-releases/replicated.md").read_text().split("| From | To |")
 NAMES = {"Annotated": Annotated, "Decimal": Decimal, "Literal": Literal, "Meta": Meta}
 
 

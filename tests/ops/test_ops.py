@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -174,6 +175,10 @@ async def test_each_key_of_a_status_and_of_an_entry_is_documented(node: RaftServ
     node.usage = own_usage
     assert set(node.status()) == set(STATUS_KEYS)
     assert set(await node.get_entry(node.replica.last_applied)) == set(ENTRY_KEYS)
+    page = (Path(__file__).parents[2] / "docs/reference/status.md").read_text("utf-8")
+    section = page.partition("## Keys of a member")[2].partition("\n## ")[0]
+    documented = re.findall(r"`(\w+)`", " ".join(re.findall(r"(?m)^\| (`.*?) \|", section)))
+    assert set(node.status()["members"][0]) == set(documented)
 
 
 async def test_the_status_page_is_the_status(node: RaftService) -> None:

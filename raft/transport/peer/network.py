@@ -56,8 +56,8 @@ class PeerLimits:
         unacknowledged_seconds: a connection is closed if the peer's host sends no TCP
             acknowledgement for this long.
         redial_seconds: the longest wait between two dials.
-        unauthenticated: how many connections may wait for their handshake at once. The oldest is
-            closed when another arrives.
+        unauthenticated: how many connections may wait for their handshake at once. When another
+            arrives, the oldest of the host that has the most is closed.
         connections: the maximum number of incoming connections.
     """
 

@@ -81,8 +81,8 @@ class ClientLimits:
         connections: the maximum number of connections.
         connections_of_address: the maximum number of connections from one IP address.
         timeout_seconds: the timeout of a request that specifies none.
-        unauthenticated: with TLS, how many connections may be unauthenticated at once. The oldest
-            is closed when another arrives.
+        unauthenticated: with TLS, how many connections may be unauthenticated at once. When
+            another arrives, the oldest of the host that has the most is closed.
     """
 
     box_bytes: int = (4 << 20) + (64 << 10)
