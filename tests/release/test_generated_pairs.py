@@ -15,7 +15,7 @@ import pytest
 from raft.errors import RaftError
 from tests.objects.durable.programs import HARMFUL, HARMLESS, Place, Scalar, Team
 from tests.objects.durable.releases import Release
-from tests.release.deploys import outcome
+from tests.release.deploys import checked, outcome
 from tests.tiers import ci_and_deep
 
 pytestmark = [pytest.mark.slow, pytest.mark.deadline(600)]
@@ -94,6 +94,11 @@ def outcomes(seed, step=1):
             continue
         programs = {it.module: at for it, at in zip(releases, (first, second), strict=True)}
         alone = {each.module: each.proxy for each in releases}
+        report = checked(*programs)
+        if report.ok and any("is a valid ZoneInfo" in each for each in report.conditions):
+            # The generator's strings name no time zone, so no deploy can meet this condition.
+            yield "+".join(names), "unmet condition"
+            continue
         try:
             yield "+".join(names), outcome(*programs, lambda: Callers(seed, programs, alone))  # noqa: B023
         except Exception as error:
