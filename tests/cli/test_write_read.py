@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import io
 import json
+import re
 import math
 import os
 import sys
@@ -357,7 +358,7 @@ async def test_every_member_is_asked_and_the_unreachable_are_shown(
     assert lines[2].split()[:2] == ["n2", "follower"]
     assert "n1, n2, n3 (learner), n4 (learner)" in lines[2]
     assert lines[3].split()[:2] == ["n3", "unreachable"]
-    assert "refused" in lines[3]
+    assert re.fullmatch("n3: .*refused", lines[5])
     assert lines[4].split()[:2] == ["n4", "unreachable"]
 
 
