@@ -30,12 +30,20 @@ def begin(server: Server, target: str | None, request: int = 0) -> None:
         server.pending.changes.append(TransferEnded(Refusal.TRANSFER_IN_PROGRESS, request))
         return
     if target is None:
-        target = best_voter(leader, leader.progress.keys() & server.configuration.voters)
+        target = best_voter(leader, _preferred(server, leader))
     if target not in leader.progress or target not in server.configuration.voters:
         server.pending.changes.append(TransferEnded(Refusal.NOT_A_VOTER, request))
         return
     deadline = server.now + server.options.election_timeout_seconds
     leader.transfer = LeadershipTransfer(target, deadline, request=request)
+
+
+def _preferred(server: Server, leader: Leader) -> Iterable[str]:
+    """Return the other voters, or of those that have all committed entries the preferred ones."""
+    voters = leader.progress.keys() & server.configuration.voters
+    current = [id for id in voters if leader.progress[id].match_index >= server.commit_index]
+    highest = max((server.priorities.get(id, 0) for id in current), default=0)
+    return [id for id in current if server.priorities.get(id, 0) == highest] or voters
 
 
 def best_voter(leader: Leader, voters: Iterable[str]) -> str:

@@ -31,8 +31,8 @@ class LeaderService(Service):
     """Runs its child service while `node` leads, once for each term.
 
     The child starts when the leader has applied its log, so it sees every earlier write. It stops
-    when the node steps down, fails or stops, and two runs never overlap in one process. A node that
-    is being stopped waits up to 5 seconds for its child, and accepts its writes meanwhile.
+    when the node steps down, fails or stops, and two runs never overlap in one process. Before a
+    stop or a planned transfer, the node waits up to 5 seconds for its child, and takes its writes.
 
     A leader that is cut off takes about an election timeout to notice that, and a suspended process
     any time. Its child then overlaps with that of its successor. The term is a fencing token: pass
@@ -79,6 +79,7 @@ class LeaderService(Service):
         self.running = 1
         if self._unobserve is None:
             self._unobserve = self._node.observe(self._update)
+            self._node.components.children.updates.append(self._update)
         self._update()
 
     def stopService(self) -> Deferred[None]:
@@ -88,12 +89,13 @@ class LeaderService(Service):
         if self._unobserve is not None:
             self._unobserve()
             self._unobserve = None
+            self._node.components.children.updates.remove(self._update)
         return self._end_work()
 
     def _led_term(self) -> int:
         """Return the term in which the child should run, or 0."""
         parts = self._node.components
-        if not self.running or not parts.turns.is_open or parts.serving.is_stopping:
+        if not self.running or not parts.turns.is_open or parts.children.holds:
             return 0
         server = parts.context.server
         return server.current_term if isinstance(server.state, Leader) else 0
@@ -112,7 +114,7 @@ class LeaderService(Service):
                 self._end_work()
         elif term:
             self._term, self._is_over = term, False
-            self._node.components.before_stop.append(self._end_work)
+            self._node.components.children.stops.append(self._end_work)
             work: Deferred[None] = Deferred()
             self._work = work
             Deferred.fromCoroutine(self._lead()).addBoth(self._has_led).chainDeferred(work)
@@ -128,7 +130,7 @@ class LeaderService(Service):
         return ended
 
     def _has_led(self, result: Failure | None) -> Failure | None:
-        self._node.components.before_stop.remove(self._end_work)
+        self._node.components.children.stops.remove(self._end_work)
         self._work = None
         self._update()
         return result

@@ -330,6 +330,14 @@ def _outside(status: Facts) -> Problem | None:
     return None
 
 
+def _third_voter(status: Facts) -> tuple[str, str]:
+    for each in status["members"]:
+        if each["state"] == "learner":
+            say = f"Give the learner {each['id']} a vote, or let a third node join:"
+            return say, f"raft member promote {quote(each['id'])} -e {_address(status)}"
+    return "Start a third node, and let it join:", _joined(status)
+
+
 def _of_cluster(status: Facts) -> Iterator[Problem]:
     if _spare(status) < 0:
         yield _no_majority(status)
@@ -351,7 +359,7 @@ def _of_cluster(status: Facts) -> Iterator[Problem]:
             "no-spare",
             "",
             "Both voters are needed: if one stops, writes and reads stop.",
-            ("Start a third node, and let it join:", _joined(status)),
+            _third_voter(status),
         )
     elif (
         status["voters"] == 1

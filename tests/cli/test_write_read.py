@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import io
 import json
-import re
 import math
 import os
+import re
 import sys
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path

@@ -17,6 +17,12 @@ def test_the_first_format_is_read(tmp_path):
     assert list(chunks) == [b"state"]
 
 
+def test_the_files_of_later_imports_are_read(tmp_path):
+    shutil.copy(FIXTURE.with_name("restart-1-files.bin"), tmp_path / NAME)
+    _, origin, chunks = RestartSnapshotFile(RealFiles(), str(tmp_path), 7).open()
+    assert (origin.files, list(chunks)) == ((("/app/ä.py", 0), ("/app/b.py", 2560)), [b"state"])
+
+
 def test_a_rewrite_deletes_it(tmp_path):
     shutil.copy(FIXTURE, tmp_path / NAME)
     rewrite(RealFiles(), str(tmp_path), 7)

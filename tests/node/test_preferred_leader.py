@@ -7,11 +7,13 @@ from types import SimpleNamespace
 
 import msgspec
 import pytest
+from twisted.application.service import Service
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 
-from raft import NodeSettings, RaftService
+from raft import LeaderService, NodeSettings, RaftService
 from raft.cli.status import _print_priorities
-from raft.errors import BadConfiguration, NotAppended
+from raft.errors import BadConfiguration, NotAppended, Timeout
 from raft.node.frontend.http_calls import HttpCalls
 from raft.node.health.reports import NodeReport
 from raft.objects import Durable, command, migration
@@ -180,7 +182,7 @@ def test_a_leader_that_an_operator_has_chosen_keeps_its_term(target, capsys):
         )
         assert " ".join(capsys.readouterr().out.split()) == (
             "Priorities: n1 100, n2 50, n3 0. n1 has the highest priority, but does not lead: "
-            f"an operator has chosen {chosen}; `raft transfer` chooses another."
+            f"an operator has chosen {chosen}; raft transfer gives the leadership back."
         )
         cluster.install(chosen)
         cluster.settle("n1")
@@ -310,3 +312,88 @@ def test_the_page_gets_the_priorities_and_the_reason():
         chronicle.take(cluster.nodes["n3"].status(), 1.0)
         assert [each["priority"] for each in chronicle.state["members"]] == [100, 50, 0]
         assert chronicle.state["own"]["preference"].endswith("it is unreachable.")
+
+
+def test_a_transfer_without_a_target_gives_the_leadership_back_to_an_absent_voter():
+    with Sites(100, 50, 0) as cluster:
+        cluster.settle("n1")
+        cluster.run(cluster.nodes["n1"].transfer_leadership("n3"))
+        cluster.advance(0.1)
+        cluster.crash("n1")
+        cluster.advance(0.5)
+        assert cluster.run(cluster.nodes["n3"].transfer_leadership()) == "n2"
+        cluster.restart("n1")
+        cluster.settle("n1")
+
+
+def test_a_voter_that_has_just_been_restarted_succeeds_a_stopping_leader():
+    with Sites(100, 50, 0) as cluster:
+        cluster.settle("n1")
+        cluster.run(cluster.nodes["n1"].stopService())
+        cluster.install("n1")
+        cluster.until(lambda: not cluster.nodes["n1"].unready())
+        cluster.advance(0.1)
+        cluster.run(cluster.nodes["n2"].stopService())
+        cluster.advance(0.1)
+        assert cluster.leader == "n1"
+
+
+@pytest.mark.parametrize("priorities", [(100, 50, 0), (100, 0, 50)])
+def test_a_leader_that_is_removed_chooses_by_priority(priorities):
+    with Sites(*priorities) as cluster:
+        cluster.settle("n1")
+        cluster.run(cluster.nodes["n1"].remove("n1"))
+        cluster.advance(0.2)
+        assert cluster.leader == f"n{priorities.index(50) + 1}"
+
+
+@pytest.mark.parametrize("cause", ["priority", "operator", "failure"])
+def test_the_leaders_service_ends_before_a_planned_transfer(cause):
+    events = []
+
+    class Flushing(Service):
+        def __init__(self, node):
+            self.node = node
+
+        def startService(self):
+            events.append(f"start {self.node.id}")
+
+        async def stopService(self):
+            await deferLater(self.node.reactor, 1)
+            events.append(f"wrote {await self.node.write(1)}")
+
+    with Sites(100, 50, 0) as cluster:
+        cluster.settle("n1")
+        cluster.depose()
+        cluster.advance(0.1)
+        for node in cluster.nodes.values():
+            LeaderService(node, Flushing(node)).startService()
+        if cause == "operator":
+            cluster.run(cluster.nodes["n2"].transfer_leadership("n1"))
+        elif cause == "failure":
+            cluster.crash("n1")
+            with pytest.raises(Timeout):
+                cluster.run(cluster.nodes["n2"].transfer_leadership("n1"))
+        cluster.advance(7)
+        assert events == ["start n2", "wrote 1", "start n2" if cause == "failure" else "start n1"]
+
+
+def test_the_preferred_leader_repeats_its_failed_migration_after_a_rollback():
+    class Fussy(Tally, version=2):
+        @migration(2)
+        def check(self) -> None:
+            self.total = 10 // (self.total - 1)
+
+    Fussy.__name__ = Fussy.__qualname__ = "Tally"
+    with Sites(100, 50, 0, code=Tally) as cluster:
+        cluster.settle("n1")
+        cluster.write(["add", {}])
+        for id in cluster.priorities:
+            cluster.install(id, Fussy)
+        cluster.settle("n1")
+        cluster.until(lambda: cluster.nodes["n1"].status()["migration_error"])
+        cluster.install("n2", Tally)
+        cluster.until(lambda: cluster.leader == "n2")
+        cluster.write(["add", {}])
+        cluster.install("n2", Fussy)
+        cluster.until(lambda: cluster.nodes["n1"].status()["class_version"] == 2, 20)

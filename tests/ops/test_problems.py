@@ -134,6 +134,13 @@ def test_advice_about_certificates_follows_the_kind_and_not_the_text(kind, is_ad
     assert ("raft certs" in commands_for(status)) is is_advised
 
 
+def test_two_voters_are_advised_to_promote_their_learner():
+    status = status_with("no-spare")
+    assert "raft join" in commands_for(status)
+    status["members"][2] |= {"state": "learner"}
+    assert "raft member promote c" in commands_for(status)
+
+
 @pytest.mark.parametrize("role", ["learner", "joining"])
 def test_a_missing_member_without_a_vote_needs_no_replacement(role: str) -> None:
     status = status_with("unreachable")

@@ -48,6 +48,11 @@ class PreferredLeader:
     _chosen_term: int = 0
     """The last term whose leader an operator is known to have chosen."""
 
+    @property
+    def is_chosen(self) -> bool:
+        """Whether an operator has chosen the present leader."""
+        return self._chosen_term == self.context.server.current_term
+
     def update(self) -> None:
         """Pass on changed priorities, and transfer the leadership if that is due."""
         own, differ = self.context.settings.priority, False
@@ -87,7 +92,10 @@ class PreferredLeader:
         for id in voters:
             is_down = id != context.id and not context.network.is_connected(id)
             # `is_fit` does not serve here, because no node is fit while there is no leader.
-            if is_down or (id in newest and (newest[id].fault or newest[id].condition.slow)):
+            report = newest.get(id)
+            if is_down or (
+                report and (report.fault or report.condition.slow or report.has_backlog)
+            ):
                 found[id] = UNABLE
         return found
 
@@ -106,8 +114,8 @@ class PreferredLeader:
     def _leader_obstacle(self) -> str:
         """Return why this leader stays, whichever voter could take over, or ""."""
         context, server = self.context, self.context.server
-        if self._chosen_term == server.current_term:
-            return f"an operator has chosen {context.id}; `raft transfer` chooses another"
+        if self.is_chosen:
+            return f"an operator has chosen {context.id}; raft transfer gives the leadership back"
         if self.serving.is_stopping or (isinstance(server.state, Leader) and server.state.transfer):
             return "the leadership is being transferred"
         if server.configuration.is_joint or server.configuration.target:

@@ -42,9 +42,14 @@ def may_refuse_start(context: NodeContext, stored: Checkpoint) -> bool:
 
 
 def replay_to_checkpoint(
-    context: NodeContext, recovered: Recovered, stored: Checkpoint
+    context: NodeContext,
+    recovered: Recovered,
+    stored: Checkpoint,
+    discard: Callable[[], None] | None,
 ) -> tuple[int, int] | None:
     """Apply the log up to a usable checkpoint, before the node's first turn [RULES V5].
+
+    `discard` deletes the restart snapshot, if the state comes from that.
 
     Returns:
         The first and last index of the replay if its digest differs but the node may start anyway,
@@ -72,6 +77,21 @@ def replay_to_checkpoint(
         return None
     if (own := replica.checkpoint()) is None or not own.contradicts(stored):
         return None
+    if discard is not None:
+        discard()
+        raise BadConfiguration(
+            f"after the restart snapshot, entries {first} to {last} of the log give other results "
+            "than before: the state machine's restore() does not bring back what snapshot() has "
+            "saved, or it is not deterministic. That file was deleted, and no data is lost. Start "
+            "the node again, which then replays its log, and correct the state machine"
+        )
+    _report_difference(context, stored, first)
+    return first, last
+
+
+def _report_difference(context: NodeContext, stored: Checkpoint, first: int) -> None:
+    """Log that a replay has given another digest, or raise if the node may not start with it."""
+    replica, last = context.replica, stored.last_index
     cause = (
         f"this code replays entries {first} to {last} of the log to other results or another "
         "state than this node had before: the state machine was changed without a new version, "
@@ -90,7 +110,7 @@ def replay_to_checkpoint(
             cause=cause,
             guide=_GUIDE,
         )
-        return first, last
+        return
     raise BadConfiguration(
         f"{cause}. The data is unchanged, so the node can still be started with the former code. "
         "To find the first command that differs, run `raft replay` with --record on the former "

@@ -6,8 +6,10 @@ the digest covers all loaded modules, and makes no guess which of them the state
 
 from __future__ import annotations
 
+import os
 import sys
-from collections.abc import Iterator
+import time
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import cache
 from hashlib import sha256
@@ -32,23 +34,52 @@ def code_digest(machine: object, release: str) -> bytes:
         if isinstance(each, FunctionType)
     }
     own = sorted(_checksum(path, None) for path in paths)
-    facts = sys.version, release, kind.__module__, kind.__qualname__, own, _modules_digest()
+    facts = (
+        sys.version,
+        release,
+        kind.__module__,
+        kind.__qualname__,
+        own,
+        sorted(_at_start()[1].items()),
+    )
     return sha256(repr(facts).encode()).digest()
 
 
+def later_files() -> tuple[tuple[str, int], ...]:
+    """Return the path and checksum of each module that was imported after the first digest."""
+    began, known = _at_start()
+    return tuple((path, _later_checksum(path, began)) for path, _ in _files() if path not in known)
+
+
+def has_changed(files: Iterable[tuple[str, int]]) -> bool:
+    """Return whether one of the files that `later_files` has returned is different now."""
+    return any(_checksum(path, None) != checksum for path, checksum in files)
+
+
 @cache
-def _modules_digest() -> bytes:
+def _at_start() -> tuple[float, dict[str, int]]:
     """Read the files only once, because a deployment may replace them while the process runs."""
-    return sha256(repr(sorted(_module_checksums())).encode()).digest()
+    return time.time(), {path: _checksum(path, loader) for path, loader in _files()}
 
 
-def _module_checksums() -> Iterator[tuple[str, int]]:
+@cache
+def _later_checksum(path: str, began: float) -> int:
+    checksum = _checksum(path, None)
+    with suppress(OSError):
+        if os.stat(path).st_ctime > began:
+            # The process may have imported an earlier content, so the file must count as changed.
+            return checksum ^ 1
+    return checksum
+
+
+def _files() -> Iterator[tuple[str, object]]:
+    """Yield the path and the loader of each module that the digest covers."""
     for name, module in sys.modules.copy().items():
         if issubclass(type(module), ModuleType) and name.partition(".")[0] not in _LEFT_OUT:
             # Any ordinary access to an attribute would load a lazy module.
             names = object.__getattribute__(module, "__dict__")
             if isinstance(path := names.get("__file__"), str):
-                yield name, _checksum(path, names.get("__loader__"))
+                yield path, names.get("__loader__")
 
 
 def _checksum(path: str, loader: object) -> int:

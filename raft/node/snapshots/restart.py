@@ -13,11 +13,16 @@ from twisted.logger import Logger
 
 from raft.errors import RaftError
 from raft.interfaces import ISnapshotWriter, Recovered, SnapshotMeta
+from raft.node.integrity.code_digest import has_changed, later_files
 from raft.replica import Replica
 from raft.replica.chain import NO_BASIS
 from raft.storage.directory.restart_snapshot import Origin, RestartSnapshotFile
 
 _log = Logger()
+
+
+def _regular_index(recovered: Recovered) -> int:
+    return recovered.snapshot.index if recovered.snapshot else 0
 
 
 @define(eq=False)
@@ -28,6 +33,7 @@ class RestartSnapshot:
         code: the digest of the running code.
         restore_seconds: how long the start took to restore a snapshot of either kind.
         is_stored: whether the file may exist.
+        is_restored: whether the node has started from it.
     """
 
     file: RestartSnapshotFile
@@ -35,6 +41,9 @@ class RestartSnapshot:
     code: bytes
     restore_seconds: float = 0.0
     is_stored: bool = False
+    is_restored: bool = False
+    _files: tuple[tuple[str, int], ...] = ()
+    """The later imports of the run that wrote the restored file, which this run may not repeat."""
 
     def create(self, meta: SnapshotMeta) -> ISnapshotWriter:
         """Begin the file for the state that the replica has now."""
@@ -43,7 +52,8 @@ class RestartSnapshot:
             # A `Durable` class logs rows, so only the entries of a former base class run code.
             checked = chain.takeover_index
         self.is_stored = True
-        return self.file.create(meta, Origin(checked, self.code))
+        files = dict(self._files) | dict(later_files())
+        return self.file.create(meta, Origin(checked, self.code, tuple(files.items())))
 
     def restore(self, recovered: Recovered, run: Callable[..., object]) -> None:
         """Restore the state from the file, if that gives what a replay would give and check.
@@ -53,13 +63,15 @@ class RestartSnapshot:
         """
         if not self._is_usable(recovered):
             return
-        meta, _, chunks = self.file.open()
+        meta, origin, chunks = self.file.open()
         try:
             run("restore", self.replica.restore, meta, chunks)
         except RaftError:
             self.file.remove()
             _log.warn("The restart snapshot was deleted, so the next start replays the log instead")
             raise
+        self.is_restored = True
+        self._files = origin.files if origin.checked_index > _regular_index(recovered) else ()
         _log.info("Restored the restart snapshot up to entry {index}", index=meta.index)
 
     def _is_usable(self, recovered: Recovered) -> bool:
@@ -74,7 +86,7 @@ class RestartSnapshot:
             self.file.remove()
             return False
         self.is_stored = True
-        regular = recovered.snapshot.index if recovered.snapshot else 0
+        regular = _regular_index(recovered)
         # A repair of the log may have removed the entry.
         term = next((run.term for run in recovered.runs if meta.index < run.end), None)
         if meta.index <= regular or term != meta.term:
@@ -84,7 +96,9 @@ class RestartSnapshot:
         if any(regular < named <= meta.index < at for at, named in recovered.skips.items()):
             self.file.remove()
             return False
-        if origin.code != self.code and origin.checked_index > regular:
+        if origin.checked_index > regular and (
+            origin.code != self.code or has_changed(origin.files)
+        ):
             _log.info(
                 "The code has changed, so the node checks it against all entries from {first} on",
                 first=regular + 1,

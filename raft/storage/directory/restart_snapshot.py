@@ -8,12 +8,15 @@ Format, as the manual shows it:
 
     checked_index  u64       the last entry whose replay runs the application's code
     code           32 bytes  the digest of the code that wrote the file
+    files          the rest  for each module that was imported after the node's creation: the CRC-32
+                             of its file as u32, the file's path, and a zero byte
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
+import re
 import struct
 from collections.abc import Iterator
 from typing import Final, NamedTuple
@@ -27,6 +30,8 @@ from raft.storage.snapshots import SnapshotFiles
 
 NAME: Final = "restart.snap"
 _ORIGIN: Final = struct.Struct("<Q32s")
+_CRC: Final = struct.Struct("<I")
+_FILE: Final = re.compile(rb"(.{4})([^\0]*)\0", re.DOTALL)
 
 
 class Origin(NamedTuple):
@@ -34,6 +39,7 @@ class Origin(NamedTuple):
 
     checked_index: int
     code: bytes
+    files: tuple[tuple[str, int], ...] = ()
 
 
 @frozen
@@ -51,7 +57,8 @@ class RestartSnapshotFile:
     def create(self, meta: SnapshotMeta, origin: Origin) -> ISnapshotWriter:
         """Begin a file that replaces the present one when it is committed."""
         writer = self._snapshots().create(meta, NAME)
-        writer.write(_ORIGIN.pack(*origin))
+        files = (_CRC.pack(crc) + os.fsencode(path) + b"\0" for path, crc in origin.files)
+        writer.write(_ORIGIN.pack(origin.checked_index, origin.code) + b"".join(files))
         return writer
 
     def open(self) -> tuple[SnapshotMeta, Origin, Iterator[bytes]]:
@@ -65,9 +72,12 @@ class RestartSnapshotFile:
         snapshots.add(0, NAME)
         meta, chunks = snapshots.open(0)
         first = next(chunks, b"")
-        if len(first) != _ORIGIN.size:
+        if len(first) < _ORIGIN.size:
             raise StorageDamaged(snapshots.path(0), 0, "the first chunk has an unknown format")
-        return meta, Origin(*_ORIGIN.unpack(first)), chunks
+        found = _FILE.findall(first, _ORIGIN.size)
+        files = tuple((os.fsdecode(path), _CRC.unpack(crc)[0]) for crc, path in found)
+        checked_index, code = _ORIGIN.unpack_from(first)
+        return meta, Origin(checked_index, code, files), chunks
 
     def remove(self) -> None:
         """Delete the file, if there is one. Errors are ignored."""

@@ -1,5 +1,7 @@
 """N9: a restart snapshot limits the replay at a start, and takes nothing from the history."""
 
+import sys
+
 import pytest
 from attrs import Factory, define, evolve
 from zope.interface import implementer
@@ -285,7 +287,7 @@ def test_a_durable_class_uses_it_with_new_code_too(monkeypatch):
 
 def test_the_digest_covers_every_loaded_module(tmp_path, monkeypatch):
     def digest():
-        code_digest._modules_digest.cache_clear()
+        code_digest._at_start.cache_clear()
         return code_digest.code_digest(Slow(), "1")
 
     (helper := tmp_path / "prices.py").write_text("RATE = 1\n")
@@ -297,4 +299,40 @@ def test_the_digest_covers_every_loaded_module(tmp_path, monkeypatch):
     assert digest() == before
     helper.write_text("RATE = 2\n")
     assert digest() != before
-    code_digest._modules_digest.cache_clear()
+    code_digest._at_start.cache_clear()
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_restart_snapshot_that_loses_state_is_discarded(nodes):
+    class Forgetful(Slow):
+        def restore(self, chunks):
+            self.total = 0
+
+    with Timed(Forgetful, nodes=nodes) as cluster:
+        while not cluster.file("n1").exists():
+            cluster.fill(1)
+        cluster.fill(1)
+        total = cluster.machine().total
+        try:
+            cluster.replayed_count()
+            error = cluster.nodes["n1"].failure
+        except BadConfiguration as refusal:
+            error = refusal
+        assert "restore() does not bring back" in str(error)
+        assert (cluster.replayed_count(), cluster.machine().total) == (total, total)
+
+
+def test_a_module_that_was_imported_after_the_start_counts_as_code(tmp_path, monkeypatch):
+    (path := tmp_path / "rates.py").write_text("RATE = 1\n")
+    module = type(pytest)("rates")
+    module.__file__ = str(path)
+    code_digest._at_start.cache_clear()
+    with Timed() as cluster:
+        with monkeypatch.context() as patch:
+            patch.setitem(sys.modules, "rates", module)
+            cluster.fill(4)
+        assert cluster.replayed_count() == 0
+        cluster.fill(4)
+        assert cluster.replayed_count() == 0
+        path.write_text("RATE = 2\n")
+        assert cluster.replayed_count() == 8
