@@ -86,7 +86,7 @@ spec:
               topologyKey: kubernetes.io/hostname
       containers:
         - name: raft
-          image: registry.example/txraft:0.5.0
+          image: registry.example/txraft:0.6.0
           command:
             - sh
             - -ec

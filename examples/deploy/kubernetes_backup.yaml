@@ -28,7 +28,7 @@ spec:
             fsGroupChangePolicy: OnRootMismatch
           containers:
             - name: backup
-              image: registry.example/txraft:0.5.0
+              image: registry.example/txraft:0.6.0
               workingDir: /backups
               # Old backups are removed only after a new one has passed its check, and by count, so
               # that the last ones stay however long backups fail.

@@ -44,7 +44,9 @@ COMPARED_SECONDS = 2.5
 
 @pytest.mark.parametrize("machine", MACHINES)
 @pytest.mark.parametrize(
-    "release", ci_and_deep([LAST_COMMIT, COMMIT_0_3, FROZEN_COMMIT, COMMIT], 1), indirect=True
+    "release",
+    ci_and_deep([LAST_COMMIT, COMMIT_0_4, COMMIT_0_3, FROZEN_COMMIT, COMMIT], 1),
+    indirect=True,
 )
 @pytest_twisted.ensureDeferred
 async def test_a_released_cluster_is_upgraded_under_writes(
