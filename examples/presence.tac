@@ -52,15 +52,8 @@ class Presence:
         self.seen = json.loads(b"".join(chunks))
 
 
-async def expire(term: int) -> None:
-    try:
-        await node.write(["expire", term])
-    except raft.RaftError as error:  # An exception would end the timer.
-        log.warn("not expired: {error}", error=error)
-
-
 def expiry(term: int) -> IService:
-    return TimerService(1.0, lambda: Deferred.fromCoroutine(expire(term)))
+    return TimerService(1.0, node.write, ["expire", term])
 
 
 async def announce() -> None:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from inspect import iscoroutine
 from typing import TYPE_CHECKING, Any, Final
 
+from attrs import Factory, define
 from twisted.application.service import IService, Service
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred, succeed
 from twisted.internet.task import deferLater
@@ -16,7 +18,13 @@ from raft.core.roles import Leader
 from raft.errors import BadConfiguration, RaftError
 from raft.node.requests.waiters import following
 from raft.node.service import RaftService
-from raft.runtime.child_services import check_child, next_backoff, service_of
+from raft.runtime.child_services import (
+    as_deferred,
+    bind_to_reactor,
+    check_child,
+    next_backoff,
+    service_of,
+)
 
 _log = Logger()
 
@@ -45,8 +53,10 @@ class LeaderService(Service):
         Args:
             node: a node in this process. For an `AsyncNode`, give its `service`.
             child: a service, or a function that makes one for each term. If it fails to start,
-                that is logged, and it is tried again after 1 to 60 seconds. A Deferred that its
-                `startService` returns does not delay the stop, and is cancelled after that.
+                that is logged, and it is stopped and tried again after 1 to 60 seconds. A start
+                that is still in progress does not delay the stop, and is cancelled. Twisted's
+                `TimerService` and `TCPServer` use the node's reactor unless they have another, and
+                such a timer goes on after a failed call.
 
         Raises:
             BadConfiguration: an argument is invalid. The message names it.
@@ -160,37 +170,69 @@ class LeaderService(Service):
 
     async def _run_child(self) -> None:
         """Run the child until the term is over, or until its start has failed."""
-        failed: Deferred[None] = Deferred()
-        children: list[Any] = []
+        run = _Run(self._node, self._term)
+        run.start(self._child)
+        await self._wait(run.failed)
+        await run.stop()
 
-        def start() -> object:
-            child = service_of(self._child, self._term)
-            if not IService.providedBy(child):
-                raise BadConfiguration(f"child has returned a {type(child).__name__}, no service")
-            children.append(child)
-            child.privilegedStartService()
-            return child.startService()
 
-        def report(failure: Failure) -> None:
-            if not (self._is_over and failure.check(CancelledError)):
-                _log.failure("The leader's service failed to start on {id}", failure, id=id)
-            if not failed.called:
-                failed.callback(None)
+@define(eq=False)
+class _Run:
+    """One start and stop of a child.
 
-        id = self._node.id
-        _log.info("{id} starts the leader's service in term {term}", id=id, term=self._term)
-        # A start's Deferred may last for the whole run, as that of `LoopingCall.start` does.
-        starting = maybeDeferred(start).addErrback(report)
-        has_failed = failed.called
-        await self._wait(failed)
-        # A child that overrides `startService` may never set `running`.
-        if children and (not has_failed or children[0].running):
-            await self._stop_child(children[0], starting)
+    Attributes:
+        failed: fires if the start has failed.
+    """
 
-    async def _stop_child(self, child: Any, starting: Deferred[Any]) -> None:
-        id = self._node.id
-        _log.info("{id} stops the leader's service of term {term}", id=id, term=self._term)
-        late = self._node.reactor.callLater(
+    node: RaftService
+    term: int
+    failed: Deferred[None] = Factory(Deferred)
+    _service: Any = None
+    _starting: Deferred[Any] = Factory(lambda: succeed(None))
+    _is_coroutine: bool = False
+    _is_stopping: bool = False
+    _has_failed: bool = False
+
+    def start(self, child: Any) -> None:
+        """Make the service and start it. A failure is logged."""
+        _log.info(
+            "{id} starts the leader's service in term {term}", id=self.node.id, term=self.term
+        )
+        self._starting = maybeDeferred(self._start, child).addErrback(self._start_failed)
+
+    def _start(self, child: Any) -> Any:
+        service = service_of(child, self.term)
+        if not IService.providedBy(service):
+            raise BadConfiguration(f"child has returned a {type(service).__name__}, no service")
+        self._service = service
+        bind_to_reactor(service, self.node.reactor, self._call_failed)
+        service.privilegedStartService()
+        result = service.startService()
+        self._is_coroutine = iscoroutine(result)
+        return as_deferred(self.node.reactor, result)
+
+    def _start_failed(self, failure: Failure) -> None:
+        if not (self._is_stopping and failure.check(CancelledError)):
+            self._has_failed = True
+            _log.failure("The leader's service failed to start on {id}", failure, id=self.node.id)
+        if not self.failed.called:
+            self.failed.callback(None)
+
+    def _call_failed(self, failure: Failure) -> None:
+        if failure.check(RaftError):
+            text = "A timer of the leader's service on {id} failed, and goes on: {error}"
+            _log.warn(text, id=self.node.id, error=failure.value)
+        else:
+            text = "A timer of the leader's service on {id} failed, and goes on"
+            _log.failure(text, failure, id=self.node.id)
+
+    async def stop(self) -> None:
+        """Stop the service, also after a failed start, which may have left a port open."""
+        if self._service is None:
+            return
+        id, reactor, self._is_stopping = self.node.id, self.node.reactor, True
+        _log.info("{id} stops the leader's service of term {term}", id=id, term=self.term)
+        late = reactor.callLater(
             SLOW_STOP_SECONDS,
             _log.warn,
             "The leader's service on {id} has not stopped within {seconds:g} s. It may run on "
@@ -198,11 +240,17 @@ class LeaderService(Service):
             id=id,
             seconds=SLOW_STOP_SECONDS,
         )
+        stopping = maybeDeferred(lambda: as_deferred(reactor, self._service.stopService()))
+        # A coroutine must not go on to start something. But a plain Deferred may stand for the
+        # whole run, as that of `LoopingCall.start` does, and the stop may wait for it.
+        if self._is_coroutine:
+            self._starting.cancel()
         try:
-            await maybeDeferred(child.stopService)
+            await stopping
         except Exception:
-            _log.failure("The leader's service failed to stop on {id}", id=id)
-        starting.cancel()
-        await starting
+            if not self._has_failed:
+                _log.failure("The leader's service failed to stop on {id}", id=id)
+        self._starting.cancel()
+        await self._starting
         if late.active():
             late.cancel()

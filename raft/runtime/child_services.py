@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import inspect
+from collections.abc import Callable
 from typing import Any, Final
 
-from twisted.application.service import IService
+from attrs import frozen
+from twisted.application import internet
+from twisted.application.service import IService, IServiceCollection
+from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.python.failure import Failure
 
 from raft.errors import BadConfiguration
 
@@ -42,3 +47,42 @@ def service_of(child: Any, argument: object) -> Any:
 def next_backoff(seconds: float) -> float:
     """Return the time until a failed child is started again, given the previous backoff."""
     return min(max(1.0, 2 * seconds), LONGEST_BACKOFF_SECONDS)
+
+
+def bind_to_reactor(service: Any, reactor: Any, log: Callable[[Failure], None]) -> None:
+    """Let Twisted's own services in `service` use `reactor`, and keep its timers going.
+
+    They would use the global reactor, which does not run beside an `AsyncNode` or a simulated node.
+    A `TimerService` would end at its first failed call. That failure goes to `log` instead.
+    """
+    if IServiceCollection.providedBy(service):
+        for each in service:
+            bind_to_reactor(each, reactor, log)
+    elif isinstance(service, internet.TimerService):
+        service.clock = service.clock or reactor
+        function, arguments, named = service.call
+        if isinstance(function, _LoggedCall):
+            function = function.function
+        service.call = _LoggedCall(function, reactor, log), arguments, named
+    elif type(service).__module__ == internet.__name__ and getattr(service, "reactor", 0) is None:
+        service.reactor = reactor
+
+
+def as_deferred(reactor: Any, result: Any) -> Any:
+    """Start `result` if it is a coroutine: as a task on an `AsyncNode`, like an observer."""
+    if inspect.iscoroutine(result):
+        return getattr(reactor, "start_coroutine", Deferred.fromCoroutine)(result)
+    return result
+
+
+@frozen
+class _LoggedCall:
+    function: Callable[..., Any]
+    reactor: Any
+    log: Callable[[Failure], None]
+
+    def __call__(self, /, *arguments: Any, **named: Any) -> Deferred[Any]:
+        called: Deferred[Any] = maybeDeferred(
+            lambda: as_deferred(self.reactor, self.function(*arguments, **named))
+        )
+        return called.addErrback(self.log)

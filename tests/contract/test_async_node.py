@@ -9,7 +9,9 @@ import signal
 import threading
 
 import pytest
+from twisted.application.internet import TimerService
 
+from raft import LeaderService
 from raft.aio import AsyncNode
 from raft.errors import BadConfiguration, NodeStopped, RaftError, StateMachineFailed
 from raft.machines.echo import Echo
@@ -138,3 +140,20 @@ def test_a_signal_handler_that_exits_during_a_command_ends_the_program(run, tmp_
             run(main)
     finally:
         signal.signal(signal.SIGUSR1, before)
+
+
+def test_a_timer_of_the_leader_runs_on_the_loop(run, tmp_path):
+    (path,) = files(tmp_path, 1)
+
+    async def main():
+        ticks = asyncio.Queue()
+
+        async def tick():
+            await asyncio.sleep(0.001)
+            ticks.put_nowait(await node.write("tick"))
+
+        async with AsyncNode(path, Echo()) as node:
+            LeaderService(node.service, TimerService(0.01, tick)).startService()
+            assert [await ticks.get() for _ in range(3)] == ["tick"] * 3
+
+    run(main)

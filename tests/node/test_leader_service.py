@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from twisted.application.internet import TimerService
 from twisted.application.service import MultiService, Service
 from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall, deferLater
@@ -160,12 +161,53 @@ def test_a_child_that_raises_is_logged_and_tried_again(
 
     scene.serve(scene.first, type("Faulty", (Child,), {method: faulty}))
     scene.cluster.advance(1.5)
-    assert scene.of(scene.first) == [("start", 0)]
+    assert scene.of(scene.first)[-1] == ("start", 0)
     scene.transfer(scene.first, scene.other)
     scene.transfer(scene.other, scene.first)
     assert len(logged_errors.flush(ValueError)) == 1
     assert scene.of(scene.first)[-1] == ("start", 2)
     scene.cluster.run(scene.first.write(["set", "k", 1]))
+
+
+def test_a_child_whose_start_fails_half_way_is_stopped(scene: Scene, logged_errors: Any) -> None:
+    class Port(Child):
+        def privilegedStartService(self) -> None:
+            raise OSError("in use")
+
+    scene.serve(scene.first, Port)
+    assert scene.of(scene.first) == [("stop", 0)]
+    assert logged_errors.flush(OSError)
+
+
+def test_a_start_cannot_complete_during_a_slow_stop(scene: Scene) -> None:
+    class Slow(Child):
+        async def startService(self) -> None:
+            await deferLater(self.node.reactor, 1)
+            super().startService()
+
+        def stopService(self) -> Any:
+            return deferLater(self.node.reactor, 2, super().stopService)
+
+    scene.cluster.run(scene.serve(scene.first, Slow).stopService())
+    assert scene.of(scene.first) == [("stop", 0)]
+
+
+def test_a_timer_uses_the_nodes_clock_and_outlasts_a_failure(
+    scene: Scene, logged_errors: Any
+) -> None:
+    calls, parent = [], MultiService()
+
+    def tick() -> None:
+        calls.append(1)
+        raise ValueError
+
+    parent.addService(TimerService(1, tick))
+    service = LeaderService(scene.first, parent)
+    for _ in range(2):
+        service.startService()
+        scene.cluster.advance(2.5)
+        scene.cluster.run(service.stopService())
+    assert len(calls) == len(logged_errors.flush(ValueError)) == 6
 
 
 def test_a_function_that_returns_no_service_is_named(scene: Scene, logged_errors: Any) -> None:

@@ -13,7 +13,6 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import cache
 from hashlib import sha256
-from pathlib import Path
 from types import FunctionType, ModuleType
 from typing import Final
 
@@ -85,6 +84,12 @@ def _files() -> Iterator[tuple[str, object]]:
 def _checksum(path: str, loader: object) -> int:
     """Return the checksum of a file, which may be in an archive, or 0 if it cannot be read."""
     with suppress(OSError, ValueError, ImportError):
-        read = getattr(loader, "get_data", None)
-        return crc32(read(path) if read else Path(path).read_bytes())
+        if not os.path.isfile(path) and (read := getattr(loader, "get_data", None)):
+            return crc32(read(path))
+        checksum = 0
+        with open(path, "rb") as file:
+            # An extension module may have hundreds of megabytes.
+            while block := file.read(1 << 20):
+                checksum = crc32(block, checksum)
+        return checksum
     return 0

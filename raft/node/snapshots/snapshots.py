@@ -200,7 +200,8 @@ class Snapshots:
     async def _take_for_restart(self, restart: RestartSnapshot) -> None:
         """Write the restart snapshot. Callers of `take` that come meanwhile get a regular one."""
         try:
-            await self._write(restart.create)
+            with explained(self.context.id):
+                await self._write(restart.create)
         except Exception as error:
             self.policy.replay_limit_seconds *= 2
             if self.context.turns.is_open:

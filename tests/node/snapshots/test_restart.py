@@ -216,7 +216,7 @@ def test_after_a_failed_restore_the_next_start_replays_the_log():
         assert cluster.replayed_count() == 4
 
 
-def test_a_failed_snapshot_is_tried_ever_more_rarely():
+def test_a_failed_snapshot_is_tried_ever_more_rarely(logged_errors):
     class Broken(Slow):
         def snapshot(self):
             super().snapshot()
@@ -225,6 +225,7 @@ def test_a_failed_snapshot_is_tried_ever_more_rarely():
     with Timed(Broken) as cluster:
         cluster.fill(20)
         assert (cluster.machine().snapshot_count, cluster.read(None)) == (3, 20)
+    assert len(logged_errors.flush(NotImplementedError)) == 3
 
 
 def take_restart_snapshot(cluster):
