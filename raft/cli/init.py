@@ -110,8 +110,8 @@ def init(
     With --join it writes a single file, for a node that will join a running cluster: start the
     node, then run `raft join`. --host is then the new node's host, and is required unless the other
     nodes are on the loopback interface. The other options and settings follow the lowest-numbered
-    file in DIRECTORY, except for its addresses, certificate and encryption. The command names each
-    key in which the new file differs from any other.
+    file in DIRECTORY, except for its addresses, priority, certificate and encryption. The command
+    names each key in which the new file differs from any other.
     """
     others = [] if joining is None else existing_files(directory)
     if others:

@@ -735,11 +735,12 @@ def _no_majority(status: Facts) -> Problem:
         which = _names(missing, "or") if needed == 1 else f"{needed} of {_names(missing)}"
         start = _started(missing[0]) if away else ""
         is_durable = status.get("unusable_fields") is not None
+        symptom = "does not return" if is_durable else "fails at an entry or does not return"
         stuck = "restart them" if is_durable else f"use `raft skip`; see {_SKIP}"
         remedy = [
             (f"Start {which} again, with the data directory as it is:", start),
             (f"If they are running, check the network: they may be serving without {id}.", ""),
-            (f"If their logs report a call that does not return, {stuck}.", ""),
+            (f"If their logs report a call that {symptom}, {stuck}.", ""),
             (f"Only if their disks are permanently lost: {recovery}", command),
         ]
     effect = (

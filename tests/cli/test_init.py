@@ -237,6 +237,7 @@ def test_a_node_that_joins_takes_over_the_settings_of_the_cluster(
     ("name", "value"),
     [
         ("node.machine_path", '"/opt/secret"'),
+        ("node.priority", "100"),
         ("listen.peers", '"tcp:7001:interface=10.0.0.@"'),
         ("listen.clients", '"tcp:2379"'),
         ("listen.http", '"tcp:9001:interface=10.0.0.@"'),

@@ -182,7 +182,7 @@ def test_a_leader_that_an_operator_has_chosen_keeps_its_term(target, capsys):
         )
         assert " ".join(capsys.readouterr().out.split()) == (
             "Priorities: n1 100, n2 50, n3 0. n1 has the highest priority, but does not lead: "
-            f"an operator has chosen {chosen}; raft transfer gives the leadership back."
+            f"an operator has chosen {chosen}; another raft transfer ends that."
         )
         cluster.install(chosen)
         cluster.settle("n1")

@@ -115,7 +115,7 @@ class PreferredLeader:
         """Return why this leader stays, whichever voter could take over, or ""."""
         context, server = self.context, self.context.server
         if self.is_chosen:
-            return f"an operator has chosen {context.id}; raft transfer gives the leadership back"
+            return f"an operator has chosen {context.id}; another raft transfer ends that"
         if self.serving.is_stopping or (isinstance(server.state, Leader) and server.state.transfer):
             return "the leadership is being transferred"
         if server.configuration.is_joint or server.configuration.target:
