@@ -94,7 +94,7 @@ def check(
     try:
         report = report_on(Changes(old, *_described(name, workers)), accepted)
     except _Refused as error:
-        report = Report(False, [Finding("", "breaks", f"{error.message}.")])
+        report = Report(False, [Finding("", "breaks", f"{error.message}.", stops_nodes=True)])
     if as_json:
         click.echo(to_json(msgspec.to_builtins(report), indent=2))
     else:
@@ -108,7 +108,7 @@ def _print(report: Report) -> None:
         say(prefix + each.text, "red" if each.verdict == "breaks" else None)
         if each.verdict == "breaks" and each.remedy:
             say(f"  {each.remedy}")
-        if each.verdict == "breaks" and each.name:
+        if each.verdict == "breaks" and not each.stops_nodes:
             say(f"  If that does not concern you, add --accept {each.name}")
     if not report.changes:
         say("Nothing has changed that another release depends on.")

@@ -57,6 +57,14 @@ def test_a_class_that_no_node_would_start_exits_with_1(check):
     assert check(shop(*keywords("version=0")), "--json")[0] == 1
 
 
+def test_code_that_a_node_would_refuse_gets_a_plan_only_with_a_condition(check):
+    code, out, _ = check(module := shop("visits", "calls"))
+    assert (code, "--accept" in out, "Plan" in out) == (1, False, False)
+    code, out, _ = check(module, "--accept", "calls")
+    assert code == 0
+    assert "- The nodes have no data of the previous release. Otherwise the first node" in out
+
+
 @pytest.mark.parametrize(
     ("content", "reason"),
     [

@@ -39,6 +39,15 @@ SMS = (
 )
 SMS_HANDLER = "# handlers", '@worker.handler("mail")\ndef text(job: BlockingItem[Sms]): ...'
 MODEL = "@dataclass(kw_only=True)\nclass Order:", "class Order(pydantic.BaseModel):"
+SWEEP = method("@command(every=datetime.resolution * 10**9)", "def sweep(self) -> None: ...")
+SIZE = "= Status.OPEN\n", "= Status.OPEN\n    size: int = 1\n"
+UUID_FIELD = "ref: UUID = field(default_factory=uuid4)"
+UUIDS = "import pydantic", "import pydantic\nfrom dataclasses import field\nfrom uuid import *"
+LEVEL = (
+    *("class Unknown", "class Level(enum.Enum):\n    LOW = 1\n    HIGH = 2\nclass Unknown"),
+    *method("@query", "def name(self, level: Level) -> str: return level.name"),
+    *call("assert app.name(Level.HIGH) == 'HIGH'"),
+)
 
 ROWS = {
     "Add a command, query, optional argument or refusal": [
@@ -54,7 +63,9 @@ ROWS = {
     ],
     "Delete a command, query or argument": [
         case("callers", "older callers fail in count()", *NO_COUNT),
-        case("", "The callers cannot go first", *NO_COUNT, *NEW_QUERY),
+        case(
+            "", "cannot go first, because they need the new nodes for total.", *NO_COUNT, *NEW_QUERY
+        ),
         case("", "day of visit() is deleted", ", day: date", "", "date(2030, 1, 2)", ""),
         case(
             *("callers", "by of visit() is deleted"),
@@ -101,11 +112,7 @@ ROWS = {
             "nodes", "The index by_price is new", "by_name", "by_price", "it.customer", "it.price"
         ),
         case("nodes", "has changed", "Index[str", "Index[int", "it.customer", "len(it.customer)"),
-        case(
-            "nodes",
-            "sweep() is new",
-            *method("@command(every=datetime.resolution * 10**9)", "def sweep(self) -> None: ..."),
-        ),
+        case("nodes", "The timer of a new schedule ends by itself", *SWEEP),
     ],
     "Add a table, or a field with a constant default": [
         case("nodes", "tags is new", "    by_name", "    tags: Table[str, str]\n    by_name"),
@@ -187,9 +194,9 @@ ROWS = {
             "tally",
             *keywords("renamed={'tally': 'count'}"),
         ),
-        case("", "renamed={'NEW_NAME': 'count'}", "count", "tally"),
+        case("", "renamed={'tally': 'count'}", "count", "tally"),
         case("nodes", "and is Letter", "Mail", "Letter", *keywords("renamed={'Letter': 'Mail'}")),
-        case("", "renamed={'NEW_NAME': 'Mail'}", "Mail", "Letter"),
+        case("", "renamed={'Letter': 'Mail'}", "Mail", "Letter"),
         case("nodes", "another name", "Unknown", "Lost", *keywords("renamed={'Lost': 'Unknown'}")),
         case("", "renamed={'Lost': 'Unknown'}", "Unknown", "Lost"),
         case("", "renamed={'Filter.lowest': 'least'}", "least", "lowest"),
@@ -275,7 +282,7 @@ OTHERS = [
     case("nodes", "No pending timer or pass calls place()", *NO_NOTE),
     case("nodes", "Nothing"),
     case("", "Write version=2 again", ", version=2", "", before=keywords("version=2")),
-    case("nodes", "After it, you cannot", *keywords("version=2")),
+    case("nodes", "After the switch, you cannot", *keywords("version=2")),
     case(
         *("", "Put the deleted migrations back", *keywords("version=3")),
         *method("@migration(3)", "def convert(self): ..."),
@@ -319,6 +326,42 @@ OTHERS = [
         ),
         *("Sms(1)", "Sms('ada')"),
     ),
+    case("nodes", "No caller calls sweep()", "sweep", "tidy", before=SWEEP),
+    case("nodes", "Its schedule ends by itself", *SWEEP[::-1], before=SWEEP),
+    case("callers", "Until the nodes are deployed, no caller calls sweep()", *SWEEP, *NO_COUNT),
+    case("nodes", "New callers need the new nodes", "size: int", "size: float", before=SIZE),
+    case("", "new nodes for Order.size", "size: int", "size: float", *NO_COUNT, before=SIZE),
+    case(
+        *("", "new nodes for Order.size", "tuple[int", "tuple[float", *NO_COUNT),
+        before=(*SIZE, "size: int = 1", "size: tuple[int, ...] = (1,)"),
+    ),
+    case(
+        "callers", "Only then store float", "size: int", "size: int | float", *NO_COUNT, before=SIZE
+    ),
+    case(
+        *(
+            "nodes",
+            "Order.ref is new",
+            *UUIDS,
+            "= Status.OPEN\n",
+            f"= Status.OPEN\n    {UUID_FIELD}\n",
+        ),
+        *migration("convert_rows(self.orders, lambda it: {'ref': uuid4()})"),
+    ),
+    case(
+        *("", "Address.ref is new", *UUIDS, "street: str\n", f"street: str\n    {UUID_FIELD}\n"),
+        *migration("convert_rows(self.orders, lambda it: {'address': {'ref': uuid4()}})"),
+    ),
+    case("nodes", "Filter.ref is new", *UUIDS, "int = 0\n", f"int = 0\n    {UUID_FIELD}\n"),
+    case(
+        *("", "changes its meaning: values of Level belong to other members"),
+        *("LOW = 1\n    HIGH = 2", "LOW = 2\n    HIGH = 1"),
+        before=LEVEL,
+    ),
+    case("nodes", "Otherwise calls that use orders fail with stored-types", *DECIMAL, *TO_DECIMAL),
+    case("nodes", "or use keep_serving=True", *migration("self.visits.clear()")),
+    case("nodes", "Older workers ignore Mail.cc in", "to: str\n", "to: str\n    cc: str = ''\n"),
+    case("nodes", "roll back at any time", *NEW_QUERY),
 ]
 CASES = [each for cases in (*ROWS.values(), OTHERS) for each in cases]
 IN_CI = CASES[::18]

@@ -57,7 +57,7 @@ def test_a_field_is_replaced_in_two_releases_while_callers_of_both_run():
     first, both, last = releases()
     callers = Callers(first)
     reports = checked(first, both), checked(both, last)
-    assert [(each.ok, each.rollback) for each in reports] == [(True, "possible")] * 2
+    assert [(each.ok, each.rollback) for each in reports] == [(True, "limited"), (True, "possible")]
     assert not checked(first, last).ok
     deploy = WithBackfill(first, both, callers, reports[0], nodes=3)
     with deploy.started():

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from attrs import Factory, define
+from msgspec.structs import replace
 
 from raft.errors import BadConfiguration
 from raft.objects.durable.callers.access import Access, accesses_of, migrated_fields
@@ -19,7 +20,7 @@ from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.shapes import Part
 from raft.objects.roles import by_request_name
 from raft.tools.release.description import Description, Member, Method, Queue
-from raft.tools.release.edits import Edit, edits_in, unread
+from raft.tools.release.edits import Edit, edits_in, is_recoded, unread
 
 
 @define
@@ -31,6 +32,7 @@ class Change:
         fails_older: the methods in which older callers fail on new nodes.
         fails_newer: those in which new callers fail on older nodes.
         breaks: whether something fails, whatever the order.
+        stops_nodes: whether a node refuses to start on the data of the previous release.
         workers: "first" or "last", if its jobs need the workers before or after the nodes.
         wait: what must wait until the previous release is gone. With workers that go last, it is
             what they must wait for.
@@ -42,6 +44,7 @@ class Change:
     fails_older: set[str] = Factory(set)
     fails_newer: set[str] = Factory(set)
     breaks: bool = False
+    stops_nodes: bool = False
     remedy: str = ""
     workers: str = ""
     wait: str = ""
@@ -56,6 +59,11 @@ class Change:
         self.say(sentence)
         self.breaks, self.remedy = True, remedy or self.remedy
 
+    def stop_nodes(self, reason: str, remedy: str = "") -> None:
+        """Record that a node would not start."""
+        self.refuse(f"A node would refuse this code: {reason}.", remedy)
+        self.stops_nodes = True
+
 
 class Changes:
     """Compares the `old` release with the `new` one, which is that of `served`.
@@ -63,6 +71,11 @@ class Changes:
     Attributes:
         due: the migrations that the deploy runs, by version.
         new_fields: the stored ones. An even earlier release may have had their names.
+        new_commands: those that the previous release could not run for a timer or a pass.
+        new_schedules: those among them that have a schedule.
+        new_arguments: the commands that it could not run with some of their new arguments.
+        new_jobs: the jobs that its workers could not run, by queue.
+        ignored: the new fields of jobs, which its workers do not read.
     """
 
     def __init__(self, old: Description, new: Description, served: Served) -> None:
@@ -70,6 +83,11 @@ class Changes:
         self.found: dict[str, Change] = {}
         self.due = {at: it for at, it in served.plan.migrations.items() if at > old.version}
         self.new_fields: set[str] = set()
+        self.new_commands: set[str] = set()
+        self.new_schedules: set[str] = set()
+        self.new_arguments: set[str] = set()
+        self.new_jobs: dict[str, set[str]] = {}
+        self.ignored: set[str] = set()
         self._retired = served.kind._retired
         self._nested = {it.tag for each in served.fields for it in _nested_records(each.node)}
         self._widened: set[tuple[str, ...]] = set()
@@ -109,12 +127,14 @@ class Changes:
             return
         change = self._change("version", f"The version was {old}, and is {new}.")
         if new < old:
-            change.refuse("A node would refuse this code.", f"Write version={old} again.")
+            change.stop_nodes(
+                "its version is below that of the data", f"Write version={old} again."
+            )
         try:
             if self.served.plan.migrations:
                 self.served.check_migrations(old)
         except BadConfiguration as error:
-            change.refuse(f"A node would refuse this code: {error.args[0]}.")
+            change.stop_nodes(error.args[0])
 
     def _compare_fields(self) -> None:
         served = self.served
@@ -125,7 +145,7 @@ class Changes:
                 continue
             change = self._change(field.name)
             if not self.due or field.problem in served.evolution.renamings:
-                change.refuse(f"A node would refuse this code: {field.problem}.")
+                change.stop_nodes(field.problem)
             elif field in converted:
                 change.say(f"The migration converts {field.name}.")
             else:
@@ -161,6 +181,9 @@ class Changes:
 
     def _compare_methods(self) -> None:
         served = by_request_name(self.served.operations)
+        added = {
+            it.name or at: it for at, it in self.new.methods.items() if at not in self.old.methods
+        }
         for key, old in sorted(self.old.methods.items()):
             if key in served:
                 self._compare_method(
@@ -173,16 +196,24 @@ class Changes:
                 continue
             name = old.name or key
             change = self._change(name, f"{name}() is deleted.")
-            change.fails_older.add(name)
+            if old.scheduled:
+                change.say("Its schedule ends by itself.")
+                change.conditions.append(f"No caller calls {name}().")
+            else:
+                change.fails_older.add(name)
+            renamed = _renamed(name, [at for at, it in added.items() if it.kind == old.kind])
             change.remedy = (
                 "To avoid that, delete it in a release of its own. If it was renamed, write "
-                f"renamed={{'NEW_NAME': '{name}'}} in the class statement."
+                f"{renamed} in the class statement."
             )
             if old.kind == "command" and name not in self._retired:
-                change.conditions.append(f"No pending timer or pass calls {name}().")
-        for key in sorted(self.new.methods.keys() - self.old.methods.keys()):
-            name = self.new.methods[key].name or key
-            self._change(name, f"{name}() is new.").fails_newer.add(name)
+                other = ", apart from its schedule" * old.scheduled
+                change.conditions.append(f"No pending timer or pass calls {name}(){other}.")
+        for name, new in sorted(added.items()):
+            change = self._change(name, f"{name}() is new.")
+            (self.new_schedules if new.scheduled else change.fails_newer).add(name)
+            if new.kind == "command":
+                self.new_commands.add(name)
 
     def _compare_method(self, name: str, old: Method, new: Method) -> None:
         if old.kind != new.kind:
@@ -190,9 +221,13 @@ class Changes:
                 f"Each caller of {name}() is a proxy of a later txraft than 0.5.0, and may write.",
                 *[f"No pending timer or pass calls {name}()."] * (old.kind == "command"),
             ]
+        if (old.kind, new.kind) == ("query", "command"):
+            self.new_commands.add(name)
         label = f"The argument {{}} of {name}()"
         for edit, change in self._members(old.arguments, new.arguments, f"{name}.{{}}", label):
             self._judge_argument(edit, change, name, "command" in (old.kind, new.kind))
+            if old.kind == new.kind == "command" and _is_new_argument(edit):
+                self.new_arguments.add(name)
             # A timer, unlike a caller, cannot give a deleted field that is not `retired`.
             if old.kind == "command" and (name in change.fails_older or edit.new is None):
                 change.conditions.append(f"No pending timer or pass calls {name}().")
@@ -204,15 +239,20 @@ class Changes:
 
     def _judge_argument(self, edit: Edit, change: Change, method: str, may_store: bool) -> None:
         self._judge_meaning(edit, change)
-        if edit.new is None and edit.records is not None:
-            is_refused = not self._takes_deleted(edit, change)
+        record = edit.records[1] if edit.records else None
+        is_stored = may_store and edit.name in self.new_fields
+        is_nested = is_stored and record is not None and record.tag in self._nested
+        if edit.new is None:
+            is_refused = record is None or not self._takes_deleted(edit, change)
         else:
-            is_refused = edit.new is None or _fails(edit.old, edit.new, change, is_argument=True)
+            # A factory fills a nested field at once, and an older caller must not reset that value.
+            is_optional = edit.new.optional or (not is_nested and self._has_factory(edit))
+            reader = replace(edit.new, optional=is_optional)
+            is_refused = _fails(edit.old, reader, change, is_argument=True)
         if is_refused:
             change.fails_older.add(method)
-        if edit.records and edit.name in self.new_fields and may_store and not is_refused:
-            record = edit.records[1]
-            if record.tag in self._nested:
+        if record and is_stored and not is_refused:
+            if is_nested:
                 change.say(
                     f"Deploy every caller that writes {record} before you store values in it."
                 )
@@ -220,11 +260,21 @@ class Changes:
                 change.wait = f"store values in {edit.name}"
                 return
             change.say(f"It keeps its value if an older caller's {record} replaces the row.")
-        if edit.old is None or (
-            _fails(edit.new, edit.old, None, is_argument=True) and not self._waits(edit, change)
-        ):
+        cannot_wait = edit.old and edit.new and is_recoded(edit.old.shape, edit.new.shape)
+        if _is_new_argument(edit) and (cannot_wait or not self._waits(edit, change)):
             change.fails_newer.add(method)
         change.remedy = change.remedy or _remedy(edit)
+
+    def _has_factory(self, edit: Edit) -> bool:
+        """Return whether a node fills in this field of an argument, although not of a row."""
+        roots = (it for each in self.served.operations for it in each.arguments.values())
+        return edit.records is not None and any(
+            slot.stored_name == edit.key and node.described.attributes[slot.name].factory
+            for root in roots
+            for node in nodes_in(root)
+            if isinstance(node, Record) and node.tag == edit.records[1].tag
+            for slot in node.slots
+        )
 
     def _judge_result(self, edit: Edit, change: Change, method: str) -> None:
         self._judge_meaning(edit, change, is_result=True)
@@ -252,8 +302,8 @@ class Changes:
         if writer and reader and any(it.is_misread for it in unread(writer.shape, reader.shape)):
             change.refuse(
                 "Between the releases, a value could be taken for another one.",
-                "Keep the former type and the values of its members, and add a second field or "
-                "argument for the new type.",
+                "Keep the name and the value of each enum member. For another type, add a second "
+                "field or argument.",
             )
 
     def _waits(self, edit: Edit, change: Change) -> bool:
@@ -324,8 +374,8 @@ class Changes:
         old_jobs, new_jobs = old.handled | old.enqueued, new.handled | new.enqueued
         old_readers = old.handled or old.enqueued
         new_readers = new.handled if old.handled or new.handled else new.enqueued
-        for tag in sorted(old_jobs | new_jobs):
-            name = all_names(tag, self.served.kind._renamed)[-1]
+        names = {it: all_names(it, self.served.kind._renamed)[-1] for it in old_jobs | new_jobs}
+        for tag, name in sorted(names.items()):
             jobs, key = f"{name or 'plain'} jobs", f"{queue}.{name or 'plain'}"
             if tag in new_jobs and tag not in new_readers:
                 self._change(key).refuse(
@@ -334,31 +384,41 @@ class Changes:
             elif tag not in old_jobs:
                 change = self._change(key, f"The queue {queue!r} has {jobs}, which are new.")
                 change.workers = "first" if old_readers else ""
+                self.new_jobs.setdefault(queue, set()).add(jobs)
             elif tag not in new_jobs:
                 change = self._change(key, f"The queue {queue!r} no longer has {jobs}.")
                 change.workers, change.wait = "last", f"the queue {queue!r} has no {jobs}"
+                renamed = _renamed(name, [names[it] for it in new_jobs.keys() - old_jobs if it])
                 change.remedy = (
                     "To avoid that, keep its handler for one more release, and use --worker. If "
-                    f"the class was renamed, write renamed={{'NEW_NAME': '{name}'}}."
+                    f"the class was renamed, write {renamed}."
                 )
             else:
                 label = f"The type of {jobs} in the queue {queue!r}"
-                self._compare_job(key, label, old_jobs[tag], new_readers[tag], is_pending=True)
-                if tag in old_readers:
-                    self._compare_job(key, label, old_readers[tag], new_jobs[tag], is_pending=False)
-                else:
+                if new_readers[tag] != "any":
+                    self._judge_old_jobs(self._job(key, label, old_jobs[tag], new_readers[tag]))
+                if tag not in old_readers:
                     self._change(key, f"{name} has a handler now.").workers = "first"
+                elif old_readers[tag] != "any":
+                    root = self._job(key, label, old_readers[tag], new_jobs[tag])
+                    self._judge_new_jobs(root, queue, jobs)
 
-    def _compare_job(self, name: str, label: str, old: str, new: str, is_pending: bool) -> None:
-        """Judge the old jobs in new workers if `is_pending`, and otherwise the reverse."""
-        if (new if is_pending else old) == "any":
-            return
-        root = Edit(name, label, Part(self.old.shape(old)), Part(self.new.shape(new)))
+    def _job(self, name: str, label: str, old: str, new: str) -> Edit:
+        return Edit(name, label, Part(self.old.shape(old)), Part(self.new.shape(new)))
+
+    def _judge_new_jobs(self, root: Edit, queue: str, jobs: str) -> None:
         for edit, change in self._edits(root):
             self._judge_meaning(edit, change)
-            if not is_pending:
-                change.workers = "first" if _fails(edit.new, edit.old, None) else change.workers
-            elif _fails(edit.old, edit.new, None) or self._may_be_renamed(edit):
+            if _fails(edit.new, edit.old, None):
+                change.workers = "first"
+                self.new_jobs.setdefault(queue, set()).add(f"{jobs} of the new release")
+            elif edit.old is None:
+                self.ignored.add(edit.name)
+
+    def _judge_old_jobs(self, root: Edit) -> None:
+        for edit, change in self._edits(root):
+            self._judge_meaning(edit, change)
+            if _fails(edit.old, edit.new, None) or self._may_be_renamed(edit):
                 change.refuse(
                     "New workers cannot read the jobs of the previous release, and a node refuses "
                     "to start while one is pending.",
@@ -402,6 +462,11 @@ def _fails(
     return False
 
 
+def _is_new_argument(edit: Edit) -> bool:
+    """Return whether an older node can fail at what the new release passes here."""
+    return edit.old is None or _fails(edit.new, edit.old, None, is_argument=True)
+
+
 def _widening(edit: Edit) -> tuple[str, ...]:
     """Return the values that only the new type has, if it also takes all of the old one's."""
     if edit.old is None or edit.new is None:
@@ -418,6 +483,10 @@ def _sentence(edit: Edit) -> str:
     found = [f"was named {old.names[-1]}"] if old.names != new.names else []
     if str(old.shape) != str(new.shape):
         found.append(f"was {old.shape}, and is {new.shape}")
+    elif enums := [each.values for each in unread(old.shape, new.shape) if each.is_misread]:
+        return (
+            f"{edit.label} changes its meaning: values of {listed(enums)} belong to other members."
+        )
     else:
         for verb, pair in ("gains", (new.shape, old.shape)), ("loses", (old.shape, new.shape)):
             values = [each.values for each in unread(*pair) if not each.is_misread]
@@ -439,10 +508,14 @@ def _remedy(edit: Edit) -> str:
     return "To avoid that, add a second one with the new type, and delete this one later."
 
 
+def _renamed(name: str, candidates: Collection[str]) -> str:
+    return f"renamed={{'{min(candidates) if len(candidates) == 1 else 'NEW_NAME'}': '{name}'}}"
+
+
 def _lower(label: str) -> str:
     return f"the{label[3:]}" if label.startswith("The ") else label
 
 
-def listed(names: Sequence[str]) -> str:
+def listed(names: Sequence[str], word: str = "and") -> str:
     """Return "a, b and c"."""
-    return " and ".join(filter(None, [", ".join(names[:-1]), *names[-1:]]))
+    return f" {word} ".join(filter(None, [", ".join(names[:-1]), *names[-1:]]))

@@ -80,6 +80,7 @@ def _method(operation: Operation, writer: _Writer) -> Method:
         writer.type(operation.result.shape()),
         writer.members(arguments),
         "" if operation.name == operation.stored_name else operation.name,
+        bool(operation.recurrence),
     )
 
 

@@ -67,12 +67,13 @@ class Index(Struct, omit_defaults=True):
 
 
 class Method(Struct, omit_defaults=True):
-    """A command or a query."""
+    """A command or a query. A `scheduled` one has `cron` or `every`."""
 
     kind: Literal["command", "query"]
     result: str
     arguments: dict[str, Member] = {}
     name: str = ""
+    scheduled: bool = False
 
 
 class Refusal(Struct, omit_defaults=True):

@@ -115,12 +115,24 @@ def unread(writer: Shape, reader: Shape) -> Iterator[Unread]:
                 yield from unread(*pair)
 
 
+def is_recoded(old: Shape, new: Shape) -> bool:
+    """Return whether the wider type `new` sends a value of `old` in another form: 1 as 1.0."""
+    return any(
+        member.kind == "int" and "float" in new.plain_types
+        if (found := _reader_of(member, new)) is None
+        else any(map(is_recoded, member.items, found.items))
+        for member in old.alternatives
+    )
+
+
 def _of_members(writer: Shape, reader: Shape) -> Iterator[Unread]:
     if writer.kind not in ("enum", "flag"):
         return
     problems = Comparison("", ()).problems
-    if any(problems(replace(writer, values=()), reader, "")):
+    # If no value is missing, each problem is a value that belongs to another member.
+    if any(problems(writer, replace(reader, values=writer.values), "")):
         yield Unread(str(writer), is_misread=True)
+        return
     for value in writer.values:
         if any(problems(replace(writer, values=(value,), members={}), reader, "")):
             names = (f"{writer}.{name}" for name, it in writer.members.items() if it == value)

@@ -16,12 +16,17 @@ from raft.tools.release.changes import Change, Changes, listed
 
 
 class Finding(Struct):
-    """One change as it is reported. Only one that breaks something has a `remedy`."""
+    """One change as it is reported. Only one that breaks something has a `remedy`.
+
+    Attributes:
+        stops_nodes: whether a node refuses to start on the data of the previous release.
+    """
 
     name: str
     verdict: Literal["safe", "breaks", "accepted"]
     text: str
     remedy: str = ""
+    stops_nodes: bool = False
 
 
 class Report(Struct):
@@ -29,6 +34,7 @@ class Report(Struct):
 
     Attributes:
         order: "nodes", "workers" and "callers", in the order of the `plan`.
+        plan: its steps. There are none for code that a node would refuse.
         conditions: what the verdict assumes of the data and the callers.
         unused_accepts: the accepted names that break nothing.
     """
@@ -51,7 +57,11 @@ def report_on(changes: Changes, accepted: Collection[str] = ()) -> Report:
     order = ["callers", "nodes"] if callers_first else ["nodes", "callers"]
     if changes.old.queues or changes.new.queues:
         order.insert(0 if workers_first else order.index("nodes") + 1, "workers")
-    findings = [_finding(each, order, bool(changes.due), accepted) for each in found]
+    findings = [_finding(each, order, changes, accepted) for each in found]
+    unused = sorted({*accepted} - {each.name for each in findings if each.verdict == "accepted"})
+    if any(each.stops_nodes and each.verdict == "breaks" for each in findings):
+        return Report(False, findings, order=order, unused_accepts=unused)
+    pending = [*_pending_work(changes)]
     is_limited = any(each.wait and each.workers != "last" for each in found)
     switches = changes.new.version > changes.old.version
     return Report(
@@ -59,9 +69,9 @@ def report_on(changes: Changes, accepted: Collection[str] = ()) -> Report:
         findings,
         [*dict.fromkeys(_conditions(changes, order))],
         order,
-        [*_steps(changes, order), _rollback(changes, is_limited)],
-        "impossible" if switches else "limited" if is_limited else "possible",
-        sorted({*accepted} - {each.name for each in findings if each.verdict == "accepted"}),
+        [*_steps(changes, order), _rollback(changes, is_limited, pending)],
+        "impossible" if switches else "limited" if is_limited or pending else "possible",
+        unused,
     )
 
 
@@ -70,18 +80,21 @@ def _before_nodes(party: str, order: list[str]) -> bool:
 
 
 def _finding(
-    change: Change, order: list[str], migrates: bool, accepted: Collection[str]
+    change: Change, order: list[str], changes: Changes, accepted: Collection[str]
 ) -> Finding:
     sentences, breaks = [*change.sentences], change.breaks
     if change.fails_older:
-        start = "From the switch on, older" if migrates else "On the new nodes, older"
+        start = "From the switch on, older" if changes.due else "On the new nodes, older"
         sentences.append(f"{start} callers fail in {_calls(change.fails_older)}.")
         if _before_nodes("callers", order):
             sentences.append("So the callers go first.")
         else:
             breaks = True
             if not change.fails_newer:
-                sentences.append("The callers cannot go first, because of other changes.")
+                others = listed([it.name for it in changes.found.values() if it.fails_newer])
+                sentences.append(
+                    f"The callers cannot go first, because they need the new nodes for {others}."
+                )
     elif change.fails_newer:
         sentences.append("New callers need the new nodes for it.")
     if change.workers == "first":
@@ -92,15 +105,20 @@ def _finding(
     if not breaks:
         return Finding(change.name, "safe", " ".join(sentences))
     verdict: Literal["accepted", "breaks"] = "accepted" if change.name in accepted else "breaks"
-    return Finding(change.name, verdict, " ".join(sentences), change.remedy)
+    return Finding(change.name, verdict, " ".join(sentences), change.remedy, change.stops_nodes)
 
 
-def _calls(methods: Collection[str]) -> str:
-    return listed([f"{each}()" if each.isidentifier() else each for each in sorted(methods)])
+def _calls(methods: Collection[str], word: str = "and") -> str:
+    return listed([f"{it}()" if it.isidentifier() else it for it in sorted(methods)], word)
 
 
 def _conditions(changes: Changes, order: list[str]) -> Iterator[str]:
     found = changes.found.values()
+    if refused := [each.name for each in found if each.stops_nodes]:
+        yield (
+            "The nodes have no data of the previous release. Otherwise the first node refuses to "
+            f"start because of {listed(refused)}, whatever you accept here."
+        )
     yield from (it for each in found for it in each.conditions)
     if changes.new_fields:
         yield (
@@ -110,19 +128,32 @@ def _conditions(changes: Changes, order: list[str]) -> Iterator[str]:
     newer = {it for each in found for it in each.fails_newer}
     if newer and _before_nodes("workers", order):
         yield f"Until the nodes are deployed, no handler uses what is new in {_calls(newer)}."
+    if changes.new_schedules and order[0] != "nodes":
+        calls = _calls(changes.new_schedules, "or")
+        yield f"Until the nodes are deployed, no caller calls {calls}."
     older = {it for each in found for it in each.fails_older}
     if older and "workers" in order[1:] and _before_nodes("callers", order):
         yield f"Older workers do not call {_calls(older)}."
     if changes.due:
-        held = sorted(each.name for each in held_fields(changes.served, changes.due.values()))
-        waiting = (
-            f"Calls that use {listed(held)} wait from the last voter's stop, and all"
-            if held
-            else "All"
+        yield from _conditions_of_migration(changes)
+
+
+def _conditions_of_migration(changes: Changes) -> Iterator[str]:
+    yield (
+        "The migration succeeds, and ends within the callers' timeout, which is 3 s by default. "
+        "All commands wait while it runs. The rehearsal shows how long that takes."
+    )
+    unfit = [each for each in changes.served.fields if each.problem]
+    if held := {each.name for each in (*held_fields(changes.served, changes.due.values()), *unfit)}:
+        # No setting lets a call use rows that this code cannot read.
+        other = (
+            "" if unfit else ", or use keep_serving=True if the migration only fills a new field"
         )
         yield (
-            f"The migration succeeds, and ends within the callers' timeout. {waiting} commands "
-            "wait while it runs. The rehearsal shows how long that takes."
+            "The last voter's restart, `raft upgrade finalize` and the migration together end "
+            f"within that timeout too. Otherwise calls that use {listed(sorted(held), 'or')} fail "
+            "with stored-types, and change nothing. To avoid that, give those callers a longer "
+            f"timeout{other}."
         )
 
 
@@ -159,14 +190,30 @@ def _steps_of_nodes(changes: Changes) -> Iterator[str]:
         )
 
 
-def _rollback(changes: Changes, is_limited: bool) -> str:
-    if changes.new.version > changes.old.version:
-        return "You can roll back until the switch, in reverse order. After it, you cannot."
-    if is_limited:
-        return "You can roll back, in reverse order. But the older code can fail at those values."
-    text = "You can roll back at any time, in reverse order."
-    if fields := sorted(each for each in changes.new_fields if "." in each):
-        return (
-            f"{text} An older command then fails only if it would drop a value of {listed(fields)}."
-        )
-    return text
+def _pending_work(changes: Changes) -> Iterator[str]:
+    """Yield what must be true before a rollback, because timers and jobs outlive their release."""
+    if changes.new_commands:
+        yield f"no pending timer or pass calls {_calls(changes.new_commands, 'or')}"
+    if changes.new_arguments:
+        calls = _calls(changes.new_arguments, "or")
+        yield f"no pending timer or pass calls {calls} with a new argument, field or value"
+    for queue, jobs in changes.new_jobs.items():
+        yield f"the queue {queue!r} has no {listed(sorted(jobs), 'or')}"
+
+
+def _rollback(changes: Changes, is_limited: bool, pending: list[str]) -> str:
+    switches = changes.new.version > changes.old.version
+    when = " until the switch" if switches else "" if is_limited or pending else " at any time"
+    once = f", once {', and '.join(pending)}" if pending else ""
+    sentences = [f"You can roll back{when}, in reverse order{once}."]
+    if changes.new_schedules:
+        sentences.append("The timer of a new schedule ends by itself.")
+    if changes.ignored:
+        sentences.append(f"Older workers ignore {listed(sorted(changes.ignored))} in pending jobs.")
+    if switches:
+        sentences.append("After the switch, you cannot.")
+    elif is_limited:
+        sentences.append("The older code can fail at the new values that you have stored.")
+    elif fields := sorted(each for each in changes.new_fields if "." in each):
+        sentences.append(f"An older command fails if it would drop a value of {listed(fields)}.")
+    return " ".join(sentences)
