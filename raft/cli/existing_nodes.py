@@ -30,7 +30,7 @@ OWN_KEYS: Final = re.compile(
     r"node\.(id|cluster|machine|machine_path|priority)|listen\.(peers|clients|allow_plaintext)"
     r"|advertise\..*|tls\.(certificate|key)|encryption\..*"
 )
-"""The keys that come from the command's options, or that are one node's address, priority or secret."""
+"""The keys that come from the options, or that are one node's address, priority or secret."""
 
 _UNKNOWN: Final = object()
 """Stands for a value of one node from which that of another cannot be derived."""
