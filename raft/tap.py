@@ -153,8 +153,15 @@ class NodeProcess(MultiService):
     def _import_next(self) -> None:
         """Import one module in each turn, before an upgrade can replace the installed files."""
         if self._late_modules:
-            importlib.import_module(self._late_modules.pop(0))
-            self._importing = self._reactor.callLater(LATE_PAUSE_SECONDS, self._import_next)
+            try:
+                importlib.import_module(self._late_modules[0])
+            except (OSError, ImportError):
+                # The process may be out of file descriptors for the moment.
+                seconds = LATE_SECONDS
+            else:
+                del self._late_modules[0]
+                seconds = LATE_PAUSE_SECONDS
+            self._importing = self._reactor.callLater(seconds, self._import_next)
 
     def setServiceParent(self, parent: Any) -> None:
         """Join twistd's application, and give it this process's log."""
