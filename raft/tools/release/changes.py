@@ -218,7 +218,8 @@ class Changes:
     def _compare_method(self, name: str, old: Method, new: Method) -> None:
         if old.kind != new.kind:
             self._change(name, f"{name}() was a {old.kind}, and is a {new.kind}.").conditions += [
-                f"Each caller of {name}() is a proxy of a later txraft than 0.5.0, and may write.",
+                f"Each caller of {name}() is a proxy that may write. Callers and nodes have "
+                "txraft 0.6 or later.",
                 *[f"No pending timer or pass calls {name}()."] * (old.kind == "command"),
             ]
         if (old.kind, new.kind) == ("query", "command"):
