@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from inspect import iscoroutine
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from attrs import Factory, define
@@ -24,6 +24,7 @@ from raft.runtime.child_services import (
     check_child,
     next_backoff,
     service_of,
+    undo_start,
 )
 
 _log = Logger()
@@ -54,9 +55,9 @@ class LeaderService(Service):
             node: a node in this process. For an `AsyncNode`, give its `service`.
             child: a service, or a function that makes one for each term. If it fails to start,
                 that is logged, and it is stopped and tried again after 1 to 60 seconds. A start
-                that is still in progress does not delay the stop, and is cancelled. Twisted's
-                `TimerService` and `TCPServer` use the node's reactor unless they have another, and
-                such a timer goes on after a failed call.
+                that is still in progress does not delay the stop, and is cancelled after it.
+                Twisted's `TimerService` and `TCPServer` use the node's reactor unless they have
+                another, and such a timer goes on after a failed call.
 
         Raises:
             BadConfiguration: an argument is invalid. The message names it.
@@ -189,7 +190,6 @@ class _Run:
     failed: Deferred[None] = Factory(Deferred)
     _service: Any = None
     _starting: Deferred[Any] = Factory(lambda: succeed(None))
-    _is_coroutine: bool = False
     _is_stopping: bool = False
     _has_failed: bool = False
 
@@ -207,9 +207,7 @@ class _Run:
         self._service = service
         bind_to_reactor(service, self.node.reactor, self._call_failed)
         service.privilegedStartService()
-        result = service.startService()
-        self._is_coroutine = iscoroutine(result)
-        return as_deferred(self.node.reactor, result)
+        return as_deferred(self.node.reactor, service.startService())
 
     def _start_failed(self, failure: Failure) -> None:
         if not (self._is_stopping and failure.check(CancelledError)):
@@ -240,16 +238,17 @@ class _Run:
             id=id,
             seconds=SLOW_STOP_SECONDS,
         )
-        stopping = maybeDeferred(lambda: as_deferred(reactor, self._service.stopService()))
-        # A coroutine must not go on to start something. But a plain Deferred may stand for the
-        # whole run, as that of `LoopingCall.start` does, and the stop may wait for it.
-        if self._is_coroutine:
-            self._starting.cancel()
+        stop = partial(undo_start, self._service) if self._has_failed else self._service.stopService
+        stopping: Deferred[Any] = maybeDeferred(lambda: as_deferred(reactor, stop()))
+        if self._has_failed:
+            # It may wait for work that has never begun.
+            stopping.addTimeout(SLOW_STOP_SECONDS / 2, reactor)
         try:
             await stopping
         except Exception:
             if not self._has_failed:
                 _log.failure("The leader's service failed to stop on {id}", id=id)
+        # Only now, because the start may last for the whole run, and the stop may wait for its end.
         self._starting.cancel()
         await self._starting
         if late.active():

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from attrs import frozen
 from twisted.application import internet
-from twisted.application.service import IService, IServiceCollection
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.application.service import IService, IServiceCollection, MultiService
+from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
 from twisted.python.failure import Failure
 
 from raft.errors import BadConfiguration
@@ -59,13 +59,25 @@ def bind_to_reactor(service: Any, reactor: Any, log: Callable[[Failure], None]) 
         for each in service:
             bind_to_reactor(each, reactor, log)
     elif isinstance(service, internet.TimerService):
-        service.clock = service.clock or reactor
         function, arguments, named = service.call
         if isinstance(function, _LoggedCall):
+            # It has run before, possibly for another node.
+            service.clock = None if service.clock is function.reactor else service.clock
             function = function.function
+        service.clock = service.clock or reactor
         service.call = _LoggedCall(function, reactor, log), arguments, named
     elif type(service).__module__ == internet.__name__ and getattr(service, "reactor", 0) is None:
         service.reactor = reactor
+
+
+def undo_start(service: Any) -> Any:
+    """Stop a service whose start has failed, and return what its `stopService` returns."""
+    if getattr(type(service), "stopService", None) is not MultiService.stopService:
+        return service.stopService()
+    # Its own method would log an error for each child that was never started.
+    service.running = 0
+    stops = [maybeDeferred(undo_start, each) for each in reversed(list(service))]
+    return DeferredList(stops, consumeErrors=True)
 
 
 def as_deferred(reactor: Any, result: Any) -> Any:

@@ -179,17 +179,39 @@ def test_a_child_whose_start_fails_half_way_is_stopped(scene: Scene, logged_erro
     assert logged_errors.flush(OSError)
 
 
-def test_a_start_cannot_complete_during_a_slow_stop(scene: Scene) -> None:
-    class Slow(Child):
-        async def startService(self) -> None:
-            await deferLater(self.node.reactor, 1)
-            super().startService()
+def test_a_failed_start_is_repeated_although_its_stop_never_ends(
+    scene: Scene, logged_errors: Any
+) -> None:
+    class Stuck(Child):
+        def startService(self) -> None:
+            raise OSError("in use")
 
         def stopService(self) -> Any:
-            return deferLater(self.node.reactor, 2, super().stopService)
+            return Deferred()
 
-    scene.cluster.run(scene.serve(scene.first, Slow).stopService())
-    assert scene.of(scene.first) == [("stop", 0)]
+    parent = MultiService()
+    parent.addService(Stuck(scene.first, 0, []))
+    parent.addService(TimerService(1, print))
+    LeaderService(scene.first, parent).startService()
+    scene.cluster.advance(4)
+    assert len(logged_errors.flush(OSError)) == 2
+
+
+def test_a_start_that_is_the_work_itself_may_finish_during_the_stop(scene: Scene) -> None:
+    class Looping(Child):
+        async def startService(self) -> None:
+            self.running, self.done = 1, Deferred()
+            while self.running:
+                await deferLater(self.node.reactor, 1)
+                await self.node.write(["set", "rounds", 1])
+            self.done.callback(None)
+
+        def stopService(self) -> Any:
+            self.running = 0
+            return self.done
+
+    scene.cluster.run(scene.serve(scene.first, Looping).stopService())
+    assert scene.cluster.run(scene.first.read(["get", "rounds"])) == 1
 
 
 def test_a_timer_uses_the_nodes_clock_and_outlasts_a_failure(
