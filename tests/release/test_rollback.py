@@ -19,7 +19,7 @@ BEFORE = (
     *("worker = Worker()", "worker = Worker()\nsent = []"),
     *('assert job.value.to == "ada"', "sent.append(job.value)"),
 )
-WITH_NEW_VALUE = "remind() with a new argument, field or value"
+WITH_NEW_VALUE = "no pending timer or pass that the new release has started calls"
 CASES = {
     "command": (
         "no pending timer or pass calls nag()",
@@ -31,6 +31,7 @@ CASES = {
         WITH_NEW_VALUE,
         *("int = 0", "int = 0\n    most: str = ''", "Filter()", "Filter(0, 'x')"),
     ),
+    "default": (WITH_NEW_VALUE, "Status) ->", "Status = Status.OPEN) ->", ", Status.OPEN", ""),
     "member": (WITH_NEW_VALUE, "PAID = 2", "PAID = 2\n    SENT = 3", "OPEN)", "SENT)"),
     "job class": ("the queue 'mail' has no Sms jobs", *SMS, *SMS_HANDLER),
     "queue": ("the queue 'post' has no Mail jobs", '"mail"', '"post"'),

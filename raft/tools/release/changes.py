@@ -218,8 +218,8 @@ class Changes:
     def _compare_method(self, name: str, old: Method, new: Method) -> None:
         if old.kind != new.kind:
             self._change(name, f"{name}() was a {old.kind}, and is a {new.kind}.").conditions += [
-                f"Each caller of {name}() is a proxy that may write. Callers and nodes have "
-                "txraft 0.6 or later.",
+                f"Each caller of {name}() is a proxy that may write.",
+                "All nodes and callers have txraft 0.6 or later.",
                 *[f"No pending timer or pass calls {name}()."] * (old.kind == "command"),
             ]
         if (old.kind, new.kind) == ("query", "command"):
@@ -227,7 +227,7 @@ class Changes:
         label = f"The argument {{}} of {name}()"
         for edit, change in self._members(old.arguments, new.arguments, f"{name}.{{}}", label):
             self._judge_argument(edit, change, name, "command" in (old.kind, new.kind))
-            if old.kind == new.kind == "command" and _is_new_argument(edit):
+            if old.kind == new.kind == "command" and _outlives_rollback(edit):
                 self.new_arguments.add(name)
             # A timer, unlike a caller, cannot give a deleted field that is not `retired`.
             if old.kind == "command" and (name in change.fails_older or edit.new is None):
@@ -468,6 +468,12 @@ def _is_new_argument(edit: Edit) -> bool:
     return edit.old is None or _fails(edit.new, edit.old, None, is_argument=True)
 
 
+def _outlives_rollback(edit: Edit) -> bool:
+    """Return whether an older node can fail at this argument of the new release's timer."""
+    is_omitted = edit.old and edit.new and edit.new.optional and not edit.old.optional
+    return bool(is_omitted) or _is_new_argument(edit)
+
+
 def _widening(edit: Edit) -> tuple[str, ...]:
     """Return the values that only the new type has, if it also takes all of the old one's."""
     if edit.old is None or edit.new is None:
@@ -492,6 +498,8 @@ def _sentence(edit: Edit) -> str:
         for verb, pair in ("gains", (new.shape, old.shape)), ("loses", (old.shape, new.shape)):
             values = [each.values for each in unread(*pair) if not each.is_misread]
             found += [f"{verb} {listed(values)}"] if values else []
+        if len({each.partition(" ")[2] for each in found[-2:]}) < len(found[-2:]):
+            found[-2:] = ["has values of another type"]
     if old.optional != new.optional:
         found.append("is now optional" if new.optional else "is now required")
     elif old.default != new.default and new.default:

@@ -196,7 +196,7 @@ def _pending_work(changes: Changes) -> Iterator[str]:
         yield f"no pending timer or pass calls {_calls(changes.new_commands, 'or')}"
     if changes.new_arguments:
         calls = _calls(changes.new_arguments, "or")
-        yield f"no pending timer or pass calls {calls} with a new argument, field or value"
+        yield f"no pending timer or pass that the new release has started calls {calls}"
     for queue, jobs in changes.new_jobs.items():
         yield f"the queue {queue!r} has no {listed(sorted(jobs), 'or')}"
 
