@@ -64,6 +64,7 @@ def backup(
             )
         # Only the command line passes a stream in place of the path.
         target: Any = stream or file
+        _warn_if_unreachable(cluster, wait_seconds)
         try:
             with cluster.blocking() as client, progress("Saving") as done:
                 saved = client.backup(target, wait_seconds, progress=done, keys=keys)
@@ -75,6 +76,20 @@ def backup(
     with redirect_stdout(sys.stderr if stream and stream.name != file else sys.stdout):
         print_result(as_json, f"Saved {shown}: {describe_backup(saved)}.", **facts(saved))
     return 0
+
+
+def _warn_if_unreachable(cluster: Cluster, wait_seconds: float) -> None:
+    """Say why no node answers within the ordinary timeout, if a much longer wait follows."""
+    if wait_seconds >= 2 * cluster.timeout_seconds:
+        try:
+            with cluster.connect() as client:
+                client.status()
+        except Timeout as error:
+            message = f"raft: no node has answered yet, so this waits for up to {wait_seconds:g} s"
+            click.echo(printable(f"{message}. {error}"), err=True)
+        except RaftError:
+            # The command's own request reports this.
+            return
 
 
 def _verify(file: str, keys: Keyring, as_json: bool) -> int:
@@ -141,6 +156,7 @@ def restore(
             consent.ask(cluster, yes, name, f"replace its entire state with {found.path}?", file)
         elif name is not None:
             consent.check_name(cluster, True, name)
+        _warn_if_unreachable(cluster, wait_seconds)
         return _restore(cluster, path, found, keys, wait_seconds, replace, hold_timers, as_json)
 
 

@@ -7,6 +7,7 @@ import os
 import pty
 import re
 import shlex
+import socket
 import subprocess
 import sys
 import tempfile
@@ -224,3 +225,14 @@ async def test_a_scheduled_job_removes_old_backups_only_after_a_success(node, tm
     kept, new = sorted(os.listdir(tmp_path / "work"))
     assert kept == old[-1]
     assert re.fullmatch(r"\d{8}T\d{6}Z\.backup", new)
+
+
+@pytest.mark.integration
+def test_a_backup_says_why_it_is_still_waiting(tmp_path, capsys):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        options = ["-e", f"127.0.0.1:{closed.getsockname()[1]}", "-t", "0.2", "--wait", "0.4"]
+        assert run(["backup", str(tmp_path / "b"), *options]) == 1
+    first, _ = capsys.readouterr().err.splitlines()
+    assert first.startswith("raft: no node has answered yet, so this waits for up to 0.4 s.")
+    assert "refused" in first

@@ -412,8 +412,11 @@ class MachineVersions:
                 self.context.turns.review()
 
         deadline = now + self.context.settings.timeout_seconds
+        # A replicated class has a version of its own, which this one must not be taken for.
+        is_class = self.context.replica.class_machine is not None
         _log.info(
-            "All members support state machine version {version}; switching to it",
+            "All members support {kind} version {version}; switching to it",
+            kind="txraft's storage of classes in" if is_class else "state machine",
             version=version,
         )
         self.pending.write(Batch([encode_version(version)], deadline, answer, kind=Kind.VERSION))
