@@ -164,8 +164,17 @@ def command_page(command: click.Command, path: str, shared: list[tuple[str, str]
         yield usage
     if path.removeprefix("raft ") not in SELF_EXPLANATORY:
         yield description(command, path)
-    if own := [row for row in rows if row not in shared]:
+    own = [row for row in rows if row not in shared]
+    if own and path not in OPTIONS_ON_OWN_PAGE:
         yield table(("option", "meaning"), own)
+
+
+OPTIONS_ON_OWN_PAGE = ("raft bench", "raft check")
+"""The commands whose options are on their pages for contributors."""
+
+
+def options_of(path: str) -> str:
+    return table(("option", "meaning"), option_rows(dict(all_commands())[path]))
 
 
 DESCRIBED_IN = {
@@ -191,9 +200,9 @@ DESCRIBED_IN = {
     "raft kv export": "[Import and export](kv.md#import-and-export)",
     "raft sql load": "[Load and dump](sqlite.md#load-and-dump)",
     "raft sql dump": "[Load and dump](sqlite.md#load-and-dump)",
-    "raft check": "[Histories](../internals/histories.md)",
+    "raft check": "[its input and options](../internals/histories.md)",
     "raft chaos": "[Fault injection](chaos.md)",
-    "raft bench": "[raft bench](../internals/bench.md)",
+    "raft bench": "[its workloads and options](../internals/bench.md)",
 }
 """The commands that have a page or section of their own, which has the details of their help."""
 
@@ -620,6 +629,8 @@ PARTS: Mapping[str, Callable[[], str]] = {
     "common-options": common_options,
     "shared-options": lambda: table(("option", "meaning"), shared_rows()),
     "commands": command_pages,
+    "bench-options": lambda: options_of("raft bench"),
+    "check-options": lambda: options_of("raft check"),
     "faults": faults,
     "errors": error_table,
     "status": status_keys,
