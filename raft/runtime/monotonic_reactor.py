@@ -129,7 +129,11 @@ class MonotonicReactor:
 
     def _reschedule_all(self) -> None:
         for call in list(self.waiting):
-            call.set_anew()
+            if call.active():
+                call.set_anew()
+            else:
+                # It was cancelled through `getDelayedCalls`, as the cleanup of a test does.
+                del self.waiting[call]
 
 
 def _daemon(*args: Any, **named: Any) -> threading.Thread:

@@ -46,7 +46,9 @@ def test_an_interrupted_restore_says_that_it_may_complete(silent, tmp_path):
     address = f"127.0.0.1:{silent.getsockname()[1]}"
     program = "import sys; from raft.cli.main import main; main(sys.argv[1:])"
     command = [sys.executable, "-c", program, "restore", backup_of(Till, SELL, tmp_path)]
-    with subprocess.Popen([*command, "-e", address], stderr=subprocess.PIPE) as running:
+    # With this timeout, the first request is the restore's own, and not one for the status.
+    command += ["-t", "600", "-e", address]
+    with subprocess.Popen(command, stderr=subprocess.PIPE) as running:
         connection, _ = silent.accept()
         assert connection.recv(1)
         running.terminate()

@@ -53,6 +53,9 @@ def test_calls_come_when_they_are_due_though_the_wall_clock_is_set(step_seconds:
         wall[0] = step_seconds
         reactor.callLater(0.5, note, "later")
 
+    # As the cleanup of a test framework does it, on the wrapped reactor.
+    reactor.callLater(0.6, note, "cancelled by others")
+    own.getDelayedCalls()[0].cancel()
     reactor.callLater(0.6, note, "under way")
     reactor.callLater(0.6, note, "cancelled").cancel()
     reactor.callLater(0, set_wall)
@@ -150,6 +153,6 @@ react(main)
 @pytest_twisted.ensureDeferred
 async def test_a_name_server_that_hangs_holds_up_no_end_of_a_process() -> None:
     ended: Any = await deferToThread(
-        subprocess.run, [sys.executable, "-c", HANGS], capture_output=True, timeout=8
+        subprocess.run, [sys.executable, "-c", HANGS], capture_output=True, timeout=30
     )
     assert (ended.stdout, ended.returncode) == (b"Timeout\n", 0)

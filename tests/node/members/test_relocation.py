@@ -176,8 +176,12 @@ async def test_a_node_whose_move_is_logged_is_found_despite_outdated_members_in_
 
 @pytest.mark.parametrize("has_hint", [True, False])
 @ensureDeferred
-async def test_files_that_a_move_in_the_log_has_outdated_change_nothing(root, has_hint):
+async def test_files_that_a_move_in_the_log_has_outdated_change_nothing(
+    root, has_hint, monkeypatch
+):
     """As after a move without a pause: the nodes listen at new addresses, and announce the old."""
+    # On a busy host, a slow connection would let a node try the address in its file.
+    monkeypatch.setattr(connections, "DETOUR_SECONDS", 30.0)
     site = await original(root)
     moved = Site(root / "old", root / "n", root / "n")
     for new, old in zip(moved.members, site.members, strict=True):

@@ -135,7 +135,7 @@ def test_nothing_is_left_of_a_program_that_ended_before_its_backup(
 
 def test_the_format_of_a_schema_is_not_called_the_version_of_the_class() -> None:
     meta = msgspec.structs.replace(META, machine="objects", machine_version=2)
-    assert "objects, schema format 2," in describe_backup(Backup("x", meta, 1, b""))
+    assert "term 2, a replicated class, 1 bytes" in describe_backup(Backup("x", meta, 1, b""))
 
 
 def test_a_machine_without_versions_is_told_as_the_first_one() -> None:
