@@ -111,7 +111,8 @@ def test_the_comparison_of_failovers_measures_this_library(tmp_path: Path) -> No
 @pytest.mark.integration
 def test_the_comparison_of_restarts_measures_this_library(tmp_path: Path) -> None:
     script = str(ROOT / "benchmarks/peers/restart.py")
-    output = output_of([script, "--writes=10", "--starts=1", f"--against={ROOT}"], tmp_path)
+    installed = Path(raft.__file__).parents[1]
+    output = output_of([script, "--writes=10", "--starts=1", f"--against={installed}"], tmp_path)
     assert re.search(r'"cpu_seconds": .*"ratio": ', output)
 
 
