@@ -30,7 +30,9 @@ async def main(reactor: Any) -> None:
     async with LocalCluster(task) as cluster:
         while await deferToThread(sys.stdin.readline):
             try:
-                await cluster.find_leader()
+                # The code of `--against` may be that of 0.5, whose load stays with one leader.
+                if hasattr(cluster, "find_leader"):
+                    await cluster.find_leader()
                 await cluster.start_load(*workload.points()[0])
                 await deferLater(reactor, float(warm_up))
                 row = await cluster.measured(float(seconds))
