@@ -22,6 +22,12 @@ SECOND = 1e-4
 """The unit of time here: so short that the simulated nodes notice no pause."""
 
 
+@pytest.fixture(autouse=True, scope="module")
+def new_process():
+    """Modules that earlier tests have written and imported would count as changed code."""
+    code_digest._at_start.cache_clear()
+
+
 @pytest.fixture(autouse=True)
 def short_limit(monkeypatch):
     monkeypatch.setattr(policy, "REPLAY_SECONDS", 2 * SECOND)
