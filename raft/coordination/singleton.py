@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.application.service import IService, Service
-from twisted.internet.defer import CancelledError, Deferred, maybeDeferred, succeed
+from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
@@ -24,7 +24,7 @@ from raft.coordination.leases import Lease, checked_ttl
 from raft.coordination.locks import Hold
 from raft.errors import BadConfiguration, LeaseLost, RaftError, Refused
 from raft.machines.coordination.checks import NAME_BYTES
-from raft.runtime.child_services import check_child, next_backoff, service_of
+from raft.runtime.child_services import ChildRun, check_child, next_backoff
 from raft.runtime.monotonic_reactor import LOOK_SECONDS, MonotonicReactor
 
 _log = Logger()
@@ -58,7 +58,9 @@ class SingletonService(Service):
         """Set up the service, without starting it.
 
         Args:
-            child: a service, or a function that makes one for each `Hold`.
+            child: a service, or a function that makes one for each `Hold`. Twisted's `TimerService`
+                uses the clock of `coordination` unless it has another, and goes on after a failed
+                call.
             coordination: the `Coordination` that provides the lock.
             name: the lock's name, which must be the same in all processes.
             lease_seconds: the time after which another process replaces a dead one. It must be at
@@ -155,45 +157,38 @@ class SingletonService(Service):
             )
             return isinstance(error, LeaseLost) or not isinstance(error, Refused)
         self.hold, deadline = hold, StopDeadline(self._coordination.clock, lease, self._is_late)
-        is_well = True
+        is_well = False
         try:
-            await self._run_child(hold)
+            is_well = await self._run_child(hold)
         except Exception:
-            _log.failure("{name} has failed here; another process may take over", name=self._name)
-            is_well = False
+            _log.failure("The function `overdue` of {name} has failed", name=self._name)
         self.hold = None
         deadline.cancel()
         return is_well
 
-    async def _run_child(self, hold: Hold) -> None:
-        child = service_of(self._child, hold)
+    async def _run_child(self, hold: Hold) -> bool:
+        """Run the child as long as it may, and return whether its start and stop have succeeded."""
         _log.info(
             "{name} starts here with token {token}, because this process has its lock",
             name=self._name,
             token=hold.token,
         )
         uncertain = unheard(hold.lease.when_uncertain(self._stop_seconds))
-        try:
-            child.privilegedStartService()
-            await maybeDeferred(child.startService)
-        except Exception:
-            if child.running:
-                await self._stop_child(child)
-            raise
-        await self._unless_stopped(uncertain)
-        if self.running:
-            why = "is lost" if hold.lease.is_lost else "could not be renewed"
-            _log.warn("{name} stops here: its lease {why}", name=self._name, why=why)
-        await self._stop_child(child)
-
-    async def _stop_child(self, child: Any) -> None:
-        try:
-            await maybeDeferred(child.stopService)
-        except Exception:
+        run = ChildRun(self._coordination.clock, self._name)
+        run.start(self._child, hold)
+        await run.starting
+        if not run.has_failed:
+            await self._unless_stopped(uncertain)
+            if self.running:
+                why = "is lost" if hold.lease.is_lost else "could not be renewed"
+                _log.warn("{name} stops here: its lease {why}", name=self._name, why=why)
+        may_run = not run.has_failed or getattr(run.service, "running", False)
+        has_stopped = await run.stop()
+        if may_run and not has_stopped:
             _log.critical("{name} failed to stop here, and may run elsewhere too", name=self._name)
             if self._overdue is not None:
                 self._overdue()
-            raise
+        return has_stopped and not run.has_failed
 
     def _is_late(self, seconds: float) -> None:
         _log.critical(

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from attrs import Factory, define
 from twisted.application.service import IService, Service
-from twisted.internet.defer import CancelledError, Deferred, maybeDeferred, succeed
+from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -18,14 +16,7 @@ from raft.core.roles import Leader
 from raft.errors import BadConfiguration, RaftError
 from raft.node.requests.waiters import following
 from raft.node.service import RaftService
-from raft.runtime.child_services import (
-    as_deferred,
-    bind_to_reactor,
-    check_child,
-    next_backoff,
-    service_of,
-    undo_start,
-)
+from raft.runtime.child_services import ChildRun, check_child, next_backoff
 
 _log = Logger()
 
@@ -171,65 +162,12 @@ class LeaderService(Service):
 
     async def _run_child(self) -> None:
         """Run the child until the term is over, or until its start has failed."""
-        run = _Run(self._node, self._term)
-        run.start(self._child)
+        id, reactor, term = self._node.id, self._node.reactor, self._term
+        _log.info("{id} starts the leader's service in term {term}", id=id, term=term)
+        run = ChildRun(reactor, f"the leader's service on {id}")
+        run.start(self._child, term)
         await self._wait(run.failed)
-        await run.stop()
-
-
-@define(eq=False)
-class _Run:
-    """One start and stop of a child.
-
-    Attributes:
-        failed: fires if the start has failed.
-    """
-
-    node: RaftService
-    term: int
-    failed: Deferred[None] = Factory(Deferred)
-    _service: Any = None
-    _starting: Deferred[Any] = Factory(lambda: succeed(None))
-    _is_stopping: bool = False
-    _has_failed: bool = False
-
-    def start(self, child: Any) -> None:
-        """Make the service and start it. A failure is logged."""
-        _log.info(
-            "{id} starts the leader's service in term {term}", id=self.node.id, term=self.term
-        )
-        self._starting = maybeDeferred(self._start, child).addErrback(self._start_failed)
-
-    def _start(self, child: Any) -> Any:
-        service = service_of(child, self.term)
-        if not IService.providedBy(service):
-            raise BadConfiguration(f"child has returned a {type(service).__name__}, no service")
-        self._service = service
-        bind_to_reactor(service, self.node.reactor, self._call_failed)
-        service.privilegedStartService()
-        return as_deferred(self.node.reactor, service.startService())
-
-    def _start_failed(self, failure: Failure) -> None:
-        if not (self._is_stopping and failure.check(CancelledError)):
-            self._has_failed = True
-            _log.failure("The leader's service failed to start on {id}", failure, id=self.node.id)
-        if not self.failed.called:
-            self.failed.callback(None)
-
-    def _call_failed(self, failure: Failure) -> None:
-        if failure.check(RaftError):
-            text = "A timer of the leader's service on {id} failed, and goes on: {error}"
-            _log.warn(text, id=self.node.id, error=failure.value)
-        else:
-            text = "A timer of the leader's service on {id} failed, and goes on"
-            _log.failure(text, failure, id=self.node.id)
-
-    async def stop(self) -> None:
-        """Stop the service, also after a failed start, which may have left a port open."""
-        if self._service is None:
-            return
-        id, reactor, self._is_stopping = self.node.id, self.node.reactor, True
-        _log.info("{id} stops the leader's service of term {term}", id=id, term=self.term)
+        _log.info("{id} stops the leader's service of term {term}", id=id, term=term)
         late = reactor.callLater(
             SLOW_STOP_SECONDS,
             _log.warn,
@@ -238,18 +176,6 @@ class _Run:
             id=id,
             seconds=SLOW_STOP_SECONDS,
         )
-        stop = partial(undo_start, self._service) if self._has_failed else self._service.stopService
-        stopping: Deferred[Any] = maybeDeferred(lambda: as_deferred(reactor, stop()))
-        if self._has_failed:
-            # It may wait for work that has never begun.
-            stopping.addTimeout(SLOW_STOP_SECONDS / 2, reactor)
-        try:
-            await stopping
-        except Exception:
-            if not self._has_failed:
-                _log.failure("The leader's service failed to stop on {id}", id=id)
-        # Only now, because the start may last for the whole run, and the stop may wait for its end.
-        self._starting.cancel()
-        await self._starting
+        await run.stop()
         if late.active():
             late.cancel()

@@ -6,7 +6,8 @@ from datetime import datetime, timedelta
 from typing import Any
 
 import pytest
-from twisted.application.service import Service
+from twisted.application.internet import TimerService
+from twisted.application.service import MultiService, Service
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, gatherResults
 
 from raft import errors
@@ -382,6 +383,38 @@ def test_a_child_that_cannot_start_is_tried_less_often(cluster: Any, logged_erro
     cluster.advance(6)
     assert len(logged_errors.flush(ZeroDivisionError)) == 3
     assert used(cluster)["leases"] == 0
+
+
+def test_a_singleton_s_timer_goes_on_after_a_failed_call(cluster: Any, logged_errors: Any) -> None:
+    calls: list[int] = []
+
+    def job() -> None:
+        calls.append(1)
+        if len(calls) < 3:
+            raise (KeyError, errors.Overloaded)[len(calls) - 1]
+
+    child = MultiService()
+    TimerService(1, job).setServiceParent(child)
+    service = SingletonService(child, cluster.coordination(), "s")
+    service.startService()
+    cluster.until(lambda: service.hold)
+    hold = service.hold
+    cluster.advance(4.5)
+    assert (len(calls), service.hold) == (5, hold)
+    assert len(logged_errors.flush(KeyError)) == 1
+
+
+def test_a_singleton_whose_start_fails_halfway_is_undone(cluster: Any, logged_errors: Any) -> None:
+    child, first, second, late = MultiService(), Service(), Service(), []
+    second.startService = lambda: 1 / 0
+    for each in (first, second, TimerService(1, list)):
+        each.setServiceParent(child)
+    SingletonService(
+        child, cluster.coordination(), "s", overdue=lambda: late.append(1)
+    ).startService()
+    cluster.advance(0.5)
+    assert len(logged_errors.flush(ZeroDivisionError)) == 1
+    assert (first.running, late, used(cluster)["leases"]) == (0, [], 0)
 
 
 def test_wrong_arguments_are_named(cluster: Any) -> None:
