@@ -633,6 +633,14 @@ class NodeStopped(NotApplied):
     _template = "{}"
 
 
+class UnknownCommand(Exception):
+    """Raised by `apply` for a command that the codec of the active version cannot decode.
+
+    The outcome is the `BadCommand` of a node that still has that codec, so the nodes of both
+    releases agree on it. No other exception has that outcome.
+    """
+
+
 class WrongThread(RuntimeError):
     """A node or a `RaftClient` was called from a thread other than its reactor's.
 

@@ -85,8 +85,8 @@ class IStateMachine(Interface):
         It is called once for each command, in log order, on every node, so it must be
         deterministic. Other requests wait while it runs. Raise `raft.errors.CommandError` to refuse
         a command; the refusal is a result like any other. Any other exception is recorded as
-        `CommandFailed`, and must leave the state unchanged. MemoryError, RecursionError, OSError
-        and anything that is not an `Exception` stop this node.
+        `CommandFailed`, and must leave the state unchanged. MemoryError, RecursionError, an OSError
+        with an errno, and anything that is not an `Exception` stop this node.
 
         The state machine may keep a reference to the command. The result is encoded before the next
         call. If encoding fails, the command stays applied and the caller gets `ResultDropped`.
@@ -100,7 +100,8 @@ class IStateMachine(Interface):
 
         The call must be cheap. The chunks are consumed later, a few at a time, while `apply`
         continues to be called, and they must not reflect later commands. The first chunk of a
-        generator is made at once. A node finishes or abandons an open snapshot before a restore.
+        generator is made at once, and if this method contains `yield`, commands wait for the others
+        for up to a second. A node finishes or abandons an open snapshot before a restore.
 
         If the returned object has a `close` method, it is called at the end, even if no chunk was
         consumed. If it has a `give_up` method, that is called when the snapshot is abandoned. The
@@ -282,7 +283,7 @@ class IWaitingStateMachine(IStateMachine):
         """Return the topics that `query` waits for, or none if it can be answered now.
 
         The query is evaluated again when one of these topics changes. When it times out, it is
-        answered from the current state anyway.
+        answered from the current state anyway. An exception fails the query.
         """
 
     def changed() -> Collection[str] | None:

@@ -218,5 +218,5 @@ class RunsOutOfFiles(Jobs):
 
     def assign(self, job: int, context: Context) -> Value:
         if job == 7:
-            raise OSError("too many open files")
+            raise OSError(24, "too many open files")
         return super().assign(job, context)

@@ -54,6 +54,12 @@ async def test_the_upgraded_counter_switches(tmp_path: Path) -> None:
     assert printed.splitlines() == ["version 1: -5", "version 2: negative"]
 
 
+@pytest_twisted.ensureDeferred
+async def test_a_new_command_is_refused_until_the_switch(tmp_path: Path) -> None:
+    printed = await run(tmp_path, str(EXAMPLES / "new_command.py"))
+    assert printed.splitlines() == ["CommandError " * 3 + "None", "BadCommand " * 3 + "None"]
+
+
 def test_the_guide_shows_the_upgraded_counter_as_it_is() -> None:
     guide = (ROOT / "docs" / "howto" / "upgrade.md").read_text()
     assert (

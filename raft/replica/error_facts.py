@@ -22,6 +22,9 @@ HOST_ERRORS: Final = (MemoryError, KeyboardInterrupt, SystemExit)
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-f]+>")
 """The memory address in a default `repr`, which differs between nodes."""
 
+# These descriptors run no code of a subclass.
+_ERRNO: Final = vars(OSError)["errno"]
+_CAUSES: Final = vars(BaseException)["__cause__"], vars(BaseException)["__context__"]
 
 Read = TypeVar("Read")
 
@@ -29,6 +32,24 @@ Read = TypeVar("Read")
 def class_name(instance: object) -> str:
     """Return the name of the class of `instance`, without running code of its metaclass."""
     return str.__str__(vars(type)["__name__"].__get__(type(instance)))
+
+
+def is_local_fault(error: BaseException) -> bool:
+    """Return whether `error` indicates a problem with this host, and not with a command.
+
+    The operating system gives each of its errors an errno. An `OSError` without one is how `gzip`,
+    `socket.inet_aton` and others report bad input, unless a library has raised it for another.
+    """
+    kind = type(error)
+    if not issubclass(kind, OSError):
+        return issubclass(kind, MemoryError | RecursionError) or not issubclass(kind, Exception)
+    seen: list[Any] = [error]
+    for each in seen:
+        if issubclass(type(each), OSError) and type(_ERRNO.__get__(each)) is int:
+            return True
+        causes = (link.__get__(each) for link in _CAUSES)
+        seen += [it for it in causes if it is not None and all(it is not one for one in seen)]
+    return False
 
 
 def encoded_error(error: RaftError) -> tuple[str, bytes]:

@@ -152,6 +152,11 @@ def adapted(machine: object) -> Any:
     return machine if isinstance(machine, type) else IStateMachine(machine, machine)
 
 
+def is_built_in(kind: type) -> bool:
+    """Return whether `kind` is one of txraft's own state machines, and no subclass of one."""
+    return kind.__module__.startswith("raft.machines.")
+
+
 def verified_machine(machine: object) -> IStateMachine:
     """Return `machine` if it is a valid state machine; else raise `BadConfiguration` saying why."""
     if isinstance(machine, type):
@@ -174,6 +179,21 @@ def verified_machine(machine: object) -> IStateMachine:
                     f"{name} has an async {_method(method)}; the methods must be synchronous"
                 )
     return IStateMachine(machine)
+
+
+def undeclared_versions(machine: object) -> str:
+    """Return a warning if `machine` has a later version, but not the interface for it, or ""."""
+    kind = type(machine)
+    # A subclass of the key-value store inherits both, and is meant to have no versions.
+    own = (vars(each) for each in kind.__mro__ if not is_built_in(each))
+    version = next((each["version"] for each in own if "version" in each), None)
+    has_both = type(version) is int and version > 1 and callable(getattr(kind, "switch", None))
+    if not has_both or IVersionedStateMachine.providedBy(machine):
+        return ""
+    return (
+        f"{_name(kind)} has version = {version} and switch(), but the cluster never switches to "
+        "that version, because the class lacks @implementer(IVersionedStateMachine)"
+    )
 
 
 def restores_gradually(machine: object) -> bool:

@@ -3,8 +3,9 @@
 This module alone decides what an exception from a state machine means:
 
 - `CommandError` is a result like any other.
-- MemoryError, RecursionError, OSError and anything that is not an `Exception` are local faults.
-  This node stops with `StateMachineFailed`, and the others continue.
+- `UnknownCommand` has the result of a command that the codec cannot decode.
+- MemoryError, RecursionError, an OSError with an errno, and anything that is not an `Exception` are
+  local faults. This node stops with `StateMachineFailed`, and the others continue.
 - Any other exception is assumed to occur on every node, so it is a result: `CommandFailed` with the
   class name. A state machine with `stop_on_error = True` stops the node instead, and therefore
   every node.
@@ -34,10 +35,11 @@ from raft.errors import (
     RaftError,
     ResultDropped,
     StateMachineFailed,
+    UnknownCommand,
 )
 from raft.interfaces import Value
 from raft.replica.digest import SHORT_BYTES, Digest
-from raft.replica.error_facts import HOST_ERRORS, class_name
+from raft.replica.error_facts import HOST_ERRORS, class_name, is_local_fault
 from raft.replica.error_facts import encoded_error as encoded_error
 from raft.runtime.application_log import report_call
 from raft.runtime.rate_limited_log import RateLimitedLog
@@ -48,8 +50,8 @@ Result = tuple[str, bytes]
 NOTHING: Final[Result] = ("", b"\xc0")
 """The result None."""
 
-LOCAL_ERRORS: Final = (MemoryError, RecursionError, OSError)
-"""Exceptions that indicate a problem with this host, not with the command."""
+_UNDECODABLE: Final = "the command in the log cannot be decoded"
+"""Its length counts towards a session's limit, so it is the same in every release."""
 
 _LOGGED_LIMIT = 256
 _AS_A_RESULT: Final = " as a result"
@@ -173,9 +175,10 @@ class Outcomes:
             raise StateMachineFailed(f"at entry {index}, {reason}; {skip_remedy(index)}") from error
         if issubclass(kind, NodeFailed):
             raise error
-        if issubclass(kind, DECODE_ERRORS) and self._is_unreadable(payload):
-            return self.refused(BadCommand("the command in the log cannot be decoded"), index)
-        if self._stop_on_error or issubclass(kind, LOCAL_ERRORS) or not issubclass(kind, Exception):
+        is_undecodable = issubclass(kind, DECODE_ERRORS) and self._is_unreadable(payload)
+        if is_undecodable or issubclass(kind, UnknownCommand):
+            return self.refused(undecodable(), index)
+        if self._stop_on_error or is_local_fault(error):
             _log.error(
                 "The state machine failed at entry {index}: {exception} at {where}; stopping",
                 index=index,
@@ -193,7 +196,7 @@ class Outcomes:
         every = skip_remedy(index)
         if issubclass(type(error), MemoryError):
             return f"the process is out of memory: give it more and restart it; {every}"
-        if isinstance(error, LOCAL_ERRORS) or not isinstance(error, Exception):
+        if is_local_fault(error):
             return f"fix the problem on this host and restart the node; {every}"
         return f"the state machine sets stop_on_error; {every}"
 
@@ -251,6 +254,11 @@ def skip_remedy(index: int) -> str:
     return (
         f"if every node stops at this entry, run a release that can apply it, or raft skip {index}"
     )
+
+
+def undecodable() -> BadCommand:
+    """Return the refusal of a command that the codec cannot decode."""
+    return BadCommand(_UNDECODABLE)
 
 
 def unencodable(result: object) -> Result:

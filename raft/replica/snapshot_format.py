@@ -82,7 +82,7 @@ class GivenUp(Exception):
     """Thrown into the chunk generator of a snapshot that is abandoned; see `wrap`."""
 
 
-def _is_deferred(chunks: Iterable[bytes]) -> bool:
+def is_deferred(chunks: Iterable[bytes]) -> bool:
     """Return whether a state machine's `chunks` may copy its state only when they are read.
 
     A generator's body starts late, also inside `map` or another generator. A view with `give_up`,
@@ -95,7 +95,7 @@ def _is_deferred(chunks: Iterable[bytes]) -> bool:
 
 def begun(chunks: Iterable[bytes]) -> Iterable[bytes]:
     """Return a state machine's `chunks`, of which the first is made now if they are deferred."""
-    if not _is_deferred(chunks):
+    if not is_deferred(chunks):
         return chunks
     started = _with_first_chunk(chunks)
     next(started)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from types import BuiltinFunctionType
 from typing import Any, Final
 
@@ -17,11 +17,11 @@ from attrs import Factory, define, frozen
 from zope.interface import directlyProvides, providedBy
 
 from raft.codec import Codec
-from raft.errors import CommandError, CommandFailed
+from raft.errors import CommandError, CommandFailed, UnknownCommand
 from raft.interfaces import Context, IEncodedStateMachine, Value
-from raft.replica.error_facts import HOST_ERRORS
+from raft.replica.error_facts import HOST_ERRORS, is_local_fault
 from raft.replica.machine import adapted
-from raft.replica.outcomes import LOCAL_ERRORS, Result, encoded_error, unencodable
+from raft.replica.outcomes import Result, encoded_error, undecodable, unencodable
 from raft.testing.machine_fault import NOT_DETERMINISTIC, MachineFault, Words, shown, table
 
 _CONVERSIONS: Final = ("gmtime", "localtime", "ctime")
@@ -108,8 +108,6 @@ class Ledger:
     answers: dict[int, Answer] = Factory(dict)
     faults: list[MachineFault] = Factory(list)
     """The faults, in the order in which they were found."""
-    hint: str = ""
-    """A likely cause that was noticed along the way, to be added to the report of any fault."""
 
     def witness(self, index: int, answer: Answer) -> None:
         """Record the first outcome of entry `index`, or a fault if `answer` differs from it."""
@@ -167,10 +165,12 @@ class Watched:
         except CommandError as error:
             self._record(index, payload, encoded_error(error))
             raise
-        except LOCAL_ERRORS:
+        except UnknownCommand:
+            self._record(index, payload, encoded_error(undecodable()))
             raise
         except Exception as error:
-            self._record(index, payload, encoded_error(CommandFailed(type(error).__name__)))
+            if not is_local_fault(error):
+                self._record(index, payload, encoded_error(CommandFailed(type(error).__name__)))
             raise
         try:
             outcome = "", self.codec.encode_result(result)
@@ -221,6 +221,16 @@ _OWN: Final = frozenset(
 )
 
 
+def all_chunks(chunks: Iterable[bytes]) -> list[bytes]:
+    """Return a copy of each chunk of a snapshot, and close it as a node does."""
+    try:
+        # Unlike `bytes`, this refuses an integer.
+        return [b"".join([each]) for each in chunks]
+    finally:
+        if (close := getattr(chunks, "close", None)) is not None:
+            close()
+
+
 @frozen
 class States:
     """Captures and compares the states of state machines.
@@ -234,9 +244,9 @@ class States:
     def of(self, machine: Any) -> object:
         """Return the comparable state of `machine`. Raise `MachineFault` if reading it fails."""
         try:
-            return (
-                b"".join(adapted(machine).snapshot()) if self.read is None else self.read(machine)
-            )
+            if self.read is not None:
+                return self.read(machine)
+            return b"".join(all_chunks(adapted(machine).snapshot()))
         except Exception as error:
             what = "snapshot()" if self.read is None else "state"
             text = f"{what} failed: {type(error).__name__}: {error}"

@@ -33,6 +33,8 @@ EXCERPTS = {
     "shop-before": ("migrations/shop_1.py", "Order", "Shop"),
     "shop-after": ("migrations/shop_2.py", "Order", "Shop"),
     "lockers-test": ("test_lockers.py", "LockersTest"),
+    "new-command": ("new_command.py", "ResettableCounter"),
+    "new-typed-command": ("new_command.py", "ResettableTotal"),
     "upgrade": ("upgraded_counter.py", "UpgradedCounter"),
 }
 CLASSES = "Coordination Lease Lock Hold Election SharedCounter Watch WorkQueue Item".split()

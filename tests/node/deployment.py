@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import re
+from contextlib import contextmanager
 from pathlib import Path
 
 from attrs import Factory, define, frozen
+from twisted.logger import formatEvent, globalLogPublisher
 from zope.interface import implementer
 
 import raft
@@ -90,6 +92,18 @@ class Deployment(InProcessCluster):
 
     def failures(self):
         return {id: node.failure for id, node in self.nodes.items() if node.failure}
+
+
+@contextmanager
+def logged():
+    """Collect the lines of the log."""
+    lines = []
+    observer = lambda event: lines.append(formatEvent(event))  # noqa: E731
+    globalLogPublisher.addObserver(observer)
+    try:
+        yield lines
+    finally:
+        globalLogPublisher.removeObserver(observer)
 
 
 SELL = ["sell", {"price": 250}]

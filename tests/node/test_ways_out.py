@@ -106,7 +106,7 @@ def test_a_command_is_skipped():
 class Unrestorable(Adder):
     def restore(self, chunks):
         if self.total:
-            raise OSError("the former state cannot be removed")
+            raise OSError(5, "the former state cannot be removed")
 
 
 @implementer(raft.IRevivedStateMachine)

@@ -40,7 +40,7 @@ class Hall(Coordinated, version=2):
         if name == "refuses":
             raise Taken(seat)
         if name in ("fails", "stops"):
-            raise KeyError if name == "fails" else OSError("on every node")
+            raise KeyError if name == "fails" else OSError(5, "on every node")
 
     @command
     def rename(self, seat: str, name: str) -> None:

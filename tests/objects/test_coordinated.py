@@ -330,7 +330,7 @@ def test_a_simulated_cluster_names_the_timer_that_has_stopped_its_nodes():
 
         @command
         def stop(self) -> None:
-            raise PermissionError
+            raise PermissionError(13, "denied")
 
     def use():
         with SimCluster(Stopping) as cluster:

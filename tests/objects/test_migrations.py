@@ -1055,7 +1055,7 @@ def test_new_code_starts_after_a_crash_right_behind_a_migration(monkeypatch):
     class Crashing(Renamed):
         @command
         def pay(self) -> None:
-            raise PermissionError
+            raise PermissionError(13, "denied")
 
     @define
     class Fixed(Renamed):

@@ -69,7 +69,7 @@ class Tally:
         if command == "fail":
             raise ValueError
         if command == "disk":
-            raise OSError
+            raise OSError(5, "the disk has failed")
         if command == "nothing":
             return None
         if isinstance(command, int):

@@ -94,6 +94,7 @@ from raft.machines.sqlite.statements import ResultBudget, checked_parameters, ru
 from raft.replica.backups import IBackupCheckingStateMachine
 from raft.replica.checksums import IChecksummedStateMachine, IChecksumView
 from raft.replica.damage import IDamageCheck, IRepairableStateMachine
+from raft.replica.error_facts import is_local_fault
 from raft.replica.on_disk import IPreviewingStateMachine, NeedsNewBatch
 
 QUERY_STEPS: Final = 1_000_000
@@ -339,10 +340,11 @@ class SQLiteDatabase:
         statements, is_single = _statements(command)
         try:
             results = self._apply(statements, context)
-        except (RaftError, MemoryError, OSError):
+        except (RaftError, MemoryError):
             raise
         except Exception as error:
-            if self.active_version < 4:
+            # Of the `OSError`s, the node itself stops only for those with an errno.
+            if is_local_fault(error) if isinstance(error, OSError) else self.active_version < 4:
                 raise
             # No statement causes this, but the handler of a signal may.
             raise StateMachineFailed(f"{type(error).__name__} interrupted a command") from error

@@ -188,7 +188,7 @@ class WaitingQueries:
         is_whole = not self.installing.is_active
         # Many callers send the same query, so the state machine answers it only once.
         known: dict[bytes, Outcome] = {}
-        awaited: dict[bytes, Topics] = {}
+        awaited: dict[bytes, Topics | Exception] = {}
         for _ in range(len(self._woken)):
             # A caller that gets its answer may write, or stop the node.
             if not self._woken or context.replica.last_applied != applied:
@@ -216,18 +216,22 @@ class WaitingQueries:
         batch: ReadBatch,
         is_due: bool,
         known: dict[bytes, Outcome],
-        awaited: dict[bytes, Topics],
+        awaited: dict[bytes, Topics | Exception],
     ) -> None:
         (payload,) = batch.queries
         if not is_due and payload not in awaited:
             awaited[payload] = self._awaited(payload)
+        topics = () if is_due else awaited[payload]
         if payload in known:
             self._finish(batch, [known[payload]])
-        elif not is_due and (topics := awaited[payload]):
+        elif topics and not isinstance(topics, Exception):
             self._park(batch, topics)
         elif (outcomes := self._answers(payload)) is None:
             self._woken.append(batch)
         else:
+            # The query's own error says more. An answer would make a loop of waits spin.
+            if isinstance(topics, Exception) and not outcomes[0][0]:
+                outcomes = [self.context.replica.query_outcome(topics)]
             if not is_due:
                 known[payload] = outcomes[0]
             self._finish(batch, outcomes)
@@ -235,12 +239,12 @@ class WaitingQueries:
     def _answers(self, payload: bytes) -> list[Outcome] | None:
         return self.context.calls.run("query", self.context.replica.answers, [payload])
 
-    def _awaited(self, payload: bytes) -> Topics:
+    def _awaited(self, payload: bytes) -> Topics | Exception:
         try:
-            return tuple(dict.fromkeys(self.context.calls.run("awaits", self._awaits, payload)))
-        except Exception:
-            # The query itself will report the error.
-            return ()
+            topics = self.context.calls.run("awaits", self._awaits, payload)
+            return tuple(dict.fromkeys(topics or ()))
+        except Exception as error:
+            return error
 
     def _awaits(self, payload: bytes) -> Topics:
         replica = self.context.replica

@@ -9,6 +9,7 @@ from twisted.logger import Logger
 from raft.core.configuration import Member
 from raft.interfaces import Recovered
 from raft.node.context import NodeContext
+from raft.replica.machine import undeclared_versions
 from raft.storage.filesystems import place_warning
 from raft.transport.endpoints import readable
 
@@ -16,7 +17,7 @@ _log = Logger()
 
 
 def log_start(context: NodeContext, recovered: Recovered, seconds: float) -> None:
-    """Log what the node recovered in `seconds`, and warn about its directory and members."""
+    """Log what the node recovered in `seconds`, and warn about its directory, members and code."""
     snapshot, log = recovered.snapshot, context.server.log
     _log.info(
         "{id} starts with {count} entries, up to {last}, and a snapshot up to {snapshot}, "
@@ -30,6 +31,7 @@ def log_start(context: NodeContext, recovered: Recovered, seconds: float) -> Non
     for warning in (
         place_warning(Path(context.settings.data_directory)),
         founders_warning(context),
+        undeclared_versions(context.replica.machine),
     ):
         if warning:
             _log.warn("{id}: {warning}", id=context.id, warning=warning)

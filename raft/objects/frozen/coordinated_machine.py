@@ -40,8 +40,8 @@ from raft.objects.frozen.values import BadValue, plain_of, safe_detail
 from raft.objects.methods import Method
 from raft.objects.timer_batches import TimerBatches
 from raft.objects.timers import CANCEL, LIST, RESUME, TIMER, TimerFields, Timers
-from raft.replica.error_facts import class_name, reason_of
-from raft.replica.outcomes import LOCAL_ERRORS, OWN_FILES, where
+from raft.replica.error_facts import class_name, is_local_fault, reason_of
+from raft.replica.outcomes import OWN_FILES, where
 
 _log = Logger()
 
@@ -252,7 +252,7 @@ class CoordinatedMachine(ObjectMachine):
             self._atomically(context, self._fire, name, command)
         except Exception as error:
             # The same exceptions stop the node as in any other command.
-            stops = isinstance(error, (*LOCAL_ERRORS, NodeFailed))
+            stops = is_local_fault(error) or isinstance(error, NodeFailed)
             if stops and not isinstance(error, CommandError):
                 raise
             return self._timer_failed(name, command[0], error, context)

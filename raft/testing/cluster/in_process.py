@@ -83,7 +83,7 @@ class InProcessCluster:
         self.nodes: dict[str, RaftService] = {}
         if not callable(machine):
             raise TypeError("machine must make a state machine for each node: give the class")
-        self._machine, self._codec, self._settings = machine, codec_of(machine, codec), settings
+        self._machine, self._given_codec, self._settings = machine, codec, settings
         self._network, self._test_thread = SimulatedNetwork(), threading.get_ident()
         self._epoch = datetime.now(UTC).timestamp()
         self._travels = Travels()
@@ -105,6 +105,11 @@ class InProcessCluster:
         except BaseException:
             self.close()
             raise
+
+    @property
+    def _codec(self) -> Codec:
+        """The codec of the release that was deployed last."""
+        return codec_of(self._machine, self._given_codec)
 
     def client(self, **options: Any) -> RaftClient:
         """Return a new client; `options` are those of `RaftClient`."""

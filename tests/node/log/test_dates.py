@@ -95,7 +95,7 @@ def test_all_nodes_keep_the_same_dates_through_faults() -> None:
 class Strict(Diary):
     def apply(self, command: Value, context: Context) -> Value:
         if context.date.year != 2023:
-            raise OSError("the date is unknown")
+            raise MemoryError("the date is unknown")
         return super().apply(command, context)
 
 
