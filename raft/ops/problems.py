@@ -515,7 +515,8 @@ def _of_code(status: Facts) -> Iterator[Problem]:
             ("If the state machine was changed by mistake, run the previous code again.", ""),
             (
                 (
-                    "Otherwise find out with `raft replay` what is not deterministic; see "
+                    "Otherwise find out with `raft replay` what is not deterministic, or what "
+                    "snapshots lose; see "
                     '"Replay a node\'s log" in the manual.'
                 ),
                 "",

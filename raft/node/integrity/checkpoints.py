@@ -26,6 +26,13 @@ BURST: Final = 16
 """After an idle period, this many checkpoints may be written without waiting for the period."""
 
 _GUIDE: Final = '"Replay a node\'s log" in the manual'
+_ACCEPT: Final = (
+    "If no release starts, accept the state that this code computes. First save what the nodes "
+    "that still run answer to queries, because their snapshots may lack it. Then stop all nodes, "
+    "and choose the longest log with `raft recover --survey DIR`. On that node, run "
+    "`raft recover DIR --force`, delete DIR/checkpoint, start it, and run `raft snapshot`. Let the "
+    "others join again with empty data directories"
+)
 
 
 def usable_checkpoint(
@@ -82,8 +89,10 @@ def replay_to_checkpoint(
         raise BadConfiguration(
             f"after the restart snapshot, entries {first} to {last} of the log give other results "
             "than before: the state machine's restore() does not bring back what snapshot() has "
-            "saved, or it is not deterministic. That file was deleted, and no data is lost. Start "
-            "the node again, which then replays its log, and correct the state machine"
+            "saved, or it is not deterministic. That file was deleted, and the log is unchanged. "
+            "Correct the state machine or remove its `restart_snapshots`, and start the node "
+            "again, which then replays the log. If it has served from such a file before, that "
+            "start is refused too, and names the further steps"
         )
     _report_difference(context, stored, first)
     return first, last
@@ -95,7 +104,8 @@ def _report_difference(context: NodeContext, stored: Checkpoint, first: int) -> 
     cause = (
         f"this code replays entries {first} to {last} of the log to other results or another "
         "state than this node had before: the state machine was changed without a new version, "
-        "or it is not deterministic"
+        "or it is not deterministic, or its snapshot() and restore() lose state, which they may "
+        "also have done at an earlier start from a restart snapshot"
     )
     if replica.chain is not None:
         raise BadConfiguration(
@@ -112,10 +122,9 @@ def _report_difference(context: NodeContext, stored: Checkpoint, first: int) -> 
         )
         return
     raise BadConfiguration(
-        f"{cause}. The data is unchanged, so the node can still be started with the former code. "
-        "To find the first command that differs, run `raft replay` with --record on the former "
-        f"code and with --compare on this one; {_GUIDE} also says how to accept "
-        "the new state"
+        f"{cause}. The log is unchanged. If the code has changed, start the former code, and find "
+        "the first command that differs: run `raft replay` with --record on that code, and with "
+        f"--compare on this one. {_ACCEPT}; see {_GUIDE}"
     )
 
 

@@ -25,11 +25,11 @@ class StateStream:
         self.meta, copied = snapshots.stream(self._write)
         copied.addCallback(lambda _: b"").addBoth(lambda end: self._chunks.put((end, Deferred())))
 
-    def _write(self, chunk: bytes) -> Deferred[None]:
+    def _write(self, chunks: list[bytes]) -> Deferred[None]:
         if self._has_ended:
             return fail(NotFound("the backup was given up"))
         taken: Deferred[None] = Deferred()
-        self._chunks.put((chunk, taken))
+        self._chunks.put((b"".join(chunks), taken))
         return taken
 
     async def read(self, size_bytes: int) -> bytes:

@@ -14,8 +14,10 @@ from twisted.logger import Logger
 from raft.errors import RaftError
 from raft.interfaces import ISnapshotWriter, Recovered, SnapshotMeta
 from raft.node.integrity.code_digest import has_changed, later_files
+from raft.node.snapshots import policy
 from raft.replica import Replica
 from raft.replica.chain import NO_BASIS
+from raft.replica.machine import is_built_in
 from raft.storage.directory.restart_snapshot import Origin, RestartSnapshotFile
 
 _log = Logger()
@@ -23,6 +25,33 @@ _log = Logger()
 
 def _regular_index(recovered: Recovered) -> int:
     return recovered.snapshot.index if recovered.snapshot else 0
+
+
+def is_wanted(replica: Replica) -> bool | None:
+    """Return whether the state machine takes restart snapshots, or None if it does not say.
+
+    They use `snapshot` and `restore` within seconds, where a replay would give the right state in
+    spite of a mistake in those. So an application's own methods, or its subclass, must ask.
+    """
+    if replica.is_on_disk:
+        return False
+    if replica.class_machine is not None:
+        return True
+    declared = getattr(replica.machine, "restart_snapshots", None)
+    if declared is not None:
+        return bool(declared)
+    return True if is_built_in(type(replica.machine)) else None
+
+
+def report_replay(replica: Replica, seconds: float) -> None:
+    """Say how to shorten a long replay at the start, unless the state machine has chosen."""
+    if seconds >= policy.REPLAY_SECONDS and is_wanted(replica) is None:
+        _log.warn(
+            "Replaying the log took {seconds:.1f} s. For a quicker start, check with `raft replay` "
+            "that the state machine's snapshot() and restore() keep its whole state, and then set "
+            "`restart_snapshots = True` in its class. With False, this line is not logged",
+            seconds=seconds,
+        )
 
 
 @define(eq=False)

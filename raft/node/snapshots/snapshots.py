@@ -1,8 +1,8 @@
 """Takes a node's snapshots, and coordinates sending, receiving and installing them.
 
-The node keeps applying entries while it takes a snapshot. The chunks are produced in the reactor
-thread, a few milliseconds at a time, and written in another thread. The modules `sending` and
-`receiving` transfer snapshots between nodes.
+The node keeps applying entries while it takes a snapshot, except as `generator_wait` says. The
+chunks are produced in the reactor thread, a few milliseconds at a time, and written in another
+thread. The modules `sending` and `receiving` transfer snapshots between nodes.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from raft.node.log.node_log import NodeLog
 from raft.node.requests.answers import nobody
 from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
+from raft.node.snapshots.generator_wait import GeneratorWait
 from raft.node.snapshots.installing import Installing
 from raft.node.snapshots.policy import SnapshotPolicy, first_kept
 from raft.node.snapshots.receiving import Receiving
@@ -42,7 +43,11 @@ _log = Logger()
 ENTRY_SECONDS = 3.0
 """The timeout of the empty entry that gives a replacement snapshot a new index."""
 
-Write = Callable[[bytes], Deferred[Any]]
+BATCH_SECONDS = 0.005
+BATCH_BYTES = 128 << 10
+"""Up to these limits, chunks go to the thread together while commands wait for the snapshot."""
+
+Write = Callable[[list[bytes]], Deferred[Any]]
 
 
 @contextmanager
@@ -61,6 +66,11 @@ def explained(id: str) -> Iterator[None]:
             f"the state machine's snapshot() raised {type(error).__name__} on {id}; the log of "
             "that node has the traceback"
         ) from error
+
+
+def _put(writer: ISnapshotWriter, chunks: list[bytes]) -> None:
+    for chunk in chunks:
+        writer.write(chunk)
 
 
 class _Abandoned(Exception):
@@ -127,6 +137,7 @@ class Snapshots:
     receiving: Receiving = field(init=False)
     installing: Installing = field(init=False)
     threads: Threads = field(init=False)
+    generator_wait: GeneratorWait = field(init=False)
     _askers: list[Deferred[int]] = Factory(list)
     is_taking: bool = False
     _by_policy: bool = False
@@ -145,6 +156,7 @@ class Snapshots:
         """Create the components that send, receive and install snapshots."""
         context = self.context
         self.threads = Threads(context.reactor)
+        self.generator_wait = GeneratorWait(context)
         rate = context.settings.bounds.snapshot_bytes_per_second
         rate_limiter = ByteRateLimiter(rate, context.clock)
         self.sending = SendingSnapshots(context, self.threads.call, rate_limiter, self.take_anew)
@@ -195,7 +207,8 @@ class Snapshots:
         # Only a replay of the switch makes a regular snapshot due; see `is_log_unverifiable`.
         if machine is not None and machine.format_switch_index:
             return False
-        return self.policy.replay_seconds >= self.policy.replay_limit_seconds
+        is_due = self.policy.replay_seconds >= self.policy.replay_limit_seconds
+        return is_due and not self.context.storage.full
 
     async def _take_for_restart(self, restart: RestartSnapshot) -> None:
         """Write the restart snapshot. Callers of `take` that come meanwhile get a regular one."""
@@ -267,6 +280,7 @@ class Snapshots:
         if self._open is not None:
             self._closing = self._giving_up(self._open)
             self._open = None
+            self.generator_wait.end()
         if self._closing is not None and next(self._closing, self) is self:
             self._closing = None
         return self._closing is None
@@ -306,22 +320,29 @@ class Snapshots:
                     "no entry has been applied yet, so there is nothing to take a snapshot of"
                 )
             return context.server.snapshot_index
-        if self.restart is not None and context.storage.full:
-            # Only this snapshot can compact the log, so it gets the space.
-            self.restart.file.remove()
+        if self.restart is not None and self.restart.is_stored:
+            await self._drop_restart_snapshot()
+            self._check_readable()
         meta, size_bytes = await self._write(context.storage.create_snapshot)
         if meta.index > context.server.snapshot_index:
             # Otherwise a newer snapshot from the leader has been installed in the meantime.
             await self._mark(meta.index, meta.term)
             self.policy.taken(size_bytes, self._by_policy)
             self.taken_count += 1
-        self._drop_restart_snapshot()
         return max(meta.index, context.server.snapshot_index)
 
-    def _drop_restart_snapshot(self) -> None:
-        if self.restart is not None and self.restart.is_stored:
-            self.restart.is_stored = False
-            self.threads.call(self.restart.file.remove)
+    def _drop_restart_snapshot(self) -> Deferred[object]:
+        """Delete the file, which only saves time, because something else may need its space."""
+        if self.restart is None or not self.restart.is_stored:
+            return succeed(None)
+        self.restart.is_stored = False
+        return self.threads.call(self.restart.file.remove)
+
+    def free_space(self) -> None:
+        """Give the space of the restart snapshot to the log, or to the leader's snapshot."""
+        # A restart snapshot that is being written would bring the file back.
+        if not self.is_taking:
+            self._drop_restart_snapshot()
 
     async def _write(
         self, create: Callable[[SnapshotMeta], ISnapshotWriter]
@@ -337,7 +358,7 @@ class Snapshots:
         try:
             self._begin_check()
             writer = create(meta)
-            size_bytes = await self._copy(chunks, lambda it: self.threads.call(writer.write, it))
+            size_bytes = await self._copy(chunks, lambda it: self.threads.call(_put, writer, it))
             await self.threads.call(writer.commit)
             self._check_running()
         except Exception as error:
@@ -394,17 +415,33 @@ class Snapshots:
     async def _copy(self, chunks: Iterator[bytes], write: Write) -> int:
         """Pass the state machine's chunks to `write`, and return their size in bytes."""
         size_bytes = 0
+        self.generator_wait.begin()
         while (chunk := self._next_chunk(chunks)) is not None:
             if chunk:
-                await write(chunk)
-                size_bytes += len(chunk)
+                is_urgent = self.generator_wait.is_active
+                batch = self._with_further(chunk, chunks) if is_urgent else [chunk]
+                await write(batch)
+                size_bytes += sum(map(len, batch))
             else:
                 await self._next_turn()
             self._check_running()
+        self.generator_wait.end()
         if self._check is not None:
             # The pages were copied unread, and may go to other nodes and backups [RULES V7].
             await self.threads.call(self._check.run)
         return size_bytes
+
+    def _with_further(self, first: bytes, chunks: Iterator[bytes]) -> list[bytes]:
+        """Return `first` and further chunks. A call of the thread for each row takes too long."""
+        # A generator may use its buffer again.
+        found, size_bytes = [bytes(first)], len(first)
+        deadline = self.context.clock() + BATCH_SECONDS
+        while size_bytes < BATCH_BYTES and self.context.clock() < deadline:
+            if not (chunk := self._next_chunk(chunks)):
+                break
+            found.append(bytes(chunk))
+            size_bytes += len(chunk)
+        return found
 
     async def _abandon_in_steps(self) -> None:
         with suppress(CancelledError):
@@ -499,6 +536,7 @@ class Snapshots:
 
     def stop(self) -> None:
         """Abort all snapshot work. `idle` fires once its threads have finished."""
+        self.generator_wait.end()
         self.receiving.drop()
         self.sending.stop()
         if self._check is not None:

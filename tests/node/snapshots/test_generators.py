@@ -9,7 +9,7 @@ from twisted.internet.task import deferLater
 from raft.errors import BadBackup
 from raft.node.bounds import Bounds
 from raft.replica.snapshot_format import copied
-from tests.node.deployment import Adder, Deployment, backup_of
+from tests.node.deployment import Adder, Deployment, backup_of, logged
 
 
 class Yielding(Adder):
@@ -202,6 +202,49 @@ def test_the_status_names_the_wait_for_a_snapshot(cluster, tmp_path):
     assert "is finishing a snapshot before it restores" in str(node.status()["problems"])
     node.replica.machine.is_slow = False
     cluster.run(restored)
+
+
+def test_commands_wait_for_a_generator_for_a_second_at_most(cluster):
+    node = cluster.nodes[cluster.leader]
+    with logged() as lines:
+        for _ in range(2):
+            taking, began = begin_endless_snapshot(node), cluster.seconds
+            cluster.run(cluster.caller.write("add"))
+            # The view is no generator function, and so has its state already.
+            waits = type(node.replica.machine) is Endless
+            assert cluster.seconds - began == pytest.approx(int(waits), abs=0.1)
+            node.replica.machine.is_slow = False
+            cluster.run(taking)
+    assert sum("copy the state before its first `yield`" in line for line in lines) == waits
+
+
+def test_commands_go_on_as_soon_as_a_generator_ends_or_fails(logged_errors):
+    class Failing(Yielding):
+        def snapshot(self):
+            yield from super().snapshot()
+            raise ValueError
+
+    for code in (Yielding, Failing):
+        with Deployment(code, nodes=1) as cluster:
+            began = cluster.seconds
+            cluster.nodes["n1"].take_snapshot().addErrback(lambda _: None)
+            cluster.run(cluster.caller.write("add"))
+            assert cluster.seconds - began < 0.1
+    logged_errors.flush(ValueError)
+
+
+def test_the_chunks_of_a_generator_are_written_as_they_are():
+    class Rows(Adder):
+        def snapshot(self):
+            buffer = bytearray()
+            for row in (b"a", b"bc", b"d"):
+                buffer[:] = row
+                yield buffer
+
+    with Deployment(Rows, nodes=1) as cluster:
+        node = cluster.nodes["n1"]
+        _, chunks = node.storage.open_snapshot(cluster.run(node.take_snapshot()))
+        assert list(chunks)[-3:] == [b"a", b"bc", b"d"]
 
 
 def test_a_restore_is_followed_by_a_snapshot(tmp_path):

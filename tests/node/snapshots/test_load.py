@@ -30,7 +30,10 @@ class Watched(KeyValueStore):
         self.chunks: list[bytes] = []
 
     def snapshot(self) -> Any:
-        for chunk in super().snapshot():
+        return self.noting(super().snapshot())
+
+    def noting(self, chunks: Any) -> Any:
+        for chunk in chunks:
             self.chunks.append(chunk)
             yield chunk
 

@@ -9,14 +9,17 @@ from zope.interface import implementer
 from raft import IStateMachine
 from raft.core.messages import Run
 from raft.errors import BadConfiguration, StateMachineFailed
+from raft.machines.coordination import CoordinationMachine
+from raft.machines.kv import KeyValueStore
 from raft.node.bounds import Bounds
 from raft.node.integrity import code_digest
 from raft.node.snapshots import policy
+from raft.node.snapshots.restart import is_wanted
 from raft.objects import Durable, Table, command, query
 from raft.replica import Replica
 from raft.storage.directory.restart_snapshot import NAME
 from raft.testing.cluster import in_process
-from tests.node.deployment import Deployment
+from tests.node.deployment import Deployment, Till, logged
 
 SECOND = 1e-4
 """The unit of time here: so short that the simulated nodes notice no pause."""
@@ -40,6 +43,7 @@ class Slow:
 
     step, total, applied_count, snapshot_count, snapshot_seconds = 1, 0, 0, 0, 0.0
     spent_seconds = 0.0
+    restart_snapshots = True
 
     def apply(self, command, context):
         self.spent_seconds += 0.51 * SECOND
@@ -116,6 +120,65 @@ def test_the_replay_at_a_start_counts_towards_the_next_one():
         assert cluster.replayed_count() == 3
         cluster.fill(1)
         assert cluster.replayed_count() == 0
+
+
+@pytest.mark.parametrize("declared", [None, False])
+def test_a_hand_written_machine_must_ask_for_it(declared):
+    class Silent(Slow):
+        restart_snapshots = declared
+
+    with Timed(Silent) as cluster, logged() as lines:
+        cluster.fill(10)
+        assert (cluster.machine().snapshot_count, cluster.replayed_count()) == (0, 10)
+    hints = [line for line in lines if "`restart_snapshots = True`" in line]
+    assert len(hints) == (declared is None)
+
+
+def test_a_subclass_of_a_built_in_machine_must_ask_for_it():
+    class Extended(KeyValueStore):
+        pass
+
+    kinds = KeyValueStore, CoordinationMachine, Till, Extended
+    assert [is_wanted(Replica(kind())) for kind in kinds] == [True, True, True, None]
+
+
+def test_an_unwanted_file_is_deleted_only_by_a_start_that_succeeds():
+    class Declining(Slow):
+        restart_snapshots = False
+
+    class Changed(Declining):
+        step = 2
+
+    with Timed(nodes=3) as cluster:
+        cluster.fill(10)
+        with pytest.raises(BadConfiguration, match="replays entries 1 to"):
+            cluster.install("n1", Changed)
+        assert cluster.file().exists()
+        assert cluster.replayed_count("n1", Declining) == 10
+        assert not cluster.file().exists()
+
+
+def test_a_regular_snapshot_gets_its_space(monkeypatch):
+    with Timed() as cluster:
+        cluster.fill(4)
+        storage, existed = cluster.nodes["n1"].storage, [cluster.file().exists()]
+        create = type(storage).create_snapshot
+        monkeypatch.setattr(
+            type(storage),
+            "create_snapshot",
+            lambda *words: existed.append(cluster.file().exists()) or create(*words),
+        )
+        cluster.run(cluster.nodes["n1"].take_snapshot())
+        assert existed == [True, False]
+
+
+def test_a_full_log_gets_its_space(monkeypatch):
+    with Timed() as cluster:
+        cluster.fill(4)
+        assert cluster.file().exists()
+        monkeypatch.setattr(cluster.nodes["n1"].storage, "full", True)
+        cluster.advance(2)
+        assert not cluster.file().exists()
 
 
 def test_a_slow_snapshot_is_taken_rarely():
