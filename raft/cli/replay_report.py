@@ -78,6 +78,8 @@ class Replayed:
                 f"a node that ran this code on this range would stop: {_text(report.failure)}"
             )
         if differences := report.first_differences():
+            if differences[0].source == "restore":
+                raise click.ClickException(f"a snapshot loses data of {differences[0].parts[0]}")
             raise click.ClickException(f"the replay differs at entry {differences[0].index}")
         if report.answer is not None and report.answer[0]:
             raise BadInput(f"--query: {_shown(report.answer)}")
@@ -144,10 +146,12 @@ class Replayed:
     def _lines(self) -> Iterator[str]:
         report, writer = self.report, self._writer
         yield from self._summary()
-        yield from report.notes
+        for note in report.notes:
+            yield from note.split("\n")
         if writer is not None:
             yield f"Recorded in {writer.path}{', encrypted' if writer.is_encrypted else ''}."
-        for difference in report.first_differences():
+        # The notes explain a difference after a restore.
+        for difference in (it for it in report.first_differences() if it.source != "restore"):
             yield from self._difference_lines(difference)
         if not report.differences:
             yield from self._agreements()
@@ -163,8 +167,9 @@ class Replayed:
         )
         if last > start:
             origin = f" after the snapshot at entry {start}" if start else ""
-            counts = f"{_count(report.commands, 'command')}, {report.refused} refused"
-            yield f"Replayed {_entries(start + 1, last)} of {id}{origin}: {counts}."
+            counts = f": {_count(report.commands, 'command')}, {report.refused} refused"
+            counts = "" if report.has_rows else counts
+            yield f"Replayed {_entries(start + 1, last)} of {id}{origin}{counts}."
         elif report.failure is None:
             origin = f"the snapshot at entry {start}" if start else "the initial state"
             yield f"Replayed no entry of {id}: this is {origin}."
@@ -183,6 +188,8 @@ class Replayed:
         report, recording = self.report, self.options.recording
         for index in report.compared_snapshots:
             yield f"The replay agrees with the node's snapshot at entry {index}."
+        if report.is_restored_whole:
+            yield "A snapshot of the last state restores all its attributes."
         if recording is not None and report.compared:
             entries = _entries(*report.compared)
             yield f"The results of {entries} are the same as in {recording.path}."

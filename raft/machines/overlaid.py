@@ -72,6 +72,11 @@ class Overlaid:
             return overlay.get(key)
         return self._base.get(key)
 
+    def _content(self) -> dict[Key, object]:
+        """Return a copy of all items, for the test tools."""
+        kept = {key: value for key, value in self._base.items() if key not in self._deleted}
+        return kept | (self._overlay or {})
+
     def own(self, key: Key) -> object:
         """Return the value under `key` if it may be changed in place, else None.
 

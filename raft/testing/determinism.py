@@ -36,6 +36,7 @@ from raft.testing.machine_fault import (
     table,
 )
 from raft.testing.named import Name, is_importing, name_of
+from raft.testing.restore_check import RestoreCheck
 from raft.testing.runs import Asked, Ran, Run, run
 from raft.testing.watched import States
 
@@ -64,7 +65,8 @@ def check_determinism(
 ) -> None:
     """Apply `commands` to several instances, and verify that their results and states agree.
 
-    Needs no reactor and no test framework. A fresh process costs about half a second.
+    Needs no reactor and no test framework. A fresh process costs about half a second. An attribute
+    that a restore loses, but that may be a cache, gives a `RuntimeWarning`.
 
     Args:
         machine_factory: returns a state machine in its initial state. Fresh processes import it, so
@@ -93,16 +95,17 @@ def check_determinism(
     names = _names(machine_factory, codec, state) if processes else None
     codec = codec_of(machine_factory, codec)
     payloads = [codec.encode(command) for command in commands]
-    words, states = Words(codec), States(state)
+    words, states, restores = Words(codec), States(state), RestoreCheck(machine_factory, codec)
     for switches in _histories(machine_factory, version, len(payloads)):
 
         def ran(other: Run, number: int) -> Ran:
             if number and names is not None:
                 return _run_elsewhere(other, names, number, timeout)
-            return run(other, machine_factory, codec, states)
+            return run(other, machine_factory, codec, states, restores)
 
-        if fault := _checked(payloads, switches, ran, processes, words, states):
-            raise fault
+        if fault := _checked(payloads, switches, ran, processes, words, states) or restores.fault():
+            raise restores.explained(fault)
+    restores.warn()
 
 
 def _histories(
@@ -166,7 +169,7 @@ def _compared(
     That is a differing result or state, a change made by a failed command, or a run that ended
     early.
     """
-    advice = second.hint or NOT_DETERMINISTIC
+    advice = NOT_DETERMINISTIC
     for at, (seen, also) in enumerate(zip(first.seen, second.seen, strict=False), 1):
         command = words.command(one.payloads[at - 1])
         rows = [(f"command {at}", shown(command))]

@@ -101,25 +101,6 @@ def first_difference(one: object, other: object) -> tuple[str, str]:
     return _around(one, begin), _around(other, begin)
 
 
-def text_keys(machine: object, restored: object) -> str:
-    """Return a hint if a dict attribute of `machine` has keys that became strings in `restored`.
-
-    Returns "" otherwise. JSON in a snapshot is the usual cause.
-    """
-    for name, kept in getattr(machine, "__dict__", {}).items():
-        found = getattr(restored, name, None)
-        if not isinstance(kept, dict) or not isinstance(found, dict):
-            continue
-        for key in kept:
-            if not isinstance(key, str) and key not in found and str(key) in found:
-                return (
-                    f"{name} had the key {key!r}, and has {str(key)!r} since the state was "
-                    "restored: JSON turns keys into strings. Write the dict as a list of "
-                    "pairs."
-                )
-    return ""
-
-
 def _around(content: bytes, begin: int) -> str:
     text = repr(content[begin : begin + 120])
     before = f"... from byte {begin} " if begin else ""

@@ -15,8 +15,9 @@ from raft.errors import BadCommand, NodeFailed
 from raft.formats.records import NO_OP_PAYLOAD, Kind, encode, encode_version
 from raft.replica import Replica
 from raft.replica.outcomes import Result
-from raft.testing.machine_fault import Words, text_keys
+from raft.testing.machine_fault import Words
 from raft.testing.named import Name, load
+from raft.testing.restore_check import RestoreCheck
 from raft.testing.watched import Ledger, States, WallClock, Watched
 
 STEP_US = 1_000_000
@@ -51,11 +52,10 @@ class Seen(msgspec.Struct, array_like=True):
 
 
 class Ran(msgspec.Struct, array_like=True):
-    """The result of a run. `failure` says why it ended early, and `hint` suggests a cause."""
+    """The result of a run. `failure` says why it ended early."""
 
     seen: list[Seen]
     failure: str = ""
-    hint: str = ""
 
 
 class Asked(msgspec.Struct, array_like=True):
@@ -68,7 +68,13 @@ class Asked(msgspec.Struct, array_like=True):
     path: list[str]
 
 
-def run(asked: Run, factory: Callable[[], Any], codec: Codec, states: States) -> Ran:
+def run(
+    asked: Run,
+    factory: Callable[[], Any],
+    codec: Codec,
+    states: States,
+    restores: RestoreCheck | None = None,
+) -> Ran:
     """Apply a run's commands to a new state machine, and return their outcomes and the states.
 
     The machine switches versions and is restored from snapshots as `asked` says. An exception ends
@@ -99,10 +105,10 @@ def run(asked: Run, factory: Callable[[], Any], codec: Codec, states: States) ->
                 append(Kind.VERSION, encode_version(version))
             if asked.restored_every and at % asked.restored_every == 0:
                 meta, chunks = replica.snapshot()
-                content = list(chunks)
-                replica = new()
+                content, original, replica = list(chunks), replica, new()
                 replica.restore(meta, content)
-                ran.hint = ran.hint or text_keys(machine.machine, replica.machine)
+                if restores is not None:
+                    restores.observe(original, machine.machine)
             machine = replica.machine
             before = states.of(machine.machine) if at in failing else None
             answer = ledger.answers.get(append(Kind.COMMAND, payload, at * STEP_US))

@@ -59,6 +59,19 @@ class Tally:
         self.counts = json.loads(b"".join(chunks))
 
 
+class SavesNothing(Tally):
+    def snapshot(self) -> list[bytes]:
+        return [b"{}"]
+
+
+class Measured(Tally):
+    weighed = 0
+
+    def weigh(self, amount: int) -> int:
+        self.weighed += 1
+        return amount
+
+
 class Capped(Tally):
     def weigh(self, amount: int) -> int:
         return min(amount, 10)

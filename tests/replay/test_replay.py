@@ -72,7 +72,26 @@ def test_it_says_what_was_replayed_and_what_may_not_be_committed(data: Path) -> 
         f"The digest at entry 8 is {replica_after(ADDS, Tally()).digest}.",
         "Entries 5 to 8 may not be committed.",
         "The replay agrees with the node's snapshot at entry 4.",
+        "A snapshot of the last state restores all its attributes.",
     ]
+
+
+def test_it_checks_a_snapshot_of_the_last_state(data: Path) -> None:
+    ran = replay(write_directory(data, ADDS, Tally()), "SavesNothing")
+    assert (ran.code, ran.err) == (1, "raft: a snapshot loses data of counts\n")
+    assert (
+        "    attribute   self.counts['a']\n    as it was   65\n    restored    (missing)" in ran.out
+    )
+    (found,) = replay(data, "SavesNothing", "--json").facts["differences"]
+    assert (found["source"], found["parts"]) == ("restore", ["counts"])
+    assert replay(data, "SavesNothing", "--state-every", 0).code == 0
+
+
+def test_it_only_warns_of_what_may_be_a_metric(data: Path) -> None:
+    ran = replay(write_directory(data, ADDS, Tally()), "Measured")
+    assert ran.code == 0
+    assert "Warning: a state machine restored" in ran.out
+    assert "`transient_attributes = ['weighed']`" in ran.out
 
 
 @pytest.mark.parametrize(("index", "answer"), [(4, "3"), (5, "6"), (7, "60"), (8, "65")])

@@ -2,13 +2,15 @@
 
 The auditor applies each committed entry once, in log order, as soon as any node has applied it. It
 is frequently restored from its own snapshots, which it reads while further entries are applied. It
-also compares the state before and after commands that fail.
+also compares the state before and after commands that fail, and has `RestoreCheck` compare the
+attributes of each state machine that it replaces.
 """
 
 from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from typing import Any, Final
 
 from attrs import Factory, define, field
@@ -17,7 +19,10 @@ from raft.errors import NodeFailed
 from raft.formats.records import HEADER, HEADER_BYTES
 from raft.interfaces import SnapshotMeta
 from raft.replica import Replica
+from raft.replica.machine import adapted, verified_machine
 from raft.replica.outcomes import is_refusal
+from raft.testing.attributes import declared
+from raft.testing.cluster.snapshot_probes import reading_late, restore_again
 from raft.testing.machine_fault import (
     DIFFERENT_BYTES,
     HALF_CHANGED,
@@ -27,8 +32,8 @@ from raft.testing.machine_fault import (
     first_difference,
     shown,
     table,
-    text_keys,
 )
+from raft.testing.restore_check import DIFFERS, RestoreCheck, is_hand_written
 from raft.testing.watched import Answer, Ledger, States, Watched
 
 ALWAYS_LOOKED_AT: Final = 300
@@ -36,6 +41,11 @@ ALWAYS_LOOKED_AT: Final = 300
 
 RESTORED_EVERY: Final = 6
 """The average number of entries before the auditor takes its next snapshot."""
+
+PROBED_RESTORES: Final = 20
+"""The number of restores that come with the checks of `snapshot_probes`."""
+
+KEPT_QUERIES: Final = 20
 
 READ_BYTES: Final = 256 * 1024
 
@@ -52,6 +62,7 @@ class Auditor:
     make: Callable[[str], Watched]
     ledger: Ledger
     rng: random.Random
+    restores: RestoreCheck
     states: States = States()
     replica: Replica = field(init=False)
     restored_count: int = 0
@@ -62,10 +73,14 @@ class Auditor:
     _since: list[bytes] = Factory(list)
     """The records that have been applied since that snapshot was taken."""
     _is_over: bool = False
+    _was_asked: bool = False
+    """Whether a query has run on the present state machine, and may have filled a cache."""
 
     def __attrs_post_init__(self) -> None:
         """Start with an empty replica."""
         self.replica = self._new()
+        declared(self.machine)
+        verified_machine(adapted(self.machine))
 
     def _new(self) -> Replica:
         # The clock is frozen, so the replica never runs out of its time slice.
@@ -167,21 +182,42 @@ class Auditor:
         except Exception as error:
             self._snapshot_failed(step, error)
             return
-        for record in since:
-            replica.apply(record)
+        self._replace(replica, since, meta, content)
+
+    def _replace(
+        self, replica: Replica, since: list[bytes], meta: SnapshotMeta, content: list[bytes]
+    ) -> None:
+        """Go on with `replica`, which is restored from `content`, and compare the former one."""
+        watched: Any = replica.machine
+        original, machine, version = self.replica, self.machine, replica.versions.active
+        is_probed = self.restored_count < PROBED_RESTORES and is_hand_written(replica)
+        with reading_late(watched) if is_probed and since else nullcontext():
+            for record in since:
+                replica.apply(record)
         self.restored_count += 1
-        before, machine, self.replica = self.current_state(), self.machine, replica
-        self.ledger.hint = self.ledger.hint or text_keys(machine, self.machine)
-        after = self.current_state()
+        before, self.replica = self.current_state(), replica
+        after, fault = self.current_state(), None
         if self.states.differ(before, after):
             one, other = first_difference(before, after)
-            rows = [("as it was", one), ("restored", other)]
+            rows = table([("as it was", one), ("restored", other)])
             text = (
-                "a state machine restored from a snapshot differs from the original (taken "
-                f"at entry {meta.index}, compared at "
-                f"{replica.last_applied}):\n\n{table(rows)}\n\n{NOT_DETERMINISTIC}\n{DIFFERENT_BYTES}"
+                f"{DIFFERS} (taken at entry {meta.index}, compared at {replica.last_applied}):"
+                f"\n\n{rows}\n\n{NOT_DETERMINISTIC}\n{DIFFERENT_BYTES}"
             )
-            self.ledger.faults.append(MachineFault("snapshot", text, replica.last_applied))
+            fault = MachineFault("snapshot", text, replica.last_applied)
+        try:
+            if not self._was_asked:
+                self.restores.observe(original, machine)
+            fault = fault or self.restores.fault(original.last_applied)
+            if not fault and is_probed and original.versions.active == version:
+                new = self.restores.factory()
+                Replica(new, self.ledger.words.codec).restore(meta, content)
+                fault = restore_again(original.machine, new, self.states)
+        except Exception as error:
+            self._snapshot_failed("snapshot() or restore()", error)
+        self._was_asked = False
+        if fault is not None:
+            self.ledger.faults.append(fault)
 
     def _snapshot_failed(self, step: str, error: Exception) -> None:
         cause = error.__cause__ or error
@@ -192,7 +228,8 @@ class Auditor:
     def ask(self, payload: bytes) -> None:
         """Run a query on the auditor's replica, and record a fault if it changes the state."""
         self.settle()
-        before = self.current_state()
+        before, self._was_asked = self.current_state(), True
+        self.restores.queries = [*self.restores.queries[-KEPT_QUERIES:], payload]
         self.replica.query(payload)
         after = self.current_state()
         if after != before:

@@ -22,6 +22,7 @@ from raft.codec import PLAIN, Codec, codec_of
 from raft.errors import BadConfiguration, NodeFailed
 from raft.interfaces import IOnDiskStateMachine
 from raft.node.bounds import Bounds
+from raft.replica.machine import undeclared_versions
 from raft.storage.memory import MemoryStorage
 from raft.testing.cluster.auditor import NAME, Auditor
 from raft.testing.cluster.client import SimClient, serving
@@ -40,6 +41,7 @@ from raft.testing.machine_fault import (
     first_difference,
     table,
 )
+from raft.testing.restore_check import RestoreCheck, warn_once
 from raft.testing.watched import Ledger, States, WallClock, Watched
 
 DAY_SECONDS: Final = 86_400.0
@@ -101,7 +103,10 @@ class SimCluster(Generic[M]):
         self._disks: dict[str, MemoryStorage] = {}
         self._bounds = Bounds(snapshot_entries=snapshot_entries, trailing_entries=5)
         self._ledger = Ledger(Words(codec))
-        self._auditor = Auditor(self._make, self._ledger, random.Random(seed), States(state))
+        restores = RestoreCheck(machine_factory, codec)
+        self._auditor = Auditor(
+            self._make, self._ledger, random.Random(seed), restores, States(state)
+        )
         self._client = SimClient(self.wire, self.rng)
         self._called = 0
         self._line = f"the same calls on {self._name()}"
@@ -338,7 +343,8 @@ class SimCluster(Generic[M]):
 
         The check covers everything applied so far: the result of every entry on every node, the
         state before and after failed commands, the state after a restore, and the states of nodes
-        that have applied the same entries.
+        that have applied the same entries. An attribute that a restore loses, but that may be a
+        cache, gives a `RuntimeWarning`.
 
         Raises:
             MachineFault: describes the fault, its command, likely causes, and how to reproduce it.
@@ -444,6 +450,7 @@ class SimCluster(Generic[M]):
         self.world.run(seconds, condition)
 
     def _raise(self) -> None:
+        restores = self._auditor.restores
         fault: MachineFault | None = self._ledger.faults[0] if self._ledger.faults else None
         if fault is None:
             try:
@@ -451,10 +458,12 @@ class SimCluster(Generic[M]):
             except MachineFault as found:
                 fault = found
         if fault is not None:
-            hint = f"{self._ledger.hint}\n\n" if self._ledger.hint else ""
-            raise fault.replayed_by(
-                f"{hint}Seen with seed {self.seed}; to see it again:\n    {self._line}"
+            raise restores.explained(fault).replayed_by(
+                f"Seen with seed {self.seed}; to see it again:\n    {self._line}"
             )
+        restores.warn()
+        if warning := undeclared_versions(self._auditor.machine):
+            warn_once(self._auditor.machine, "version", warning)
 
     def _name(self) -> str:
         """Return the source text of a call that creates an identical cluster."""

@@ -25,7 +25,7 @@ class Difference:
     """
 
     kind: Literal["result", "state", "digest"]
-    source: Literal["recording", "snapshot", "checkpoint"]
+    source: Literal["recording", "snapshot", "checkpoint", "restore"]
     index: int
     equal_index: int | None
     recorded: Result | None = None
@@ -47,6 +47,7 @@ class Report:
         last_index: the index of the last entry that was applied.
         digest: the digest at that index, as a node's status reports it.
         commands: how many of the entries were commands.
+        has_rows: whether entries held the rows of a `Durable` class, and no count of its commands.
         refused: how many commands ended with an error, exceptions included.
         exceptions: how many commands raised something other than a `CommandError`.
         first_exception: the index of the first of these, and the exception.
@@ -55,6 +56,7 @@ class Report:
         compared_states: how often the state was compared.
         equal_state_index: the last entry after which it is the same as in the recording.
         compared_snapshots: the node's snapshots that the replay was compared with.
+        is_restored_whole: whether a snapshot of the last state has restored all attributes.
         differences: the first of each kind and source.
         failure: the error with which a node would stop, or refuse to start.
         failed_index: the entry at which a node would stop, if an entry caused the failure.
@@ -66,6 +68,7 @@ class Report:
     last_index: int = 0
     digest: int = 0
     commands: int = 0
+    has_rows: bool = False
     refused: int = 0
     exceptions: int = 0
     first_exception: tuple[int, BaseException] | None = None
@@ -74,6 +77,7 @@ class Report:
     compared_states: int = 0
     equal_state_index: int | None = None
     compared_snapshots: list[int] = Factory(list)
+    is_restored_whole: bool = False
     differences: list[Difference] = Factory(list)
     failure: Exception | None = None
     failed_index: int | None = None

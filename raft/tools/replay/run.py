@@ -21,10 +21,11 @@ from raft.objects.frozen.schema import Schema
 from raft.replica import Result
 from raft.replica.schemas import check_unfinished_switch
 from raft.runtime.scratch import make_scratch, remove_scratch
+from raft.testing.restore_check import RestoreCheck, is_hand_written
 from raft.tools.replay.comparison import RecordingComparison, SnapshotComparison, StoredState
 from raft.tools.replay.recording import Entry, Recording, RecordingWriter, State
 from raft.tools.replay.replica import ReplayingReplica
-from raft.tools.replay.report import Report
+from raft.tools.replay.report import Difference, Report
 from raft.tools.replay.source import Source
 from raft.tools.replay.states import NoHash, StateHash, hash_state
 
@@ -166,10 +167,28 @@ class _Run:
                 self._check(replica)
             if self._options.save is not None:
                 self.report.note(self._options.save(*replica.snapshot()))
+            if self._hashes_states:
+                self._check_restore(replica)
             self._migrate(replica)
             if self._options.query is not None:
                 self.report.answer = replica.ask(self._options.query)
                 self.report.query_exception = replica.raised.get(replica.last_applied)
+
+    def _check_restore(self, replica: ReplayingReplica) -> None:
+        """Report what a hand-written machine would lose in a snapshot of the last state."""
+        index, queries = replica.last_applied, list(filter(None, [self._options.query]))
+        check = RestoreCheck(lambda: self._factory("")[0], replica.codec, queries)
+        if not is_hand_written(replica) or replica.restorations.current is not None:
+            return
+        with _as_a_node():
+            findings = check.findings(replica, replica.application)
+        for each in findings:
+            if each.is_fault:
+                self.report.add(
+                    Difference("state", "restore", index, None, parts=(each.attribute,))
+                )
+            self.report.note(f"{'Error' if each.is_fault else 'Warning'}: {each.text}")
+        self.report.is_restored_whole = not findings and index > self._source.snapshot_index
 
     def _migrate(self, replica: ReplayingReplica) -> None:
         """Try the pending schema switch if `migrates` is set, or else note that one is pending."""
@@ -212,9 +231,11 @@ class _Run:
         began = time.monotonic()
         with _as_a_node():
             migrated = replica.migrate_as_leader()
+        # The other tables hold the plain fields, the recorded types and the timers.
+        count = len({it[:2] for it in migrated.writes if not it[0].startswith(("$", "_raft_"))})
         self.report.note(
             f"The switch to this code succeeds; it took {time.monotonic() - began:.1f} s, and "
-            f"changes {len(migrated.writes):,} rows."
+            f"changes {count:,} row{'' if count == 1 else 's'} of tables."
         )
         if changes := describe_changes(migrated.changed_fields):
             self.report.note(f"It {changes}.")
@@ -310,6 +331,7 @@ class _Run:
             if kind in (Kind.COMMAND, Kind.SESSION_COMMAND):
                 report.commands += 1
                 report.refused += bool(outcome[0]) or index in replica.raised
+            report.has_rows |= kind == Kind.OUTCOME
             if kind == Kind.SESSION_COMMAND and self._is_repeated(records, offset, length):
                 outcome = None
             offset += HEADER_BYTES + length

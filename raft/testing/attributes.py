@@ -1,0 +1,270 @@
+"""Finds the data in which two state machine objects differ, by walking their attributes.
+
+Only data is compared. Loggers, locks, services, functions and other objects without a readable
+value are passed over. So are differences that the wire does not show: a list equals a tuple, and
+the order of a dict counts only for an `OrderedDict`.
+"""
+
+from __future__ import annotations
+
+import inspect
+import io
+import random
+from collections import OrderedDict, deque
+from collections.abc import Iterator, Mapping
+from collections.abc import Set as AbstractSet
+from contextlib import suppress
+from functools import lru_cache, partial
+from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
+from typing import Any, Final
+
+from attrs import frozen
+from twisted.application.service import IService
+
+from raft.errors import BadConfiguration
+from raft.machines.overlaid import Overlaid
+from raft.replica.machine import is_built_in
+
+DECLARATION: Final = "transient_attributes"
+"""The attribute of a class that names the attributes which its snapshots leave out on purpose."""
+
+_NO_DATA: Final = frozenset(
+    "_io _thread asyncio concurrent logging multiprocessing prometheus_client raft socket ssl "
+    "structlog tempfile threading twisted weakref".split()
+)
+"""The packages whose objects belong to a process, and not to a state."""
+
+_CODE: Final = (BuiltinFunctionType, FunctionType, MethodType, ModuleType, partial, type)
+_SEQUENCES: Final = (list, tuple, deque)
+
+
+class _Missing:
+    def __repr__(self) -> str:
+        return "(missing)"
+
+
+MISSING: Final = _Missing()
+
+
+@frozen
+class Field:
+    """The step from an object to one of its attributes. Any other step is a key or an index."""
+
+    name: str
+
+
+Path = tuple[object, ...]
+
+
+@frozen
+class Mismatch:
+    """The innermost place at which two objects differ, and their values there."""
+
+    path: Path
+    one: object
+    other: object
+    has_string_key: bool = False
+    """Whether the second object has the key at the end of `path` only as a string."""
+
+    @property
+    def attribute(self) -> str:
+        """The name of the outermost attribute."""
+        return next(step.name for step in self.path if isinstance(step, Field))
+
+    @property
+    def keys(self) -> list[object]:
+        """The keys and indexes on the way, and a member that only one of two sets has."""
+        keys = [step for step in self.path if not isinstance(step, Field)]
+        if isinstance(self.one, AbstractSet) and isinstance(self.other, AbstractSet):
+            keys += sorted(self.one ^ self.other, key=repr)[:1]
+        return keys
+
+    @property
+    def place(self) -> str:
+        """The path as Python writes it."""
+        steps = (f".{it.name}" if isinstance(it, Field) else f"[{it!r}]" for it in self.path)
+        return "self" + "".join(steps)
+
+
+def declared(instance: object) -> frozenset[str] | None:
+    """Return the transient attributes that the classes of `instance` name, or None if none does."""
+    if not hasattr(type(instance), DECLARATION) and DECLARATION not in _own_fields(instance):
+        return None
+    given = [getattr(instance, DECLARATION)]
+    # A subclass adds to the names of its bases. A slot is no declaration of its own.
+    inherited = (vars(kind).get(DECLARATION, ()) for kind in type(instance).__mro__)
+    given += [each for each in inherited if not inspect.ismemberdescriptor(each)]
+    for names in given:
+        is_collection = isinstance(names, list | tuple | AbstractSet)
+        if not is_collection or not all(isinstance(name, str) for name in names):
+            raise BadConfiguration(
+                f"{DECLARATION} of {type(instance).__qualname__} is {names!r}; give a list of the "
+                'names of attributes, such as ["cache"]'
+            )
+    return frozenset().union(*given)
+
+
+def mismatches(
+    one: object, other: object, ignored: AbstractSet[Path] = frozenset()
+) -> Iterator[Mismatch]:
+    """Yield the first mismatch in each attribute of two state machines, outside `ignored`."""
+    for step, left, right in _fields(one, other):
+        found = (it for it in _walk((step,), left, right, (one, other)) if it.path not in ignored)
+        if (first := next(found, None)) is not None:
+            yield first
+
+
+def differing_paths(one: object, other: object) -> frozenset[Path]:
+    """Return all places at which two state machines differ."""
+    return frozenset(
+        found.path
+        for step, left, right in _fields(one, other)
+        for found in _walk((step,), left, right, (one, other))
+    )
+
+
+def _walk(path: Path, one: Any, other: Any, roots: tuple[object, object]) -> Iterator[Mismatch]:
+    # A stack, because a linked list is deeper than Python's recursion limit. `seen` keeps the
+    # objects, or a temporary one could leave its id to another.
+    stack: list[tuple[Any, Any, Any]] = [((None, path[0]), one, other)]
+    seen: dict[tuple[int, int], object] = {(id(roots[0]), id(roots[1])): roots}
+    while stack:
+        link, one, other = stack.pop()
+        if one is other or (id(one), id(other)) in seen:
+            continue
+        seen[id(one), id(other)] = one, other
+        one, other = _readable(one), _readable(other)
+        if _is_equal(one, other) or _is_no_data(one) or _is_no_data(other):
+            continue
+        if (key := _key_as_string(one, other)) is not MISSING:
+            yield Mismatch((*_path(link), key), one[key], MISSING, has_string_key=True)
+        elif (parts := _parts(one, other)) is None:
+            yield Mismatch(_path(link), one, other)
+        else:
+            stack += (((link, step), left, right) for step, left, right in reversed(parts))
+
+
+def _path(link: Any) -> Path:
+    steps: list[object] = []
+    while link is not None:
+        link, step = link
+        steps.append(step)
+    return tuple(reversed(steps))
+
+
+def _readable(value: Any) -> Any:
+    """Return the content of an object that hides it, or else the object."""
+    if isinstance(value, Overlaid):
+        return value._content()
+    if isinstance(value, io.BytesIO | io.StringIO) and not value.closed:
+        return value.getvalue()
+    if type(value) is random.Random:
+        return value.getstate()
+    return value
+
+
+def _is_no_data(value: object) -> bool:
+    kind: Any = type(value)
+    return _holds_no_data(kind)
+
+
+@lru_cache(maxsize=1024)
+def _holds_no_data(kind: Any) -> bool:
+    if issubclass(kind, _CODE) or IService.implementedBy(kind):
+        return True
+    if kind is _Missing:
+        return False
+    # An object of Twisted that defines equality, such as a DNS record, is data.
+    has_value = kind.__eq__ is not object.__eq__
+    return not has_value and any(it.__module__.partition(".")[0] in _NO_DATA for it in kind.__mro__)
+
+
+def _is_equal(one: Any, other: Any) -> bool:
+    # The application's `__eq__` may raise, or return an array. NaN is not equal to itself.
+    with suppress(Exception):
+        return bool(one == other) or (type(one) is type(other) and one != one and other != other)
+    with suppress(Exception):
+        return bool(one.tolist() == other.tolist())
+    return False
+
+
+def _key_as_string(one: Any, other: Any) -> Any:
+    """Return a key of `one` that `other` has only as a string, as after JSON, or else `MISSING`."""
+    if not isinstance(one, dict) or not isinstance(other, dict):
+        return MISSING
+    changed = (key for key in one if key not in other and str(key) in other and str(key) not in one)
+    return next(changed, MISSING)
+
+
+def _parts(one: Any, other: Any) -> list[tuple[object, Any, Any]] | None:
+    """Return the pairs of values in two unequal objects, or None if they differ as a whole."""
+    if isinstance(one, Mapping) and isinstance(other, Mapping):
+        if isinstance(one, OrderedDict) and one.keys() == other.keys() and list(one) != list(other):
+            return None
+        keys = [*one, *(key for key in other if key not in one)]
+        items = ((key, _item(one, key), _item(other, key)) for key in keys)
+        return [each for each in items if not _is_equal(each[1], each[2])]
+    if isinstance(one, _SEQUENCES) and isinstance(other, _SEQUENCES):
+        if len(one) != len(other):
+            return None
+        return [(index, *pair) for index, pair in enumerate(zip(one, other, strict=True))]
+    kind: Any = type(one)
+    if kind is not type(other):
+        return None
+    has_fields = _own_fields(one) or _own_fields(other)
+    if kind.__eq__ is object.__eq__:
+        return _fields(one, other)
+    # The fields of other values, such as a UUID or a path, are no help to the reader.
+    is_record = hasattr(one, "__match_args__") or hasattr(one, "__dict__")
+    return _fields(one, other) if has_fields and is_record else None
+
+
+def _item(mapping: Mapping[Any, Any], key: object) -> object:
+    # A `defaultdict` must not get the key.
+    return mapping[key] if key in mapping else MISSING  # noqa: SIM401
+
+
+def _fields(one: object, other: object) -> list[tuple[Any, Any, Any]]:
+    left, right = _own_fields(one), _own_fields(other)
+    kind: Any = type(one)
+    left_out = (declared(one) or frozenset()) | _built_in_fields(kind)
+    # An attribute that only one object has may have its default in the class.
+    return [
+        (Field(name), left.get(name, default), right.get(name, default))
+        for name in {**left, **right}
+        if name not in left_out and not name.startswith("__")
+        for default in [MISSING if name in left and name in right else _default(kind, name)]
+        if not _is_computed(default)
+    ]
+
+
+def _default(kind: type, name: str) -> object:
+    default = inspect.getattr_static(kind, name, MISSING)
+    return MISSING if inspect.ismemberdescriptor(default) else default
+
+
+def _is_computed(default: object) -> bool:
+    """Return whether a class's attribute computes the value on demand, like `cached_property`."""
+    return hasattr(type(default), "__get__")
+
+
+def _own_fields(instance: object) -> dict[str, Any]:
+    found = dict(getattr(instance, "__dict__", {}))
+    kind: Any = type(instance)
+    for name, slot in _slots(kind):
+        with suppress(AttributeError):
+            found[name] = slot.__get__(instance)
+    return found
+
+
+@lru_cache(maxsize=1024)
+def _slots(kind: Any) -> list[tuple[str, Any]]:
+    members = (item for each in kind.__mro__ for item in vars(each).items())
+    return [it for it in members if inspect.ismemberdescriptor(it[1]) and it[0][:2] != "__"]
+
+
+@lru_cache(maxsize=1024)
+def _built_in_fields(kind: Any) -> frozenset[str]:
+    """Return the attributes that a subclass of a built-in state machine has from that."""
+    base = next(filter(is_built_in, kind.__mro__), None)
+    return frozenset(_own_fields(base())) if base and hasattr(base, "restore") else frozenset()

@@ -1,0 +1,254 @@
+"""Compares a state machine with one that is restored from its snapshot.
+
+Two snapshots cannot show what both leave out, so this compares the objects themselves. An attribute
+that differs may be a cache or a metric. It is therefore a fault only if one of these proves it:
+
+- a query has another answer, and gets the right one when the attribute is put back;
+- the key of a dict has become a string;
+- the class declares its `transient_attributes`, and this is none of them.
+"""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from types import CodeType
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+from attrs import Factory, define, frozen
+
+from raft.codec import Codec
+from raft.errors import RaftError
+from raft.interfaces import IWaitingStateMachine
+from raft.replica import Replica, Result
+from raft.replica.machine import is_built_in
+from raft.replica.snapshot_format import copied
+from raft.testing.attributes import (
+    DECLARATION,
+    MISSING,
+    Mismatch,
+    Path,
+    declared,
+    differing_paths,
+    mismatches,
+)
+from raft.testing.machine_fault import MachineFault, Words, shown, table
+from raft.testing.watched import Watched
+
+DIFFERS: Final = "a state machine restored from a snapshot differs from the original"
+ABSENT_KEYS: Final[dict[type, object]] = {str: "no-such-key", bytes: b"no-such-key", int: -1}
+MOST_VERBS: Final = 40
+ALWAYS_CHECKED: Final = 30
+"""So many of a test's restores are all checked. After that, one in ten is."""
+
+_warned: Final = WeakKeyDictionary[type, set[str]]()
+
+
+@frozen
+class Finding:
+    """An attribute that differs after a restore. Unless it `is_fault`, that may be intended."""
+
+    attribute: str
+    rows: tuple[tuple[str, str], ...]
+    advice: str
+    is_fault: bool
+
+    @property
+    def text(self) -> str:
+        """The whole report."""
+        return f"{DIFFERS}:\n\n{table(self.rows)}\n\n{self.advice}"
+
+
+@define(eq=False)
+class RestoreCheck:
+    """Checks the snapshots of the state machines that `factory` makes.
+
+    Attributes:
+        queries: encoded queries of the application, which can prove that a difference matters.
+        found: what `observe` has found, by attribute.
+    """
+
+    factory: Callable[[], Any]
+    codec: Codec
+    queries: list[bytes] = Factory(list)
+    found: dict[str, Finding] = Factory(dict)
+    _count: int = 0
+    _machine: object = None
+    _of_instances: frozenset[Path] | None = None
+    """The places at which even two new instances differ, as in the time of their creation."""
+
+    def observe(self, original: Replica, machine: Any) -> None:
+        """Now and then, add the `findings` for a state machine that a test has done with."""
+        self._count += 1
+        if self._count > ALWAYS_CHECKED and self._count % 10:
+            return
+        for each in self.findings(original, machine):
+            self._machine, known = machine, self.found.get(each.attribute)
+            if known is None or each.is_fault > known.is_fault:
+                self.found[each.attribute] = each
+
+    def fault(self, index: int = 0) -> MachineFault | None:
+        """Return the first proven fault that `observe` has found, or None."""
+        proven = next((each for each in self.found.values() if each.is_fault), None)
+        return MachineFault("snapshot", proven.text, index) if proven else None
+
+    def explained(self, fault: MachineFault) -> MachineFault:
+        """Return `fault`, with what `observe` has found as its likely cause."""
+        first = max(self.found.values(), key=lambda each: each.is_fault, default=None)
+        if first is None or first.advice in str(fault):
+            return fault
+        return fault.replayed_by(f"It may be the cause that {first.text}")
+
+    def warn(self) -> None:
+        """Warn of what `observe` has found, in a test that has passed."""
+        for each in self.found.values():
+            warn_once(self._machine, each.attribute, each.text)
+
+    def findings(self, original: Replica, machine: Any) -> list[Finding]:
+        """Return what a restore loses of `machine`, the object behind `original`; faults first.
+
+        Queries may run on it, which a faulty state machine does not survive unchanged.
+
+        Raises:
+            Exception: `snapshot` or `restore` has failed.
+        """
+        if not is_hand_written(original) or original.versions.is_behind:
+            return []
+        meta, chunks = original.snapshot()
+        if (content := _read(chunks)) is None:
+            return []
+        copy = self.factory()
+        restored = Replica(copy, self.codec)
+        restored.restore(meta, content)
+        for each in (original.machine, restored.machine):
+            # A node collects the changed topics after each command.
+            if IWaitingStateMachine.providedBy(each):
+                IWaitingStateMachine(each).changed()
+        found = list(mismatches(machine, copy))
+        if found:
+            if self._of_instances is None:
+                self._of_instances = differing_paths(self.factory(), self.factory())
+            found = list(mismatches(machine, copy, self._of_instances))
+        # The values are formatted first, because the queries may change them.
+        rows = [_rows(each) for each in found]
+        evidence = self._evidence(machine, copy, found, original, restored)
+        judged = (
+            _judged(each, shown_rows + evidence.get(each.attribute, ()), machine)
+            for each, shown_rows in zip(found, rows, strict=True)
+        )
+        return sorted(judged, key=lambda each: not each.is_fault)
+
+    def _evidence(
+        self, machine: Any, copy: Any, found: list[Mismatch], original: Replica, restored: Replica
+    ) -> dict[str, tuple[tuple[str, str], ...]]:
+        """Return the rows of a query whose answer a mismatch changes, by the attribute's name."""
+        if not found or declared(machine) is not None:
+            return {}
+
+        def answers(query: bytes) -> tuple[Result, Result]:
+            return _answer(original, query), _answer(restored, query)
+
+        # A guess counts only if its answer is about its key, unlike a report of statistics.
+        guesses = [it for it, blank in self._guesses(original, found) if _same(*answers(blank))]
+        asked = {query: answers(query) for query in dict.fromkeys([*self.queries, *guesses])}
+        wrong = {query: pair for query, pair in asked.items() if not _same(*pair)}
+        words = Words(self.codec)
+        for each in found if wrong else ():
+            with suppress(AttributeError):
+                object.__setattr__(copy, each.attribute, getattr(machine, each.attribute))
+            for query, (right, before) in wrong.items():
+                if _same(right, _answer(restored, query)):
+                    rows = [("query", shown(words.command(query)))]
+                    rows += [("its answer", words.outcome(right))]
+                    return {each.attribute: (*rows, ("restored", words.outcome(before)))}
+        return {}
+
+    def _guesses(self, replica: Replica, found: list[Mismatch]) -> Iterator[tuple[bytes, bytes]]:
+        """Yield queries for the keys that differ, each with the same query for an absent key."""
+        code = getattr(_own(replica).query, "__code__", None)
+        verbs = list(dict.fromkeys(_strings(code)))[:MOST_VERBS]
+        for key in (key for each in found for key in each.keys[:1]):
+            absent = ABSENT_KEYS.get(type(key), ABSENT_KEYS[str])
+            for one, other in [(key, absent), *(([it, key], [it, absent]) for it in verbs)]:
+                with suppress(RaftError):
+                    yield self.codec.encode(one), self.codec.encode(other)
+
+
+def is_hand_written(replica: Replica) -> bool:
+    """Return whether the state machine is in memory, and has the application's own methods."""
+    is_other = replica.class_machine is not None or replica.is_on_disk
+    return not is_other and not is_built_in(type(_own(replica)))
+
+
+def warn_once(machine: object, subject: str, text: str) -> None:
+    """Issue a `RuntimeWarning`, once for each class and subject. It never fails a test."""
+    subjects = _warned.setdefault(type(machine), set())
+    if subject in subjects:
+        return
+    subjects.add(subject)
+    try:
+        warnings.warn(f"{type(machine).__qualname__}: {text}", RuntimeWarning, stacklevel=2)
+    except RuntimeWarning as warning:
+        # The test turns warnings into errors, but the state machine may well be correct.
+        warnings.showwarning(warning, RuntimeWarning, __file__, 0)
+
+
+def _own(replica: Replica) -> Any:
+    """Return the state machine without a test's wrapper, which has a false clock."""
+    return replica.machine.adapted if isinstance(replica.machine, Watched) else replica.machine
+
+
+def _read(chunks: Iterator[bytes]) -> list[bytes] | None:
+    """Return the chunks of a snapshot, or None if they wait for a reactor."""
+    steps = copied(chunks, may_wait=False)
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            return end.value  # type: ignore[no-any-return]
+
+
+def _strings(constant: object) -> Iterator[str]:
+    """Yield the string literals of a code object."""
+    if isinstance(constant, str):
+        yield constant
+    elif isinstance(constant, CodeType | tuple):
+        for each in constant.co_consts if isinstance(constant, CodeType) else constant:
+            yield from _strings(each)
+
+
+def _answer(replica: Replica, query: bytes) -> Result:
+    """Answer as `Replica.query` does, but log nothing, since the query may be only a guess."""
+    try:
+        return "", replica.codec.encode_canonical(_own(replica).query(replica.codec.decode(query)))
+    except Exception as error:
+        return "", replica.codec.encode_result(f"raises {type(error).__name__}")
+
+
+def _same(one: Result, other: Result) -> bool:
+    # A list may be in the order of a dict or set, which a restore need not keep.
+    return sorted(one[1]) == sorted(other[1])
+
+
+def _rows(found: Mismatch) -> tuple[tuple[str, str], ...]:
+    other = shown(found.other)
+    if found.has_string_key:
+        other = f"{MISSING!r}, and its key has become {str(found.path[-1])!r}"
+    return ("attribute", found.place), ("as it was", shown(found.one)), ("restored", other)
+
+
+def _judged(found: Mismatch, rows: tuple[tuple[str, str], ...], machine: Any) -> Finding:
+    name = found.attribute
+    if found.has_string_key:
+        advice = "JSON turns keys into strings. Write the dict as a list of pairs."
+        return Finding(name, rows, advice, is_fault=True)
+    names = sorted({name, *(declared(machine) or ())})
+    advice = (
+        f"If commands or queries depend on {name}, snapshot() must save it and restore() must "
+        "bring it back, or a restart loses it. If it is a cache or belongs to one process, write "
+        f"`{DECLARATION} = {names!r}` in the class."
+    )
+    is_proven = any(label == "query" for label, _ in rows)
+    return Finding(name, rows, advice, is_proven or declared(machine) is not None)

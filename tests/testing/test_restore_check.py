@@ -1,0 +1,411 @@
+"""The comparison of a restored state machine with the original: faults, warnings and neither."""
+
+import array
+import heapq
+import io
+import json
+import logging
+import pickle
+import random
+import re
+import sqlite3
+import threading
+import time
+import uuid
+import warnings
+from collections import Counter, OrderedDict, defaultdict, deque
+from dataclasses import dataclass, field
+from decimal import Decimal
+from functools import cached_property, lru_cache
+
+import attrs
+import msgspec
+import pytest
+from twisted.application.service import Service
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
+from twisted.logger import Logger
+from zope.interface import implementer
+
+import raft
+from raft.errors import BadConfiguration
+from raft.machines.kv import KeyValueStore
+from raft.machines.overlaid import Overlaid
+from raft.testing import MachineFault, SimCluster, check_determinism
+
+
+def commands(rng):
+    return ["set", rng.choice("abcde"), rng.randrange(9)]
+
+
+def queries(rng):
+    return ["get", rng.choice("abcde")]
+
+
+@implementer(raft.IStateMachine)
+class Plain:
+    def __init__(self):
+        self.rows = {}
+
+    def apply(self, command, context):
+        self.rows[command[1]] = command[2]
+
+    def query(self, query):
+        return self.rows.get(query[1]) if query[0] == "get" else None
+
+    def snapshot(self):
+        return [json.dumps(self.rows, sort_keys=True).encode()]
+
+    def restore(self, chunks):
+        self.rows = json.loads(b"".join(chunks))
+
+
+class WithTools(Plain):
+    def __init__(self):
+        super().__init__()
+        self.log, self.logger, self.lock = Logger(), logging.getLogger(), threading.RLock()
+        self.pattern, self.database = re.compile("a"), sqlite3.connect(":memory:")
+        self.handlers = {"set": self.apply, "get": lambda: None}
+        self.node, self.clock, self.ready = Service(), Clock(), Deferred()
+        self.node.machine = self
+
+    def apply(self, command, context):
+        with self.lock:
+            self.clock.advance(1)
+            self.node.name = command[1]
+            super().apply(command, context)
+
+    def __del__(self):
+        self.database.close()
+
+
+class WithIdentity(Plain):
+    def __init__(self):
+        super().__init__()
+        self.id, self.created = uuid.uuid4(), time.perf_counter()
+
+
+class CachesAnswers(Plain):
+    def __init__(self):
+        super().__init__()
+        self.cache, self.hits, self.doubled = {}, 0, lru_cache(lambda number: 2 * number)
+
+    def apply(self, command, context):
+        self.cache.clear()
+        self.doubled(command[2])
+        super().apply(command, context)
+
+    def query(self, query):
+        self.hits += 1
+        return self.cache.setdefault(query[1], super().query(query))
+
+
+class HasCachedProperty(Plain):
+    @cached_property
+    def limit(self):
+        return 100
+
+    def apply(self, command, context):
+        self.rows[command[1]] = min(command[2], self.limit)
+
+
+class RebuildsAnIndex(Plain):
+    def __init__(self):
+        super().__init__()
+        self.by_value = {}
+
+    def apply(self, command, context):
+        super().apply(command, context)
+        self.index()
+
+    def index(self):
+        self.by_value = defaultdict(set)
+        for key, value in self.rows.items():
+            self.by_value[value].add(key)
+
+    def restore(self, chunks):
+        super().restore(chunks)
+        self.index()
+
+
+class HasTuples(Plain):
+    def apply(self, command, context):
+        self.rows[command[1]] = (command[2], float("nan"))
+
+
+@implementer(raft.IWaitingStateMachine)
+class Waiting(Plain):
+    def __init__(self):
+        super().__init__()
+        self.dirty = set()
+
+    def apply(self, command, context):
+        super().apply(command, context)
+        self.dirty.add(command[1])
+
+    def awaits(self, query):
+        return []
+
+    def changed(self):
+        dirty, self.dirty = self.dirty, set()
+        return dirty
+
+
+class Pickled(Plain):
+    def snapshot(self):
+        return [pickle.dumps(vars(self))]
+
+    def restore(self, chunks):
+        self.__dict__ = pickle.loads(b"".join(chunks))
+
+
+class Row:
+    __slots__ = ("former", "value")
+
+    def __init__(self, value, former):
+        self.value, self.former = value, former
+
+
+@dataclass
+class Priced:
+    price: Decimal
+
+
+class Struct(msgspec.Struct):
+    value: int
+
+
+class ManyTypes(Pickled):
+    def __init__(self):
+        super().__init__()
+        self.recent, self.order, self.counts = deque(maxlen=3), OrderedDict(), Counter()
+        self.numbers, self.file, self.rng = array.array("i"), io.BytesIO(), random.Random(1)
+
+    def apply(self, command, context):
+        _, key, value = command
+        super().apply(command, context)
+        self.recent.append((Priced(Decimal(value)), Struct(value), Row(value, Row(0, None))))
+        self.order[key] = context.date
+        self.order.move_to_end(key)
+        self.counts[key] += self.rng.randrange(3)
+        self.numbers.append(value)
+        self.file.write(key.encode())
+
+
+class Linked(Plain):
+    """Its list is deeper than the recursion limit."""
+
+    def __init__(self):
+        super().__init__()
+        self.last = None
+        for number in range(1100):
+            self.last = Row(number, self.last)
+
+
+@implementer(raft.IStateMachine)
+@attrs.define
+class Attrs:
+    rows: dict = attrs.Factory(dict)
+    lock: object = attrs.Factory(threading.Lock)
+    apply, query, snapshot, restore = Plain.apply, Plain.query, Plain.snapshot, Plain.restore
+
+
+@dataclass
+class Dataclass(Plain):
+    rows: dict = field(default_factory=dict)
+
+
+class CopyOnWrite(Plain):
+    def __init__(self):
+        self.rows = Overlaid()
+
+    def apply(self, command, context):
+        self.rows.written[command[1]] = command[2]
+
+    def snapshot(self):
+        return self.rows.view(lambda rows: iter([json.dumps(rows).encode()]))
+
+    def restore(self, chunks):
+        self.rows = Overlaid(json.loads(b"".join(chunks)))
+
+
+class CopiesThenYields(Plain):
+    def snapshot(self):
+        rows = dict(self.rows)
+        yield b" "
+        yield json.dumps(rows).encode()
+
+
+class ExtendsTheStore(KeyValueStore):
+    def __init__(self):
+        super().__init__()
+        self.log = Logger()
+
+
+class CountsCommands(Plain):
+    """Its metrics are in no snapshot, and a query reports them."""
+
+    def __init__(self):
+        super().__init__()
+        self.metrics = Counter()
+
+    def apply(self, command, context):
+        self.metrics[command[0]] += 1
+        super().apply(command, context)
+
+    def query(self, query):
+        return dict(self.metrics) if query[0] == "stats" else super().query(query)
+
+
+class Memoizes(Plain):
+    def __init__(self):
+        super().__init__()
+        self.squares = {}
+
+    def apply(self, command, context):
+        self.rows[command[1]] = self.squares.setdefault(command[2], command[2] ** 2)
+
+
+class KeepsAHeap(Plain):
+    """The rebuilt heap has no outdated items."""
+
+    def __init__(self):
+        super().__init__()
+        self.heap = []
+
+    def apply(self, command, context):
+        super().apply(command, context)
+        heapq.heappush(self.heap, (command[2], command[1]))
+
+    def restore(self, chunks):
+        super().restore(chunks)
+        self.heap = sorted((value, key) for key, value in self.rows.items())
+
+
+class Declares(CountsCommands):
+    transient_attributes = ("metrics",)
+
+
+QUIET = [
+    *(Plain, WithTools, WithIdentity, CachesAnswers, HasCachedProperty, RebuildsAnIndex),
+    *(HasTuples, Waiting, Pickled, ManyTypes, Linked, Attrs, Dataclass, CopyOnWrite),
+    *(CopiesThenYields, ExtendsTheStore, Declares),
+]
+UNSURE = {CountsCommands: "metrics", Memoizes: "squares", KeepsAHeap: "heap"}
+
+
+def stormed(machine, state=None):
+    with SimCluster(machine, seed=1, state=state) as cluster:
+        cluster.storm(40, commands, queries)
+
+
+def checked(machine, state=None):
+    rng = random.Random(1)
+    check_determinism(machine, [commands(rng) for _ in range(20)], processes=0, state=state)
+
+
+def warnings_of(tool, machine):
+    # The bytes of a pickle depend on which objects are shared.
+    state = (lambda it: dict(it.rows)) if issubclass(machine, Pickled) else None
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("error")
+        # A warning is issued once for each class.
+        tool(type(machine.__name__, (machine,), {}), state)
+    return [str(each.message) for each in caught]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("machine", QUIET)
+def test_a_correct_machine_gets_no_warning(machine):
+    assert warnings_of(stormed, machine) == warnings_of(checked, machine) == []
+
+
+@pytest.mark.parametrize("tool", [stormed, checked])
+@pytest.mark.parametrize("machine", UNSURE)
+def test_what_may_be_a_cache_gives_one_warning_that_is_no_error(tool, machine):
+    (text,) = warnings_of(tool, machine)
+    assert f"`transient_attributes = ['{UNSURE[machine]}']`" in text
+
+
+class Forgets(Plain):
+    def __init__(self):
+        super().__init__()
+        self.accounts = {}
+
+    def apply(self, command, context):
+        self.accounts[command[1]] = Row(command[2], None)
+
+    def query(self, query):
+        return self.accounts[query[1]].value if query[0] == "account" else None
+
+
+@pytest.mark.parametrize("tool", [stormed, checked])
+def test_a_forgotten_dict_is_named_with_both_values_and_a_query(tool):
+    with pytest.raises(MachineFault) as caught:
+        tool(Forgets)
+    assert re.search(
+        r"attribute +self.accounts\['(.)'\]\n +as it was +<.*Row.*\n +restored +\(missing\)\n"
+        r" +query +\['account', '\1'\]\n +its answer +\d\n +restored +'raises KeyError'",
+        str(caught.value),
+    )
+
+
+def test_a_query_of_the_storm_proves_a_forgotten_value():
+    class Last(Plain):
+        last = None
+
+        def apply(self, command, context):
+            self.last = command[2]
+
+        def query(self, query):
+            return self.last
+
+    with pytest.raises(MachineFault, match=r"attribute +self.last\n"), SimCluster(Last) as cluster:
+        cluster.storm(200, commands, queries)
+
+
+@pytest.mark.parametrize("tool", [stormed, checked])
+def test_with_a_declaration_every_other_difference_is_a_fault(tool):
+    class Strict(Memoizes):
+        transient_attributes = ()
+
+    with pytest.raises(MachineFault, match=r"self.squares\[\d\]"):
+        tool(Strict)
+
+
+def test_the_order_of_an_ordered_dict_counts():
+    class Recent(Plain):
+        transient_attributes = ()
+
+        def __init__(self):
+            self.rows = OrderedDict()
+
+        def apply(self, command, context):
+            super().apply(command, context)
+            self.rows.move_to_end(command[1])
+
+        def restore(self, chunks):
+            self.rows = OrderedDict(json.loads(b"".join(chunks)))
+
+    with pytest.raises(MachineFault, match=r"attribute +self.rows\n"):
+        checked(Recent)
+
+
+def test_a_subclass_of_a_built_in_machine_is_checked_for_its_own_attributes():
+    class Audited(KeyValueStore):
+        changes = 0
+
+        def apply(self, command, context):
+            self.changes += 1
+            return super().apply(command, context)
+
+    (text,) = warnings_of(checked, Audited)
+    assert "self.changes" in text
+
+
+def test_a_declaration_that_is_a_string_is_refused():
+    class Wrong(Plain):
+        transient_attributes = "cache"
+
+    with pytest.raises(BadConfiguration, match="give a list of the names"):
+        SimCluster(Wrong)
