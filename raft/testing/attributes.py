@@ -175,8 +175,12 @@ def _holds_no_data(kind: Any) -> bool:
     if kind is _Missing:
         return False
     # An object of Twisted that defines equality, such as a DNS record, is data.
-    has_value = kind.__eq__ is not object.__eq__
-    return not has_value and any(it.__module__.partition(".")[0] in _NO_DATA for it in kind.__mro__)
+    packages = {each.__module__.partition(".")[0] for each in kind.__mro__}
+    return not _has_equality(kind) and not packages.isdisjoint(_NO_DATA)
+
+
+def _has_equality(kind: Any) -> bool:
+    return kind.__eq__ is not object.__eq__
 
 
 def _is_equal(one: Any, other: Any) -> bool:
@@ -212,7 +216,7 @@ def _parts(one: Any, other: Any) -> list[tuple[object, Any, Any]] | None:
     if kind is not type(other):
         return None
     has_fields = _own_fields(one) or _own_fields(other)
-    if kind.__eq__ is object.__eq__:
+    if not _has_equality(kind):
         return _fields(one, other)
     # The fields of other values, such as a UUID or a path, are no help to the reader.
     is_record = hasattr(one, "__match_args__") or hasattr(one, "__dict__")

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any, Final, Protocol
 
-from raft.errors import RaftError, Refused, Timeout
+from raft.errors import RaftError, Refused, ResultDropped, Timeout
 from raft.testing.cluster.client import serving
 from raft.testing.cluster.node import SimNode
 from raft.testing.cluster.wire import Wire
@@ -210,8 +210,8 @@ class FaultInjector:
             cluster.switch(timeout=RECOVERY_SECONDS)
         try:
             cluster.write(self.commands(self.rng), RECOVERY_SECONDS)
-        except Refused:
-            # A refusal is an answer too, so the cluster is serving.
+        except (Refused, ResultDropped):
+            # These are answers too, so the cluster is serving.
             pass
         except Timeout as timeout:
             raise NeverHappened(

@@ -524,7 +524,7 @@ def test_a_snapshot_from_the_leader_may_overtake_ones_own() -> None:
         if behind.applied == leader.applied:
             break
         # Its own goes no further; the one that arrives does.
-        write = "MemorySnapshotWriter.write of"
+        write = "function _put at"
         own = [each for each in threads.calls if write in repr(each)]
         threads.calls = [each for each in threads.calls if write not in repr(each)]
         held = own
