@@ -91,7 +91,8 @@ def _verdict(rows: Sequence[Row]) -> str:
     leader = _leader(rows)
     if not any(row.status for row in rows):
         return "No node has answered."
-    if all(row.status.get("members") == [] for row in rows if row.status) and not leader:
+    answers = [row.status for row in rows if row.status]
+    if all(each.get("members") == [] or each.get("removed") for each in answers) and not leader:
         return "No member of a cluster has answered."
     facts = {key: leader.get(key) for key in ("role", "unusable_fields")}
     return verdict(facts | {"writes_work": _writes_work(leader), "reads_work": _reads_work(leader)})

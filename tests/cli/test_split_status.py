@@ -3,7 +3,7 @@
 import pytest
 
 from raft.cli.all_nodes import Row, of_one_cluster
-from raft.cli.status import problems_in
+from raft.cli.status import _verdict, problems_in
 from raft.client.route import FoundCluster
 from raft.ops.problems import _split
 
@@ -15,3 +15,10 @@ def test_a_split_is_reported_although_only_the_nodes_left_behind_know_it(order):
     rows = [Row("a:1", "node1", recovered), Row("a:2", "node2", former)]
     rows = list(of_one_cluster(rows[::order], FoundCluster()))
     assert [each["kind"] for each in problems_in(rows)] == ["split"]
+
+
+def test_a_removed_node_alone_gives_no_verdict_on_the_cluster():
+    removed = Row("b:1", "b", {"id": "b", "removed": True, "members": [{"id": "a"}]})
+    refusing = Row("a:1", "a", None, "b is not a member of the cluster")
+    assert _verdict([refusing, removed]) == "No member of a cluster has answered."
+    assert _verdict([Row("a:1", "a", {"members": [{"id": "a"}]}), removed]).endswith("fail.")
