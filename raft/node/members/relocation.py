@@ -117,6 +117,17 @@ class Relocation:
         self.is_unconfirmed = False
         self.store(self._hint)
 
+    def unready(self) -> str:
+        """Return why this node can neither forward nor redirect to its leader, or ""."""
+        server = self.context.server
+        leader = server.configuration.member(server.leader_id or "")
+        if leader is None or not leader.client_address or self.client_address(leader):
+            return ""
+        return (
+            f"it has started at a new address, and sends no requests to the leader, {leader.id}, "
+            "until `raft member move` has registered each node that has moved"
+        )
+
     def client_address(self, member: Member) -> str:
         """Return the address that clients may be given for `member` of the log, or ""."""
         if not self.is_unconfirmed:

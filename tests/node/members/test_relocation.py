@@ -109,6 +109,7 @@ async def test_a_copy_that_its_original_has_accepted_sends_no_client_there(root)
     staging = Site(root / "copy", root / "s", root / "s").start_all("a")
     await staging.all["a"].when_leader(15)
     assert isinstance(await outcome(staging.all["a"].write_once(["set", "k", 1], 5)), NotLeader)
+    await until(lambda: "raft member move" in staging.all["a"].unready())
     assert await staging.named() <= staging.addresses
     await staging.stop()
     await production.stop()
@@ -156,6 +157,7 @@ async def test_a_node_that_has_moved_alone_still_redirects_to_its_cluster(root):
     alone.members = tuple(new if new.id == id else old for new, old in pairs)
     alone.start_all(id)
     await alone.all[id].write_once(["set", "k", 1], 15)
+    await until(lambda: not alone.all[id].unready())
     await alone.stop()
     await site.stop()
 
