@@ -22,10 +22,10 @@ from raft.transport.endpoints import readable
 @click.argument("id", default="")
 @cluster_options
 def transfer(cluster: Cluster, as_json: bool, id: str) -> None:
-    """Transfer the leadership to the voter ID, or to the voter with the longest log.
+    """Transfer the leadership to the voter ID, or to the best successor.
 
-    If priorities differ, a higher one counts first. The new leader keeps its term, whatever its
-    own priority.
+    Among voters that can serve equally well, a higher priority counts first, and then the time
+    since the start. The new leader keeps its term, whatever its own priority.
     """
     with cluster.connect() as client:
         before, _ = client.leader()

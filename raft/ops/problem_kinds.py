@@ -47,6 +47,7 @@ KINDS: Final = {
     "timers": ("warning", "Timers are failing"),
     "jobs": ("warning", "Jobs have failed"),
     "engines": ("warning", "The nodes run different versions of SQLite"),
+    "other-release": ("warning", "{id} runs another release of the application"),
     "quota": ("warning", "The state is nearing its quota"),
     "low-memory": ("warning", "{id} is short of memory"),
     "slow-disk": ("warning", "The disk of {id} is slow"),

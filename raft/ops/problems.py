@@ -81,6 +81,7 @@ def problems(status: Facts) -> list[Problem]:
     found = [*_of_cluster(status), *_of_certificates(status["id"], status.get("tls") or {})]
     found += [
         *_of_code(status),
+        *_of_releases(status),
         *_of_jobs(status),
         *_of_limits(status),
         *_of_authorities(status["members"]),
@@ -549,6 +550,27 @@ def _of_code(status: Facts) -> Iterator[Problem]:
             f"{named}. The same statement may store different values.",
             (_FINISH_SQLITE, ""),
         )
+
+
+def _of_releases(status: Facts) -> Iterator[Problem]:
+    """Yield a problem for each running member whose release is not that of the most."""
+    running = [each for each in status["members"] if each["state"] not in GONE]
+    # Of releases that are equally common, the leader's counts as the cluster's.
+    running.sort(key=lambda each: each["id"] != status["leader"])
+    releases = {it["id"]: found for it in running if (found := it.get("application_release"))}
+    for usual, _ in Counter(releases.values()).most_common(1):
+        others = _names(sorted(id for id in releases if releases[id] == usual))
+        for id in (id for id in releases if releases[id] != usual):
+            yield _problem(
+                "other-release",
+                id,
+                f"The source of its state machine differs from that on {others}. Calls and "
+                "schedules that the leader's release lacks do not work.",
+                (
+                    "Finish the deploy, or install the present release on the host that missed it.",
+                    "",
+                ),
+            )
 
 
 def _index_fault(member: Facts) -> Problem:

@@ -41,7 +41,7 @@ def in_format_1(code, monkeypatch, nodes=3):
 
 def switch(cluster, monkeypatch):
     assert {each.replica.machine_version for each in cluster.nodes.values()} == {1}
-    assert (cluster.failures(), cluster.problems()) == ({}, [])
+    assert (cluster.failures(), set(cluster.problems()) - {"other-release"}) == ({}, set())
     monkeypatch.undo()
     # The leader may be the node that stops.
     with suppress(OutcomeUnknown):

@@ -47,6 +47,7 @@ PROBLEMS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "timers": ({"failing_timer_count": 2}, {}),
     "jobs": ({"failed_jobs": {"mail": 2}}, {}),
     "engines": ({}, {"engine": "SQLite 3.54.1"}),
+    "other-release": ({}, {"application_release": "6f1c0a52b7de"}),
     "cut-off": ({"voters_up": 2}, {"state": "unreachable"}),
     "failed": ({"role": "stopped", "failure": "a sync failed"}, {}),
     "diverged": ({"voters_up": 2}, {"state": "set-aside", "diverged_index": 7}),
@@ -101,6 +102,7 @@ def status_with(kind: str = "", name: str = "c") -> dict[str, Any]:
     well = asdict(Condition())
     member = well | {"role": "voter", "state": "follower", "behind_entries": 0, "behind_seconds": 0}
     member |= {"peer_address": "unix:/peers", "client_address": "unix:/clients"}
+    member |= {"application_release": "c1942444c2a1"}
     member |= {"engine": "SQLite 3.40.1", "signed_by": [NEW_CA], "trusts": [NEW_CA]}
     members = [{"id": "a", "state": "leader"}, {"id": "b"}, {"id": name, **third}]
     status = well | {"id": "a", "role": "leader", "leader": "a", "term": 2, "cluster": name}

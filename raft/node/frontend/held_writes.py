@@ -21,7 +21,7 @@ from raft.node.context import NodeContext
 RETRY_SECONDS: Final = 0.01
 LONGEST_TIMEOUTS: Final = 4
 """A write is held for at most this many election timeouts, which outlasts any transfer."""
-_REFUSALS: Final = (NotAppended, NotLeader, ElectionInProgress)
+REFUSALS: Final = (NotAppended, NotLeader, ElectionInProgress)
 
 
 @define(eq=False)
@@ -77,7 +77,7 @@ class HeldWrites:
         write.attempt = None
         error = outcome.value if isinstance(outcome, Failure) else None
         may_wait = self.context.turns.is_open and self.context.clock() < write.held_until
-        if isinstance(error, RaftError) and type(error) in _REFUSALS and may_wait:
+        if isinstance(error, RaftError) and type(error) in REFUSALS and may_wait:
             write.error = error
             self._hold(write)
             return

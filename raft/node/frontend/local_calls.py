@@ -24,7 +24,9 @@ from raft.formats.records import HEADER_BYTES, Kind, session_payloads
 from raft.interfaces import PLAIN_TERMS, Indexed, ReadTerms, Stated, StatedAnswer, Value
 from raft.node.context import NodeContext
 from raft.node.frontend.forwarding import Forwarder
+from raft.node.frontend.held_writes import LONGEST_TIMEOUTS, REFUSALS
 from raft.node.frontend.joined_boxes import JoinedWrites
+from raft.node.frontend.retries import Retries
 from raft.node.requests.answers import NOTHING, Outcome, error_of, nobody
 from raft.node.requests.batches import BATCH_BYTES, Batch, SequenceRange
 from raft.node.requests.pending import PendingRequests
@@ -328,12 +330,43 @@ class LocalReads:
         read_batch: Callable[[ReadBatch], None],
         terms: ReadTerms = PLAIN_TERMS,
         indexed: bool = False,
+        retries: Retries | None = None,
     ) -> Deferred[Any]:
-        """Queue `query`, and fire with its answer, or with an `Indexed` if `indexed` is set."""
+        """Queue `query`, and fire with its answer, or with an `Indexed` if `indexed` is set.
+
+        With `retries`, a read that meets a change of leader waits as long as a held write does.
+        """
         try:
             payload = self.context.replica.codec.encode(query)
         except RaftError as error:
             return fail(error)
+        if retries is None:
+            return self._send(payload, deadline, read_batch, terms, indexed)
+        context = self.context
+        longest = LONGEST_TIMEOUTS * context.settings.options.election_timeout_seconds
+        held_until = min(deadline, context.clock() + longest)
+        send = partial(self._send, payload, deadline, read_batch, terms, indexed)
+        return Deferred.fromCoroutine(self._hold(send, retries, held_until))
+
+    async def _hold(self, send: Callable[[], Deferred[Any]], retries: Retries, until: float) -> Any:
+        while True:
+            try:
+                return await send()
+            except REFUSALS as error:
+                if type(error) not in REFUSALS or not retries.serving.is_on:
+                    raise
+                await retries.pause(until)
+                if not retries.serving.is_on or self.context.clock() >= until:
+                    raise
+
+    def _send(
+        self,
+        payload: bytes,
+        deadline: float,
+        read_batch: Callable[[ReadBatch], None],
+        terms: ReadTerms,
+        indexed: bool,
+    ) -> Deferred[Any]:
         is_cancelled = False
 
         def cancel(_: object) -> None:

@@ -134,17 +134,17 @@ class ClientPortCheck:
         named = map(self.context.client_address, connected)
         others = [each for each in named if each not in ("", address)]
         try:
-            if not (cause := await self._dial(address)):
+            if not (cause := await self.dial(address)):
                 self._not_before = self.context.clock() + AGAIN_SECONDS
             elif self._failure[0] != address or not self.is_conclusive:
-                self.is_conclusive = not others or not await self._dial(others[0])
+                self.is_conclusive = not others or not await self.dial(others[0])
             self._failure = address, cause
         except CancelledError:
             pass
         finally:
             self._dialling = None
 
-    async def _dial(self, address: str) -> str:
+    async def dial(self, address: str) -> str:
         """Return why the client port at `address` cannot be reached, or "" if it can."""
         try:
             seconds = DIAL_SECONDS + LOOKUP_SECONDS * parse_dial(address).has_host_name

@@ -48,19 +48,35 @@ class Clocks:
         else:
             self._heard[sender] = report, self.context.clock()
 
+    def _of_voters(self) -> dict[str, ClockReport]:
+        """Return what each voter's clock shows at this moment, as far as that is known."""
+        now, voters = self.context.clock(), self.context.server.configuration.voters
+        heard = self._heard | {self.context.id: (self.own(), now)}
+        return {
+            id: ClockReport(report.date + now - arrived_at, report.has_jumped)
+            for id, (report, arrived_at) in heard.items()
+            if id in voters
+        }
+
+    def is_off(self, id: str) -> bool:
+        """Return whether at least half of the voters' known clocks differ from that of `id`."""
+        clocks = self._of_voters()
+        if (own := clocks.get(id)) is None:
+            return False
+        differing = sum(abs(each.date - own.date) > TOLERANCE_SECONDS for each in clocks.values())
+        return 2 * differing >= len(clocks)
+
     def vote(self, date: float) -> bool | None:
         """Return whether most voters' clocks have reached `date`, or None if that is uncertain.
 
         A single clock confirms nothing. Nor does one that has jumped, because a wrong time server
         sets all of them.
         """
-        now = self.context.clock()
         voters = self.context.server.configuration.voters
-        heard = self._heard | {self.context.id: (self.own(), now)}
         behind = 0
         confirming = 0
-        for report, arrived_at in (heard[id] for id in voters if id in heard):
-            if report.date + now - arrived_at < date - TOLERANCE_SECONDS:
+        for report in self._of_voters().values():
+            if report.date < date - TOLERANCE_SECONDS:
                 behind += 1
             elif not report.has_jumped:
                 confirming += 1

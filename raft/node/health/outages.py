@@ -7,9 +7,7 @@ or predicts an outage before the first write has failed. Followers repeat the le
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Iterable
-from typing import Final
 
 from attrs import define
 
@@ -18,15 +16,13 @@ from raft.errors import NotAppended, cause_of
 from raft.formats.records import Kind, encode_sessions
 from raft.node.context import NodeContext
 from raft.node.health.client_port import ClientPortCheck
+from raft.node.health.closed_port import ClosedPorts
 from raft.node.health.reports import NodeReport, Outage, Reports
 from raft.node.log.node_log import NodeLog
 from raft.node.requests.answers import nobody
 from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
 from raft.node.upgrades.apply_limit import ApplyLimit
-
-REMEMBERED_SECONDS: Final = 120.0
-"""For this long, a leader that clients did not reach is not given the leadership again."""
 
 
 @define(eq=False)
@@ -41,13 +37,12 @@ class Outages:
     pending: PendingRequests
     reports: Reports
     client_port: ClientPortCheck
+    closed_ports: ClosedPorts
     has_expired: Callable[[], bool]
     log: NodeLog
     limit: ApplyLimit
     _write_seconds: float = 0.0
     """How long this leader's most recent writes took."""
-    _unreached_at: float = -math.inf
-    """When this node was last a leader that clients did not reach."""
 
     def check(self, now: float, write_seconds: float | None) -> None:
         """Record `write_seconds`, the median latency of the last second's writes, if any.
@@ -81,25 +76,25 @@ class Outages:
         if self.has_expired():
             return "its certificate has expired"
         if isinstance(self.context.server.state, Leader):
-            if closed := self._closed_port(only_conclusive=True):
-                self._unreached_at = self.context.clock()
+            witness, closed = self._closed_port(only_conclusive=True)
+            if witness:
+                self.closed_ports.suspect(witness)
             return closed
         # Only a leader learns of this fault. If all nodes have it, they must not take turns.
-        is_recent = self.context.clock() < self._unreached_at + REMEMBERED_SECONDS
-        return "clients did not reach it when it was the leader" if is_recent else ""
+        is_suspect = bool(self.closed_ports.witness)
+        return "clients did not reach it when it was the leader" if is_suspect else ""
 
-    def _closed_port(self, only_conclusive: bool = False) -> str:
+    def _closed_port(self, only_conclusive: bool = False) -> tuple[str, str]:
+        """Return who has found that clients do not reach this leader, and why, if anyone has."""
         if self.has_expired():
-            return "its certificate has expired"
-        if not isinstance(self.context.server.state, Leader):
-            return ""
+            return "", "its certificate has expired"
         for id, report in self.reports.newest.items():
             # A node whose own certificate has expired cannot reach anyone, so ignore its report.
             cause = "" if report.has_expired else report.leader_unreachable
             is_believed = self.reports.is_near(id) and (report.is_conclusive or not only_conclusive)
             if cause and is_believed and self.client_port.is_deserted(report.is_conclusive):
-                return f"clients do not reach it ({cause})"
-        return ""
+                return id, f"clients do not reach it ({cause})"
+        return "", ""
 
     def can_lead(self, id: str) -> bool:
         """Return whether member `id` could serve clients. Without a report, assume that it can."""
@@ -145,7 +140,7 @@ class Outages:
         context, server, id = self.context, self.context.server, self.context.id
         if context.settings.hold:
             return Outage("held", f"the leader, {id}, runs with --hold")
-        if closed := self._closed_port():
+        if closed := self._closed_port()[1]:
             return Outage(
                 "expired" if self.has_expired() else "client-port", f"{id} leads, and {closed}"
             )

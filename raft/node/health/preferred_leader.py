@@ -1,4 +1,4 @@
-"""The healthy, current voter with the highest priority leads.
+"""Of the good successors, the one with the highest priority leads.
 
 Every node tells its core the priorities from the health reports, which order the elections. A
 leader has an `UnfitLeader` for each voter with a higher priority, whose fault is that this voter
@@ -12,21 +12,21 @@ from functools import partial
 from typing import Final
 
 from attrs import Factory, define
-from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from raft.core import events as ev
 from raft.core.roles import Leader
 from raft.node.context import NodeContext, Serving
-from raft.node.health.outages import Outages
-from raft.node.health.reports import Preference, Reports
+from raft.node.health.reports import STOPPING, Preference, Reports
+from raft.node.health.successors import WRONG_CLOCK, Successors
 from raft.node.health.unfit_leader import UnfitLeader
+from raft.node.health.voter_links import VoterLinks
 from raft.node.upgrades.policy import Upgrades
 
 FIRST_SECONDS: Final = 3.0
 """How long a voter must be able to lead before its first transfer. Each further one doubles it."""
 UNABLE: Final = -1
-"""The priority in elections of a voter that is down or unfit, so that nobody waits for it."""
+"""The priority in elections of a voter that is no good successor, so that nobody waits for it."""
 
 
 @define(eq=False)
@@ -40,7 +40,8 @@ class PreferredLeader:
     context: NodeContext
     serving: Serving
     reports: Reports
-    outages: Outages
+    successors: Successors
+    links: VoterLinks
     upgrades: Upgrades
     transfer: Callable[[str, float], Deferred[str]]
     _transfers: dict[str, UnfitLeader] = Factory(dict)
@@ -53,18 +54,27 @@ class PreferredLeader:
         """Whether an operator has chosen the present leader."""
         return self._chosen_term == self.context.server.current_term
 
+    @property
+    def _is_leaving(self) -> bool:
+        """Whether this leader is losing its vote, so that its core will transfer the leadership."""
+        server = self.context.server
+        return server.leader_id == server.id and not server.is_voter and bool(self.reports.newest)
+
     def update(self) -> None:
         """Pass on changed priorities, and transfer the leadership if that is due."""
         own, differ = self.context.settings.priority, False
         for report in self.reports.newest.values():
             differ |= report.preference.priority != own
             self._chosen_term = max(self._chosen_term, report.preference.chosen_term)
-        if not (differ or self._posted):
+        if not (differ or self._posted or self._is_leaving):
             return
         if (priorities := self._election_priorities()) != self._posted:
             self._posted = priorities
             self.context.turns.post(ev.Priorities(priorities))
-        voters, better = self.context.server.configuration.voters, self._better_than(own)
+        voters, better = (
+            self.context.server.configuration.voters,
+            self._better_than(self.context.id),
+        )
         self._transfers = {id: each for id, each in self._transfers.items() if id in voters}
         for id in better:
             if id not in self._transfers:
@@ -72,7 +82,6 @@ class PreferredLeader:
         # The best voter goes first, because a transfer in progress restarts the others' waits.
         for id in [*better, *sorted(self._transfers.keys() - better)]:
             self._transfers[id].update()
-        self._publish()
 
     def _transfer_to(self, id: str) -> UnfitLeader:
         fault = partial(self._fault, id)
@@ -82,7 +91,9 @@ class PreferredLeader:
 
     def _election_priorities(self) -> dict[str, int]:
         """Return the voters' priorities for the core, or nothing if they are equal."""
-        context, newest = self.context, self.reports.newest
+        context = self.context
+        if self._is_leaving and (successor := self.successors.for_handover()):
+            return {successor: 1}
         voters, own = sorted(context.server.configuration.voters), context.settings.priority
         known = {id: self.reports.priority(id) for id in voters}
         # A voter that has not reported yet must not make equal priorities look different.
@@ -90,25 +101,26 @@ class PreferredLeader:
         if len(set(found.values())) < 2:
             return {}
         for id in voters:
-            is_down = id != context.id and not context.network.is_connected(id)
-            # `is_fit` does not serve here, because no node is fit while there is no leader.
-            report = newest.get(id)
-            if is_down or (
-                report and (report.fault or report.condition.slow or report.has_backlog)
-            ):
+            # The first seconds after a start must not cost a voter its priority.
+            if self.successors.obstacles(id)._replace(unreported="").gravest:
                 found[id] = UNABLE
         return found
 
-    def _better_than(self, priority: int) -> list[str]:
-        """Return the voters with a higher priority, the best first."""
-        voters = self.context.server.configuration.voters
+    def _better_than(self, leader: str) -> list[str]:
+        """Return the voters with a higher priority than `leader`, the best first."""
+        voters = self.context.server.configuration.voters - {leader}
         ranked = sorted((-(self.reports.priority(id) or 0), id) for id in voters)
-        return [id for negated, id in ranked if -negated > priority]
+        # An election can be won with a wrong clock, and the timers would then wait.
+        is_off = self._posted and self.reports.clocks.is_off(leader)
+        own = UNABLE if is_off else self.reports.priority(leader) or 0
+        return [id for negated, id in ranked if -negated > own]
 
     def _fault(self, id: str) -> str:
-        is_better = (self.reports.priority(id) or 0) > self.context.settings.priority
-        if not is_better or self._voter_obstacle(id) or self._leader_obstacle():
+        own = self.context.id
+        if id not in self._better_than(own) or self._voter_obstacle(id) or self._leader_obstacle():
             return ""
+        if self.reports.clocks.is_off(own):
+            return WRONG_CLOCK
         return f"{id} has a higher priority"
 
     def _leader_obstacle(self) -> str:
@@ -123,41 +135,16 @@ class PreferredLeader:
         if context.replica.is_restoring or context.replica.restorations.current is not None:
             return "a backup is being restored"
         is_migrating = context.extension.condition().get("migration") == "running"
-        if is_migrating or self.upgrades.is_finalizing() or self.outages.limit.awaits_majority():
+        limit = self.successors.outages.limit
+        if is_migrating or self.upgrades.is_finalizing() or limit.awaits_majority():
             return "an upgrade is being finalized"
         return ""
 
     def _voter_obstacle(self, id: str) -> str:
         """Return why voter `id` should not take over from this node now, or ""."""
-        context, leader = self.context, self.context.server.state
-        if not isinstance(leader, Leader) or id not in leader.progress:
+        if not isinstance(self.context.server.state, Leader):
             return "it is not a follower of this node"
-        timeout = context.settings.options.election_timeout_seconds
-        is_silent = context.server.now - leader.progress[id].heard_at > timeout
-        if is_silent or not self.reports.is_near(id) or id not in self.reports.newest:
-            return "it is unreachable"
-        report = self.reports.newest[id]
-        if reason := report.fault or report.preference.unable or report.condition.index_fault:
-            return reason
-        if report.condition.migration in ("rehearsing", "running"):
-            return f"it is {report.condition.migration} a migration"
-        # Until the switch, a leader with the new code may have to give the leadership back.
-        if self.upgrades.runs_other_code(id) and not self.upgrades.runs_active_schema(id):
-            return "it runs other code than the leader, and the upgrade is not complete"
-        is_behind = leader.progress[id].match_index < leader.first_index or report.has_backlog
-        if is_behind or self.reports.lag_seconds(id) > timeout:
-            return "it is catching up"
-        if not (report.is_fit and self.outages.can_lead(id)):
-            return "it is slow or not ready"
-        return ""
-
-    def best(self, able: list[str]) -> list[str]:
-        """Return those of the voters `able` that should succeed this leader first."""
-        if not self._posted:
-            return able
-        current = [id for id in able if not self._voter_obstacle(id)] or able
-        highest = max((self.reports.priority(id) or 0 for id in current), default=0)
-        return [id for id in current if (self.reports.priority(id) or 0) == highest]
+        return self.successors.obstacles(id).gravest
 
     def keep(self, leader: str) -> str:
         """Let `leader`, whom an operator has just chosen, keep its term. Return its id."""
@@ -167,19 +154,13 @@ class PreferredLeader:
 
     def announce(self) -> None:
         """Report a choice or a stop at once, because this node may not see its next check."""
-        self._publish()
-        own = self.reports.newest.get(self.context.id)
-        if self._posted and own is not None and self.context.turns.is_open:
-            self.reports.send(replace(own, role=self.context.server.role.value))
+        self.publish()
+        self.reports.repeat()
 
-    def _publish(self) -> None:
-        context, unable = self.context, ""
-        configuration = context.server.configuration
-        reached = [context.id, *filter(context.network.is_connected, configuration.ids)]
-        if self._posted and self.serving.is_stopping:
-            unable = "it is stopping"
-        elif self._posted and not configuration.majority(reached):
-            unable = "it is not connected to a majority"
+    def publish(self) -> None:
+        """Update this node's `Preference`, before a report is sent."""
+        context = self.context
+        unable = STOPPING if self.serving.is_stopping else self.links.obstacle()
         reason = self.reason() if isinstance(context.server.state, Leader) else ""
         self.reports.preference = Preference(
             context.settings.priority, self._chosen_term, unable, reason
@@ -189,9 +170,11 @@ class PreferredLeader:
         """Return a sentence on why the voter with the highest priority does not lead, or ""."""
         leader = self.context.server.leader_id
         priority = self.reports.priority(leader) if leader else None
-        if leader is None or priority is None or not (better := self._better_than(priority)):
+        if leader is None or priority is None or not (better := self._better_than(leader)):
             return ""
         id = better[0]
+        if (self.reports.priority(id) or 0) <= priority:
+            return f"{leader} leads, but {WRONG_CLOCK}."
         if leader != self.context.id:
             report = self.reports.newest.get(leader)
             unexplained = f"{id} has a higher priority than the leader, {leader}."

@@ -18,8 +18,8 @@ from raft.core.outputs import Role, RoleChanged
 from raft.errors import RaftError
 from raft.node.context import NodeContext
 from raft.node.health.measurements import WINDOW, Measurements, usual
-from raft.node.health.reports import Reports
 from raft.node.health.slowness import SLOW
+from raft.node.health.successors import Successors
 
 _log = Logger()
 
@@ -46,7 +46,7 @@ class SlowLeader:
 
     context: NodeContext
     measurements: Measurements
-    reports: Reports
+    successors: Successors
     transfer_leadership: Callable[[str, float], Deferred[str]]
     counts: dict[str, int] = Factory(lambda: dict.fromkeys(REASONS, 0))
     last_reason: str = ""
@@ -94,27 +94,27 @@ class SlowLeader:
             Deferred.fromCoroutine(self._transfer_leadership(kind, transfer_target))
 
     def _transfer_target(self, index: int) -> str | None:
-        """Return the most up-to-date healthy voter that has applied entry `index`, or None.
+        """Return the best of the good successors that have applied entry `index`, or None.
 
         That entry was slow on this node. A voter that is healthy after it is not slowed down by the
-        load itself. A higher priority counts for more than a longer log.
+        load itself.
         """
-        server, reports = self.context.server, self.reports
-        fit = [
+        server, successors = self.context.server, self.successors
+        others = sorted(server.configuration.voters - {server.id})
+        good = [
             id
-            for id in sorted(server.configuration.voters - {server.id})
-            if reports.is_near(id) and (report := reports.newest.get(id)) and report.is_fit
-            if self._has_applied(id, report.last_applied, index)
+            for id in sorted(others, key=server.match_index, reverse=True)
+            # To a leader that stalls, every follower seems to lag.
+            if not successors.obstacles(id)._replace(lag="").gravest
+            if self._has_applied(id, successors.reports.newest[id].last_applied, index)
         ]
-        return max(
-            fit, key=lambda id: (server.priorities.get(id, 0), server.match_index(id)), default=None
-        )
+        return successors.best(good)
 
     def _has_applied(self, id: str, reported: int | None, index: int) -> bool:
         if reported is not None:
             return reported >= index
         # txraft 0.1 does not report this. If the voter runs a later release, its report is stale.
-        handshake = self.reports.network.handshake_of(id)
+        handshake = self.successors.reports.network.handshake_of(id)
         return handshake is None or not handshake.release
 
     async def _transfer_leadership(self, kind: str, transfer_target: str) -> None:

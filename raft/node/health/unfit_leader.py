@@ -44,7 +44,7 @@ class UnfitLeader:
     _wait_seconds: float = Factory(lambda self: self.first_seconds, takes_self=True)
     _since: float | None = None
     _ended_at: float = 0.0
-    _tried: str = ""
+    _failed: set[str] = Factory(set)
 
     @property
     def wait_seconds(self) -> float:
@@ -70,20 +70,18 @@ class UnfitLeader:
             Deferred.fromCoroutine(self._transfer(fault, target))
 
     def _target(self) -> str | None:
-        """Return the next connected voter that could serve clients as the leader, or None.
+        """Return the best connected voter that could serve clients as the leader, or None.
 
-        Voters are tried in cyclic order of their ids, after this node or the last failed target.
-        Until one has failed, only those with the highest priority are considered.
+        One that has failed to take over is asked again only after all others. Equal ones come in
+        cyclic order after this node, so that two with the same fault do not take turns for ever.
         """
         context = self.context
-        voters = sorted(context.server.configuration.voters - {context.id})
+        others = context.server.configuration.voters - {context.id}
+        voters = sorted(others, key=lambda id: (id < context.id, id))
         able = [id for id in voters if context.network.is_connected(id) and self.can_lead(id)]
-        if not self._tried:
-            priorities = context.server.priorities
-            highest = max((priorities.get(id, 0) for id in able), default=0)
-            able = [id for id in able if priorities.get(id, 0) == highest]
-        after = self._tried or context.id
-        return next((id for id in able if id > after), able[0] if able else None)
+        if self._failed.issuperset(able):
+            self._failed.clear()
+        return context.best_successor([id for id in able if id not in self._failed])
 
     async def _transfer(self, fault: str, target: str) -> None:
         id = self.context.id
@@ -96,9 +94,9 @@ class UnfitLeader:
         )
         try:
             await self.transfer(target, TRANSFER_SECONDS)
-            self._tried = ""
+            self._failed.clear()
         except RaftError as error:
-            self._tried = target
+            self._failed.add(target)
             _log.info(
                 "{id} remains the leader, because the leadership transfer failed: {error}",
                 id=id,

@@ -1,0 +1,84 @@
+"""Remembers that clients did not reach a leader, until its client port is shown to be open.
+
+A node cannot test its own port, and a client on its host proves nothing about a firewall. So it
+names the member that has reported the fault as its witness. That member dials the port until it
+succeeds, and reports each result. It also reminds a node that has been restarted meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
+
+from attrs import Factory, define
+from twisted.internet.defer import CancelledError, Deferred
+
+from raft.node.context import NodeContext
+from raft.node.health.reports import Reports
+
+DOUBT_SECONDS: Final = 120.0
+"""If the port is open as soon as its node follows, the fault may come with the leadership. That
+is then no evidence of a repair, and the node waits this long, so that nodes do not take turns."""
+
+
+@define(eq=False)
+class ClosedPorts:
+    """One node's parts in that: as the former leader, and as the witness of others.
+
+    Attributes:
+        dial: returns why the client port at an address cannot be reached, or "".
+        witness: the member that has to reach this node's port, or "" if that is not in doubt.
+        results: for each member of which this node is the witness, whether its port is open.
+    """
+
+    context: NodeContext
+    reports: Reports
+    dial: Callable[[str], Coroutine[Any, Any, str]]
+    witness: str = ""
+    results: dict[str, bool] = Factory(dict)
+    _dialling: dict[str, Deferred[None]] = Factory(dict)
+    _doubted_until: float = 0.0
+
+    def suspect(self, witness: str) -> None:
+        """Record that clients do not reach this leader, as `witness` has found."""
+        self.witness, self._doubted_until = witness, self.context.clock() + DOUBT_SECONDS
+
+    def check(self) -> None:
+        """Follow the witness's reports, and dial for the others. Call this once per second."""
+        self._follow_witness()
+        configuration, newest = self.context.server.configuration, self.reports.newest
+        wanted = {id for id, report in newest.items() if report.witness == self.context.id}
+        wanted |= {id for id, is_open in self.results.items() if not is_open}
+        self.results = {id: it for id, it in self.results.items() if id in wanted & newest.keys()}
+        self._dialling = {id: each for id, each in self._dialling.items() if not each.called}
+        for member in configuration.members:
+            is_due = member.id in wanted and member.id not in self._dialling
+            if is_due and (address := self.context.client_address(member)):
+                self._dialling[member.id] = Deferred.fromCoroutine(self._test(member.id, address))
+
+    def _follow_witness(self) -> None:
+        own, reports = self.context.id, self.reports
+        # A node of txraft 0.6 or earlier dials for nobody.
+        results = {
+            id: report.open_ports.get(own)
+            for id, report in sorted(reports.newest.items())
+            if id != own and report.open_ports is not None and reports.is_near(id)
+        }
+        if failing := [id for id, is_open in results.items() if is_open is False]:
+            self.witness, self._doubted_until = failing[0], 0.0
+        elif results.get(self.witness) and self.context.clock() >= self._doubted_until:
+            self.witness = ""
+        elif self.witness and self.witness not in results:
+            self.witness = next(iter(results), self.witness)
+
+    async def _test(self, id: str, address: str) -> None:
+        try:
+            is_open = not await self.dial(address)
+        except CancelledError:
+            return
+        self.results = self.results | {id: is_open}
+
+    def stop(self) -> None:
+        """Cancel the connection attempts."""
+        for each in self._dialling.values():
+            each.cancel()
