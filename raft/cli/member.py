@@ -45,11 +45,14 @@ if TYPE_CHECKING:
 
 WAIT_SECONDS = 60.0
 CONNECT_SECONDS = 3.0
+POLL_SECONDS = 0.5
 
 Change = Callable[["RaftClient", float], Awaitable[None]]
 
 _wait = wait_option(
-    WAIT_SECONDS, "Seconds to wait for the change; a new node has to catch up first."
+    WAIT_SECONDS,
+    "Seconds to wait for the change. Unless this is given, the wait goes on while a new voter is "
+    "catching up.",
 )
 
 
@@ -66,13 +69,17 @@ def changed(cluster: Cluster, change: Change, wait_seconds: float, newcomer: str
     If `newcomer` is the id of an added node, verify that the leader is connected to it, and return
     whether it is a learner.
     """
+    is_limited = is_typed("wait_seconds")
 
     async def work(client: RaftClient) -> int:
+        """Return 1 if the newcomer is still catching up, and 0 if the change is complete."""
         try:
             await change(client, wait_seconds)
         except Timeout as error:
             if not error.appended:
                 raise
+            if not is_limited and (await _joining(client)).get("id") == newcomer:
+                return 1
             otherwise = f"{error} The change may still be in progress: see raft member list."
             raise click.ClickException(await _describe_joining(client) or otherwise) from error
         except ConfigurationInProgress as error:
@@ -83,7 +90,8 @@ def changed(cluster: Cluster, change: Change, wait_seconds: float, newcomer: str
 
     try:
         with progress("Changing the members"):
-            run(cluster, work)
+            if run(cluster, work):
+                _await_vote(cluster, newcomer, wait_seconds)
     except ConfigurationAbandoned as error:
         # After a colon comes the node's own error.
         if "reachable" in error.reason.partition(":")[0]:
@@ -97,14 +105,48 @@ def changed(cluster: Cluster, change: Change, wait_seconds: float, newcomer: str
     return bool(newcomer) and _await_connection(cluster, newcomer)
 
 
-async def _describe_joining(client: RaftClient) -> str:
-    """Describe the node for which a membership change is waiting; return "" if it is not known."""
+async def _joining(client: RaftClient) -> dict[str, Any]:
+    """Return the member for which a membership change is waiting; empty if that is not known."""
     try:
         status: Any = await client.leader_status()
     except RaftError:
-        return ""
-    row = next((each for each in status["members"] if each["role"] == "joining"), None)
-    if row is None:
+        return {}
+    return next((each for each in status["members"] if each["role"] == "joining"), {})
+
+
+def _await_vote(cluster: Cluster, id: str, wait_seconds: float) -> None:
+    """Wait until the joining node `id` votes. The leader ends a join that makes no progress.
+
+    Raises:
+        click.ClickException: the join was cancelled, or no leader has shown it for `wait_seconds`.
+    """
+    message = f"{id} is still catching up. To cancel the change, stop that node."
+    click.echo(printable(message), err=True)
+    deadline = time.monotonic() + wait_seconds
+    with cluster.connect() as client:
+        while time.monotonic() < deadline:
+            time.sleep(POLL_SECONDS)
+            try:
+                status: Any = client.leader_status()
+            except RaftError:
+                # The leader may be in a slow call itself, or be replaced.
+                continue
+            role = next((each["role"] for each in status["members"] if each["id"] == id), "")
+            if role == "joining":
+                deadline = time.monotonic() + wait_seconds
+            elif not status["target"] and status["commit_index"] >= status["configuration_index"]:
+                if role == "voter":
+                    return
+                raise click.ClickException(
+                    f"the leader has cancelled the change, so {id} is no voter. The logs of "
+                    f"{status['id']} and {id} say why; try again once that is corrected."
+                )
+    raise click.ClickException("The change may still be in progress: see raft member list.")
+
+
+async def _describe_joining(client: RaftClient) -> str:
+    """Describe the node for which a membership change is waiting; return "" if it is not known."""
+    if not (row := await _joining(client)):
         return ""
     if row["connected"]:
         return f"{row['id']} is still catching up, and will join afterwards: see raft member list."

@@ -148,6 +148,16 @@ class Fit:
 
 
 @value
+class Busy:
+    """The joining `server` is in a call into its state machine, which counts as progress.
+
+    The event is ignored unless this server leads that catch-up.
+    """
+
+    server: str
+
+
+@value
 class Unfit:
     """Abandon the membership change, because the joining `server` cannot vote, for `reason`.
 
@@ -234,6 +244,7 @@ Event = (
     | ChangeConfiguration
     | PinIncarnations
     | Fit
+    | Busy
     | Unfit
     | Overtook
     | Unreachable

@@ -50,7 +50,7 @@ from raft.core.progress import Pace, Progress
 from raft.core.roles import CatchUp, Leader
 
 if TYPE_CHECKING:
-    from raft.core.events import ChangeConfiguration, Fit, PinIncarnations, Unfit
+    from raft.core.events import Busy, ChangeConfiguration, Fit, PinIncarnations, Unfit
     from raft.core.server import Server
 
 CATCH_UP_ROUNDS = 10
@@ -320,6 +320,20 @@ def fit(server: Server, event: Fit) -> None:
     leader = server.state
     if isinstance(leader, Leader) and event.server in leader.catching_up:
         leader.catching_up[event.server].is_fit = True
+
+
+def busy(server: Server, event: Busy) -> None:
+    """Record that a newcomer is silent only because it applies a slow command [RULES M5]."""
+    leader = server.state
+    if isinstance(leader, Leader) and event.server in leader.catching_up:
+        leader.catching_up[event.server].moved_at = server.now
+
+
+def resume(server: Server, began_at: float) -> None:
+    """Do not hold this leader's own slow call, which began at `began_at`, against the newcomers."""
+    if isinstance(server.state, Leader):
+        for catching_up in server.state.catching_up.values():
+            catching_up.moved_at = min(server.now, catching_up.moved_at + server.now - began_at)
 
 
 def unfit(server: Server, event: Unfit) -> None:

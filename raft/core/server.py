@@ -413,6 +413,8 @@ class Server:
                 membership.pin(self, event)
             case ev.Fit():
                 membership.fit(self, event)
+            case ev.Busy():
+                membership.busy(self, event)
             case ev.Unfit():
                 membership.unfit(self, event)
             case ev.Overtook():
@@ -425,6 +427,7 @@ class Server:
                 priorities.update(self, event.of_voters)
             case ev.Resumed():
                 keepalives.resume(self, event.began_at, event.progress_seconds)
+                membership.resume(self, event.began_at)
             case ev.SnapshotSaved():
                 snapshots.saved(self, event)
             case ev.SnapshotSent():

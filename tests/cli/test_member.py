@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
+from itertools import chain, repeat
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -247,3 +248,32 @@ def test_join_names_a_voter_that_is_down(is_voter, file, monkeypatch, capsys):
     assert main.run(["join", "--config", str(file), "--to", "127.0.0.1:8001"]) == 0
     named = re.findall(r"raft member remove (\w+)", capsys.readouterr().err)
     assert named == ["b"] * is_voter
+
+
+@pytest.mark.parametrize(
+    ("roles", "words", "code", "said"),
+    [
+        (["joining", None, "joining", "voter"], [], 0, "d is a voter"),
+        (["joining", "learner"], [], 1, "the leader has cancelled the change"),
+        (["joining", "voter"], ["--wait", "60"], 1, "d is still catching up, and will join"),
+    ],
+)
+def test_join_waits_while_the_node_catches_up(roles, words, code, said, file, monkeypatch, capsys):
+    def status_of(role):
+        if role is None:
+            raise Timeout(False)
+        row = {"id": "d", "role": role, "connected": True, "voter": role == "voter"}
+        indexes = {"commit_index": 5, "configuration_index": 5}
+        return {"id": "a", "members": [row], "target": ["d"] * (role == "joining"), **indexes}
+
+    async def add(*_):
+        raise Timeout(True)
+
+    client, following = Asked(), chain(roles, repeat(roles[-1]))
+    client.add, client.answers["leader_status"] = add, status_of("joining")
+    leader = SimpleNamespace(leader_status=lambda: status_of(next(following)))
+    monkeypatch.setattr(member, "run", client.run)
+    monkeypatch.setattr(member, "POLL_SECONDS", 0)
+    monkeypatch.setattr(Cluster, "connect", lambda _: nullcontext(leader))
+    assert main.run(["join", "--config", str(file), "--to", "127.0.0.1:8001", *words]) == code
+    assert said in "".join(capsys.readouterr())

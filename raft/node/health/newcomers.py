@@ -19,7 +19,7 @@ from raft.core import membership
 from raft.core.roles import Leader
 from raft.errors import NotAppended
 from raft.node.context import NodeContext
-from raft.node.health.reports import NodeReport, Reports
+from raft.node.health.reports import BUSY_REPORT_SECONDS, NodeReport, Reports
 from raft.node.integrity.divergence import DivergenceWatch
 from raft.node.upgrades.apply_limit import ApplyLimit
 from raft.node.upgrades.machine_versions import another_machine
@@ -54,6 +54,7 @@ class Newcomers:
     """Whether a command has been applied, so that another machine has another digest."""
     _applying: dict[str, _Applying] = Factory(dict)
     _unfit: set[str] = Factory(set)
+    _checked_at: float = 0.0
 
     def update(self) -> None:
         """Check each newcomer of the change in progress, at the end of a turn."""
@@ -66,6 +67,7 @@ class Newcomers:
                 self.reports.newest.pop(self._unfit.pop(), None)
             return
         context.turns.review_by(context.clock() + server.options.heartbeat_seconds)
+        self._allow_for_slow_calls(leader)
         if not membership.may_change(server):
             return
         for id, catching_up in leader.catching_up.items():
@@ -74,6 +76,18 @@ class Newcomers:
                 context.turns.post(ev.Unfit(id, reason))
             elif not catching_up.is_fit:
                 self._await_digest(id)
+
+    def _allow_for_slow_calls(self, leader: Leader) -> None:
+        """Stop the timeouts during a slow call of a newcomer, or of this leader."""
+        context, now = self.context, self.context.clock()
+        gap_seconds, self._checked_at = now - self._checked_at, now
+        has_stalled = gap_seconds > context.server.options.election_timeout_seconds
+        for id, catching_up in leader.catching_up.items():
+            is_busy = self.reports.running_call(id) is not None
+            if is_busy and now - catching_up.moved_at >= BUSY_REPORT_SECONDS:
+                context.turns.post(ev.Busy(id))
+            if (is_busy or has_stalled) and (applying := self._applying.get(id)):
+                applying.moved_at = min(now, applying.moved_at + gap_seconds)
 
     def _fault(self, id: str) -> str:
         """Return why newcomer `id` will not apply the log, or ""."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 import pytest
 from attrs import evolve
@@ -16,6 +17,7 @@ from raft.node.bounds import Bounds
 from raft.node.health.self_check import SelfCheck
 from raft.node.integrity import divergence
 from raft.node.upgrades.machine_versions import MachineVersions
+from raft.node.watchdog.calls import Call
 from raft.storage.memory import MemoryStorage
 from tests.node.deployment import Adder, Deployment
 
@@ -190,3 +192,38 @@ def test_the_timeout_counts_only_while_it_applies_nothing(cluster, is_working, o
     else:
         with pytest.raises(ConfigurationAbandoned, match="has not applied it"):
             cluster.run(adding(cluster))
+
+
+def slow_call(cluster, id, seconds):
+    """Keep a node in one call of its state machine, and do what its watchdog's thread would."""
+    node = cluster.nodes[id]
+    network, watcher = node.components.network, node.components.slow_calls
+
+    def report(content):
+        network.gathers = True
+        network.send_report("n1", content)
+        network.flush()
+
+    network.stalled = SimpleNamespace(send=lambda *_: None, report=report, flush=bool, end=bool)
+    cluster.pause(id)
+    for tenths in range(1, 10 * seconds):
+        cluster.advance(0.1)
+        watcher.call_lasts(call := Call(node.replica, "apply", 5, tenths / 10))
+    watcher.call_ended(call)
+    cluster.heal()
+
+
+@pytest.mark.parametrize("has_stored", [False, True])
+@pytest.mark.parametrize("id", ["n1", "n2"])
+def test_a_call_that_outlasts_the_timeout_does_not_end_the_join(cluster, id, has_stored):
+    cluster.start_empty(Adder)
+    newcomers = cluster.first.components.newcomers
+    for node in cluster.nodes.values():
+        server = node.context.server
+        server.options = evolve(server.options, join_timeout_seconds=3, busy_timeout_seconds=1)
+        node.context.settings = evolve(node.settings, options=server.options)
+    added = cluster.first.add(NEW)
+    cluster.until(lambda: newcomers._applying if has_stored else cluster.nodes["n2"].leader())
+    slow_call(cluster, id, 8)
+    cluster.run(added)
+    assert cluster.voters == {"n1", "n2"}
