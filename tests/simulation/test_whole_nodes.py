@@ -17,6 +17,7 @@ from tests.simulation.planted_durable import leader_does_not_wait_for_a_restore
 from tests.simulation.planted_nodes import NODE_BUGS
 from tests.simulators.choices import Choices
 from tests.simulators.shrinking import Budget
+from tests.simulators.whole.defects import DEFECTS
 from tests.simulators.whole.run import Failure, simulate
 from tests.simulators.whole.shrink import as_test, shrink
 from tests.simulators.whole.swarm import FAULT_KINDS, PRIORITY_SEEDS, Swarm
@@ -173,6 +174,18 @@ def test_a_leader_that_ignores_priorities_is_found(monkeypatch) -> None:
     monkeypatch.setattr("raft.node.health.preferred_leader.PreferredLeader.update", lambda _: None)
     with pytest.raises(Failure, match="L7"):
         simulate(1, swarm=evolve(QUIET, priorities=(0, 0, 100)))
+
+
+@pytest.mark.deep
+@pytest.mark.slow
+@pytest.mark.parametrize("defect", DEFECTS)
+def test_a_leader_that_ignores_a_defect_of_its_successor_is_found(defect, monkeypatch) -> None:
+    """L8."""
+    swarm = evolve(QUIET, priorities=(0, 50, 100), defect=defect)
+    assert simulate(1, swarm=swarm).fired[f"lasting {defect}"]
+    monkeypatch.setattr("raft.node.health.successors.Obstacles.gravest", "")
+    with pytest.raises(Failure, match="L8"):
+        simulate(1, swarm=swarm)
 
 
 @pytest.mark.deep

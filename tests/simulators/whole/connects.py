@@ -110,7 +110,8 @@ class Connector:
             self.network.timeline.after(SYN_SECONDS / 10, self._answered)
             return
         port = self.network.ports.get((self.host, self.port))
-        if port is None:
+        rules = {(source, self.host, self.port) for source in (None, self.process.host)}
+        if port is None or rules & self.network.blocked:
             self.process.enter(self._fail, net.ConnectionRefusedError())
             return
         self._is_over = True

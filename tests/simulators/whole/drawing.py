@@ -10,6 +10,7 @@ from attrs import define
 from tests.simulators.choices import Json
 from tests.simulators.cores.swarm import TIMEOUT_SECONDS
 from tests.simulators.whole import scenes
+from tests.simulators.whole.defects import DEFECTS
 from tests.simulators.whole.world import World
 
 LEADER_SHARE: Final = 0.5
@@ -37,6 +38,9 @@ class Drawing:
             return self._scene(kind, rng)
         id = self._somebody(rng)
         down, lasting = self._seconds(rng, DOWN_TIMEOUTS), self._seconds(rng, LASTING_TIMEOUTS)
+        if kind in DEFECTS:
+            # A node notices these within seconds, and not within election timeouts.
+            return [kind, id, rng.choice([*self.world.hosts]), round(8 * lasting, 4)]
         match kind:
             case "kill" | "power" | "rot" | "wipe" | "put back":
                 return [kind, id, down]

@@ -85,6 +85,9 @@ class Host:
     send_fuse: Fuse | None = None
     release: tuple[int, int] = (1, 1)
     """The oldest and the newest version that the machine of the current process can."""
+    ahead_seconds: float = 0.0
+    """By how much its wall clock is wrong."""
+    has_missed_deploy: bool = False
 
     def __attrs_post_init__(self) -> None:
         """Let every operation of the disk pass here."""
@@ -152,7 +155,8 @@ class Host:
             make_storage=partial(self._make_storage, process, mount),
             open_directory=lambda path, id, cluster: DataDirectory.load(path, id, cluster, mount),
         )
-        service.date = process.date
+        service.date = lambda: process.date() + self.ahead_seconds
+        service.components.release = "former" if self.has_missed_deploy else "present"
         service.ended.addCallback(self._service_ended, process)
         try:
             service.startService()

@@ -64,6 +64,8 @@ class Network:
         self.links: dict[LinkName, Link] = {}
         self.ports: dict[tuple[Host, int], ListeningPort] = {}
         self.down: set[Host] = set()
+        self.blocked: set[tuple[Host | None, Host, int]] = set()
+        """(from, to, port) of the connects that are refused; from None for all."""
         self.streams: dict[Stream, None] = {}
         self.segments = 0
         """How many chunks have arrived."""
@@ -95,6 +97,17 @@ class Network:
         """Let everything pass again."""
         self.link(source, target).is_cut = False
         self._move(lambda stream: stream.link_name in ((source, target), (target, source)))
+
+    def block(self, source: Host | None, target: Host, port: int, is_blocked: bool) -> None:
+        """Refuse connects to a port and reset its connections, or admit them again."""
+        if not is_blocked:
+            self.blocked.discard((source, target, port))
+            return
+        self.blocked.add((source, target, port))
+        for stream in list(self.streams):
+            peer = stream.sender.getPeer()
+            if (peer.host, peer.port) == (target, port) and source in (None, stream.link_name[0]):
+                stream.break_off()
 
     def process_died(self, process: Process) -> None:
         """Close what a process had open: the other sides learn it."""

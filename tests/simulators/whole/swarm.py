@@ -16,6 +16,7 @@ from raft.core.server import Options
 from raft.formats.records import SessionLimits
 from raft.node.bounds import Bounds
 from tests.simulators.cores.swarm import TIMEOUT_SECONDS
+from tests.simulators.whole.defects import DEFECTS
 from tests.simulators.whole.minority import KINDS
 from tests.simulators.whole.network import Weather
 from tests.simulators.whole.scenes import SCENES
@@ -99,6 +100,8 @@ class Swarm:
     """Whether backups of that class are taken and restored."""
     priorities: tuple[int, ...] = ()
     """The priority of each server. Only such worlds exchange health reports."""
+    defect: str = ""
+    """What the best voter comes back with after the healing; see `preference`."""
 
     clients: int = 3
     keys: int = 3
@@ -271,6 +274,8 @@ def _with_priorities(world: Swarm) -> Swarm:
         world,
         priorities=tuple(rng.choice((0, 50, 50, 80, 100)) for _ in servers),
         fault_seconds=world.fault_seconds * rng.choice((1, 4, 8)),
+        faults=world.faults and world.faults + DEFECTS * (1 + len(world.faults) // 8),
+        defect=rng.choice(DEFECTS),
     )
 
 

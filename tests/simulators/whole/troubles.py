@@ -20,6 +20,7 @@ faults says what happened, and a shorter list is a calmer world.
 - `["transfer", n1, n2]`, `["snapshot", n1]`: what an operator may ask for at any time.
 - `["copy", n1]`, `["put back", n1, 0.3]`: an older state of its directory comes back, and is let
   in by nobody; `["second", n1, 1.0]`: another process runs from a copy. See `copies`.
+- `["wrong clock", n1, n2, 5.0]` and others: see `tests.simulators.whole.defects`.
 - `["alone", ...]` and others: see `tests.simulators.whole.scenes`.
 """
 
@@ -38,6 +39,7 @@ from raft.errors import RaftError
 from tests.simulators.choices import Json, Stream
 from tests.simulators.whole import rot
 from tests.simulators.whole.copies import SECOND_NET, Copies
+from tests.simulators.whole.defects import DEFECTS, end_defects, set_defect
 from tests.simulators.whole.drawing import Drawing
 from tests.simulators.whole.host import Fuse, Host
 from tests.simulators.whole.network import LinkName
@@ -144,6 +146,10 @@ class Faults:
                 return self._transfer(hosts[id], target)
             case ["snapshot", str(id)]:
                 return self._snapshot(hosts[id])
+            case [str(kind), str(id), str(other), float(seconds)] if kind in DEFECTS:
+                switch = partial(set_defect, self.world, hosts[id], kind, hosts[other])
+                switch(True)
+                self._later(seconds, switch, False)
             case [str(kind), str(id), *times] if kind in SCENES:
                 return self.scenes.play(kind, hosts[id], [float(str(each)) for each in times])
             case _:
@@ -302,6 +308,7 @@ class Faults:
             # What a second process has sent stays lost; see `Copies.end`.
             if link.is_cut and not name[0].startswith(SECOND_NET):
                 world.network.open(*name)
+        end_defects(world)
         world.releases.settle()
         for host in world.hosts.values():
             host.disk_seconds = (0.0, 0.0)
