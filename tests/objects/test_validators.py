@@ -109,7 +109,7 @@ def test_no_backup_is_restored_while_the_validators_differ(shop, code, format, u
     with pytest.raises(BadBackup, match=r"validator .* differs between n\d and n\d"):
         shop.run(shop.caller.restore(backup, replace=True))
     put(shop, 7)
-    assert (prices(shop), shop.failures(), shop.problems()) == ({7}, {}, [])
+    assert (prices(shop), shop.failures(), shop.problems()) == ({7}, {}, ["other-release"])
 
 
 @pytest.mark.parametrize(("code", "format"), [(StrictRows, 2), (StrictField, 2), (StrictField, 1)])
