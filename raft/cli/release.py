@@ -82,7 +82,7 @@ def check(
     cannot be read.
     """
     from raft.tools.release.changes import Changes
-    from raft.tools.release.description import read
+    from raft.tools.release.description import TOO_DEEP, read
     from raft.tools.release.plan import Finding, Report, report_on
 
     try:
@@ -95,6 +95,10 @@ def check(
         report = report_on(Changes(old, *_described(name, workers)), accepted)
     except _Refused as error:
         report = Report(False, [Finding("", "breaks", f"{error.message}.", stops_nodes=True)])
+    except RecursionError:
+        raise _Unreadable(
+            f"cannot compare {file}: {TOO_DEEP}; write it with `raft release describe`"
+        ) from None
     if as_json:
         click.echo(to_json(msgspec.to_builtins(report), indent=2))
     else:
@@ -103,6 +107,8 @@ def check(
 
 
 def _print(report: Report) -> None:
+    from raft.tools.release.conditions import CHECKED_BY_NODES
+
     for each in sorted(report.changes, key=lambda each: each.verdict != "safe"):
         prefix = {"safe": "", "breaks": "BREAKS: ", "accepted": "Accepted: "}[each.verdict]
         say(prefix + each.text, "red" if each.verdict == "breaks" else None)
@@ -114,10 +120,10 @@ def _print(report: Report) -> None:
         say("Nothing has changed that another release depends on.")
     for name in report.unused_accepts:
         say(f"{name} breaks nothing; remove --accept {name}", "yellow")
-    if report.conditions:
+    if conditions := [each for each in report.conditions if each not in CHECKED_BY_NODES]:
         click.echo()
         say("Conditions:", bold=True)
-    for condition in report.conditions:
+    for condition in conditions:
         say(f"- {condition}")
     if report.plan:
         click.echo()
@@ -130,6 +136,7 @@ def _described(name: str, worker_names: Sequence[str]) -> tuple[Description, Ser
     from raft.objects import Durable
     from raft.objects.methods import Remote
     from raft.tools.release import describing
+    from raft.tools.release.description import TOO_DEEP
     from raft.worker import Worker
 
     make, workers = _load(name), [*map(_load, worker_names)]
@@ -155,7 +162,10 @@ def _described(name: str, worker_names: Sequence[str]) -> tuple[Description, Ser
         ) from error
     if served is None:
         raise no_class
-    return describing.describe(served, workers), served
+    try:
+        return describing.describe(served, workers), served
+    except RecursionError:
+        raise _Unreadable(f"cannot describe {name}: {TOO_DEEP}; simplify them") from None
 
 
 def _load(name: str) -> Any:

@@ -10,9 +10,11 @@ import pytest
 from raft.tools.release.changes import Changes
 from raft.tools.release.describing import describe, served_from
 from raft.tools.release.description import read
+from tests.compat import constrained_class
 from tests.compat.described_class import Shop, worker
 
 FIXTURE = Path(__file__).with_name("release-1.json")
+FIXTURE_2 = Path(__file__).with_name("release-2.json")
 
 
 def test_format_1_is_read_as_the_class_that_it_describes():
@@ -20,19 +22,31 @@ def test_format_1_is_read_as_the_class_that_it_describes():
     assert Changes(read(FIXTURE.read_bytes()), describe(served, [worker]), served).found == {}
 
 
+def test_format_2_is_read_as_the_class_that_it_describes():
+    served = served_from(constrained_class.Shop())
+    assert Changes(read(FIXTURE_2.read_bytes()), describe(served, [worker]), served).found == {}
+
+
+def test_a_class_without_constraints_differs_from_format_1_only_in_that_number():
+    found = describe(served_from(Shop()), [worker]).text()
+    assert found.replace('"format": 2', '"format": 1').encode() == FIXTURE.read_bytes()
+
+
 def test_the_class_is_described_with_the_same_bytes():
-    assert describe(served_from(Shop()), [worker]).text().encode() == FIXTURE.read_bytes()
+    found = describe(served_from(constrained_class.Shop()), [worker])
+    assert found.text().encode() == FIXTURE_2.read_bytes()
 
 
 @pytest.mark.integration
 @pytest.mark.parametrize("seed", ["1", pytest.param("2", marks=pytest.mark.deep)])
 def test_the_bytes_do_not_depend_on_the_hash_seed_or_the_locale(seed):
-    words = "release describe described_class:Shop --worker described_class:worker".split()
+    names = "tests.compat.constrained_class:Shop", "--worker", "tests.compat.described_class:worker"
+    words = "release", "describe", *names
     found = subprocess.run(
         [sys.executable, "-c", "from raft.cli.main import main; main()", *words],
-        cwd=FIXTURE.parent,
+        cwd=FIXTURE.parents[2],
         env=os.environ | {"PYTHONHASHSEED": seed, "LC_ALL": "C"},
         capture_output=True,
         check=True,
     )
-    assert found.stdout == FIXTURE.read_bytes()
+    assert found.stdout == FIXTURE_2.read_bytes()

@@ -7,7 +7,10 @@ from pathlib import Path
 import pytest
 
 from raft.cli.main import run
+from raft.tools.release.conditions import ROLLED_BACK
+from tests.objects.loading import load
 from tests.release.shop import keywords, method, shop
+from tests.release.test_edits import NO_NOTE
 
 EXAMPLE = Path(__file__).parents[2] / "examples/subscriptions"
 RENAMED = "day: date", "when: date"
@@ -65,13 +68,99 @@ def test_code_that_a_node_would_refuse_gets_a_plan_only_with_a_condition(check):
     assert "- The nodes have no data of the previous release. Otherwise the first node" in out
 
 
+def test_like_conditions_are_joined_and_those_that_can_lose_a_value_come_first(check):
+    edits = *NO_NOTE, "= Status.OPEN\n", "= Status.OPEN\n    size: int = 0\n"
+    edits += (
+        "day: date)",
+        "day: date, size: int = 0)",
+        "def remind(self, key",
+        "def remind(self, at",
+    )
+    _, out, _ = check(module := shop(*edits))
+    printed = out.partition("Conditions:\n")[2].partition("\n\n")[0].splitlines()
+    assert printed == [
+        (
+            "- Nothing stores values in Order.size until all callers are deployed. Otherwise an "
+            "older caller can reset them, without an error."
+        ),
+        "- No pending timer or pass calls place() or remind().",
+    ]
+    conditions = json.loads(check(module, "--json")[1])["conditions"]
+    assert conditions == [*(each[2:] for each in printed), ROLLED_BACK]
+
+
+def test_a_new_field_alone_prints_no_condition(check):
+    code, out, _ = check(shop("= Status.OPEN\n", "= Status.OPEN\n    size: int = 0\n"))
+    assert (code, "Conditions" in out) == (0, False)
+
+
+@pytest.mark.parametrize("name", ["App", "Library"])
+def test_the_description_of_another_service_is_a_break(raft, name):
+    source = "class {}(Durable):\n    {}\n    @query\n    def ping(self) -> None: ..."
+    other = load(source.format(name, "books: Table[str, str]"))
+    Path("release.json").write_text(raft("describe", f"{other.__name__}:{name}")[1])
+    own = load(source.format("App", "count: int = 0"))
+    words = "check", "release.json", f"{own.__name__}:App"
+    code, out, _ = raft(*words)
+    assert code == 1
+    assert "may describe another service: this class lacks its books" in out
+    assert raft(*words, "--accept", name)[0] == 0
+
+
+def test_a_class_that_keeps_its_fields_may_be_renamed(raft, check):
+    code, out, _ = raft("check", "release.json", f"{shop('App', 'Store').__name__}:Store")
+    assert code == 0
+    assert "The class was named App, and is named Store." in out
+
+
+def chain(length, width, kind):
+    """Return a description of types that each name the next one `width` times."""
+    types = {f"T{length}": {"kind": "str"}}
+    for at in range(length):
+        fields = {f"f{each}": {"type": f"T{at + 1}"} for each in range(width)}
+        parts = {"fields": fields} if kind == "record" else {"items": [f"T{at + 1}"] * width}
+        types[f"T{at}"] = {"kind": kind, "name": f"T{at}", **parts}
+    fields = {"orders": {"type": "table[int, T0]"}}
+    return json.dumps({"format": 1, "name": "App", "version": 1, "fields": fields, "types": types})
+
+
+@pytest.mark.parametrize(
+    ("length", "width", "kind", "reason"),
+    [
+        (40, 2, "record", "the type table[int, T0] has more parts than a class can have"),
+        (40, 2, "tuple", "the type table[int, T0] has more parts than a class can have"),
+        (4, 40, "record", "the type table[int, T0] has more parts than a class can have"),
+        (2000, 1, "record", "its types are nested too deeply"),
+        (2, 1, "table", "the items of 'T0' are malformed"),
+    ],
+)
+def test_types_that_no_class_can_have_exit_with_2(raft, length, width, kind, reason):
+    Path("bad.json").write_text(chain(length, width, kind))
+    code, _, error = raft("check", "bad.json", f"{shop().__name__}:App")
+    assert code == 2
+    assert reason in error
+
+
+@pytest.mark.parametrize("depth", [260, 300, 400, 480])
+def test_types_that_can_be_read_but_not_compared_exit_with_2(raft, depth):
+    fields = {"orders": {"type": f"table[int, {'list[' * depth}int{']' * depth}]"}}
+    found = {"format": 1, "name": "App", "version": 1, "fields": fields}
+    Path("bad.json").write_text(json.dumps(found))
+    code, out, error = raft("check", "bad.json", f"{shop().__name__}:App")
+    # The depth at which the stack ends depends on the version of Python.
+    assert (code, "nested too deeply" in error, "would refuse" in out) in (
+        (2, True, False),
+        (1, False, True),
+    )
+
+
 @pytest.mark.parametrize(
     ("content", "reason"),
     [
         (None, "No such file"),
         ("", "write it with `raft release describe`"),
         ("[]", "no description of a release"),
-        ('{"format": 2}', "it has format 2, and this txraft reads up to 1; upgrade txraft"),
+        ('{"format": 3}', "it has format 3, and this txraft reads up to 2; upgrade txraft"),
         ('{"format": 1, "name": "A", "version": 1, "fields": {"a": {"type": "B"}}}', "'B' is not"),
         ('{"format": 1, "name": "A", "version": 1, "fields": {"a": {"type": "list["}}}', "no desc"),
     ],

@@ -43,6 +43,7 @@ SWEEP = method("@command(every=datetime.resolution * 10**9)", "def sweep(self) -
 SIZE = "= Status.OPEN\n", "= Status.OPEN\n    size: int = 1\n"
 UUID_FIELD = "ref: UUID = field(default_factory=uuid4)"
 UUIDS = "import pydantic", "import pydantic\nfrom dataclasses import field\nfrom uuid import *"
+SHORT = *MODEL, "customer: str", "customer: str = pydantic.Field(max_length=4)"
 LEVEL = (
     *("class Unknown", "class Level(enum.Enum):\n    LOW = 1\n    HIGH = 2\nclass Unknown"),
     *method("@query", "def name(self, level: Level) -> str: return level.name"),
@@ -85,6 +86,14 @@ ROWS = {
             *("", "No pending timer or pass calls remind()"),
             *("key: int", "key: int, tone: str", "remind, number", "remind, number, ''"),
         ),
+    ],
+    "Change a constraint, such as `max_length`": [
+        case(
+            *("nodes", "Only then go beyond max_length=4 in Order.customer", "=4", "=8"),
+            *('customer="ada"', 'customer="ada" * (1 + is_free)'),
+            before=SHORT,
+        ),
+        case("nodes", "Order.customer fits max_length=3", "=4", "=3", before=SHORT),
     ],
     "Add or change a validator": [
         case(
@@ -141,7 +150,7 @@ ROWS = {
     ],
     "Add a deleted field again": [
         case(
-            *("nodes", "If an earlier release had Order.note, it had the same type and default"),
+            *("nodes", "fits the fields and types that earlier or rolled-back releases have left"),
             *("= Status.OPEN\n", '= Status.OPEN\n    note: str = ""\n'),
             before=NO_NOTE,
         )
@@ -362,6 +371,17 @@ OTHERS = [
     case("nodes", "or use keep_serving=True", *migration("self.visits.clear()")),
     case("nodes", "Older workers ignore Mail.cc in", "to: str\n", "to: str\n    cc: str = ''\n"),
     case("nodes", "roll back at any time", *NEW_QUERY),
+    case("nodes", "jobs can do without Mail.cc", "to: str\n", "to: str\n    cc: str = ''\n"),
+    case("nodes", "later releases must keep the wider types", "price: str", "price: str | None"),
+    case("nodes", "A call without the argument note of visit()", "date)", "date, note: str = '')"),
+    case("nodes", "Only then store values in Order.size", *SIZE, "date)", "date, big: int = 0)"),
+    case(
+        *("nodes", "Only then store values in Sale.size", *SIZE),
+        before=(
+            *("class Unknown", "@dataclass(kw_only=True)\nclass Sale(Order): ...\nclass Unknown"),
+            *("    by_name", "    sales: Table[int, Sale]\n    by_name"),
+        ),
+    ),
 ]
 CASES = [each for cases in (*ROWS.values(), OTHERS) for each in cases]
 IN_CI = CASES[::18]

@@ -15,12 +15,14 @@ from raft.objects.durable.serving.served import Served
 from raft.objects.durable.values import unpack
 from raft.objects.durable.values.job_names import all_names
 from raft.objects.durable.values.models import nodes_in
-from raft.objects.durable.values.nodes import Node
 from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.shapes import Part
 from raft.objects.roles import by_request_name
-from raft.tools.release.description import Description, Member, Method, Queue
+from raft.tools.release.conditions import Condition
+from raft.tools.release.constraints import stricter, written
+from raft.tools.release.description import Description, Member, Method, Queue, constraints_of
 from raft.tools.release.edits import Edit, edits_in, is_recoded, unread
+from raft.tools.release.stored_records import StoredRecords
 
 
 @define
@@ -34,9 +36,11 @@ class Change:
         breaks: whether something fails, whatever the order.
         stops_nodes: whether a node refuses to start on the data of the previous release.
         workers: "first" or "last", if its jobs need the workers before or after the nodes.
-        wait: what must wait until the previous release is gone. With workers that go last, it is
-            what they must wait for.
-        conditions: what must be true of the data or the callers.
+        wait: what workers that go last must wait for.
+        postponed: what must wait until the previous release is gone, such as "store values", each
+            with its place.
+        resets: the new stored fields that an older caller may reset, because it lacks this input.
+        conditions: what must be true of the data or the callers, each with its subject.
     """
 
     name: str
@@ -48,7 +52,13 @@ class Change:
     remedy: str = ""
     workers: str = ""
     wait: str = ""
-    conditions: list[str] = Factory(list)
+    postponed: list[tuple[str, str]] = Factory(list)
+    resets: set[str] = Factory(set)
+    conditions: list[tuple[Condition, str]] = Factory(list)
+
+    def assume(self, condition: Condition, subject: str) -> None:
+        """Add a condition."""
+        self.conditions.append((condition, subject))
 
     def say(self, sentence: str) -> None:
         """Add a sentence, unless another use of the same type has added it."""
@@ -70,7 +80,10 @@ class Changes:
 
     Attributes:
         due: the migrations that the deploy runs, by version.
-        new_fields: the stored ones. An even earlier release may have had their names.
+        new_fields: the stored ones.
+        widened: the values that only the new release can store, for each such type.
+        edits_rows: whether any stored field differs, and `edits_jobs` whether a job's class does.
+        lacks_constraints: whether `new` has constraints, and those of `old` are unknown.
         new_commands: those that the previous release could not run for a timer or a pass.
         new_schedules: those among them that have a schedule.
         new_arguments: the commands that it could not run with some of their new arguments.
@@ -79,7 +92,10 @@ class Changes:
     """
 
     def __init__(self, old: Description, new: Description, served: Served) -> None:
-        self.old, self.new, self.served = old, new, served
+        self.lacks_constraints = old.format == 1 and new.has_constraints
+        # In the format of `old`, it has nothing that `old` could not have had.
+        self.old, self.new, self.served = old, replace(new, format=old.format), served
+        self.edits_rows = self.edits_jobs = False
         self.found: dict[str, Change] = {}
         self.due = {at: it for at, it in served.plan.migrations.items() if at > old.version}
         self.new_fields: set[str] = set()
@@ -89,8 +105,8 @@ class Changes:
         self.new_jobs: dict[str, set[str]] = {}
         self.ignored: set[str] = set()
         self._retired = served.kind._retired
-        self._nested = {it.tag for each in served.fields for it in _nested_records(each.node)}
-        self._widened: set[tuple[str, ...]] = set()
+        self.widened: set[tuple[str, ...]] = set()
+        self._stored_before, self._stored = StoredRecords(old), StoredRecords(new)
         self._compare_versions()
         self._compare_fields()
         self._compare_indexes()
@@ -98,6 +114,7 @@ class Changes:
         self._compare_refusals()
         for name in sorted(old.queues.keys() | new.queues.keys()):
             self._compare_queue(name, old.queues.get(name, Queue()), new.queues.get(name, Queue()))
+        self._compare_classes()
 
     def _change(self, name: str, sentence: str = "") -> Change:
         change = self.found.setdefault(name, Change(name))
@@ -120,6 +137,24 @@ class Changes:
             yield from self._edits(Edit(*texts, before.get(key), after.get(key), key))
 
     # What is stored.
+
+    def _compare_classes(self) -> None:
+        """Refuse what is more likely the description of another service than an earlier release."""
+        old, new = self._both
+        kept = old.fields.keys() & new.fields.keys()
+        names = {at: it.name or at for at, it in old.fields.items()}
+        lost = [it for at, it in names.items() if at not in kept and it not in self._retired]
+        if old.name == new.name:
+            is_foreign = bool(lost) and not (kept or self.due)
+        else:
+            is_foreign = bool(lost) or not kept
+            self._change(old.name, f"The class was named {old.name}, and is named {new.name}.")
+        if is_foreign:
+            lacks = f"lacks its {listed(lost)}" if lost else "has no field in common with it"
+            self._change(old.name).refuse(
+                f"The file may describe another service: this class {lacks}.",
+                "Give the description of this service's deployed release.",
+            )
 
     def _compare_versions(self) -> None:
         old, new = self.old.version, self.new.version
@@ -157,12 +192,14 @@ class Changes:
         for key in sorted(self.old.fields | self.new.fields):
             old, new = ({key: it.fields[key]} if key in it.fields else {} for it in self._both)
             for edit, change in self._members(old, new, "{}", "{}"):
+                self.edits_rows = True
+                _judge_constraints(edit, change)
                 if edit.old is None:
                     self.new_fields.add(edit.name)
                 elif edit.new is not None and key not in unfit and (values := _widening(edit)):
-                    self._widened.add(values)
+                    self.widened.add(values)
                     change.say(f"The previous release cannot read {listed(values)} there.")
-                    change.wait = f"store {listed(values)} in {edit.label}"
+                    change.postponed.append((f"store {listed(values)}", edit.label))
 
     @property
     def _both(self) -> tuple[Description, Description]:
@@ -175,7 +212,7 @@ class Changes:
                 verb = "is new" if old is None else "is deleted" if new is None else "has changed"
                 change = self._change(name, f"The index {name} {verb}.")
                 if new is not None and new.unique:
-                    change.conditions.append(f"No two rows have the same value of {name}.")
+                    change.assume(Condition.UNIQUE, name)
 
     # Calls.
 
@@ -198,7 +235,7 @@ class Changes:
             change = self._change(name, f"{name}() is deleted.")
             if old.scheduled:
                 change.say("Its schedule ends by itself.")
-                change.conditions.append(f"No caller calls {name}().")
+                change.assume(Condition.NOT_CALLED, f"{name}()")
             else:
                 change.fails_older.add(name)
             renamed = _renamed(name, [at for at, it in added.items() if it.kind == old.kind])
@@ -207,8 +244,8 @@ class Changes:
                 f"{renamed} in the class statement."
             )
             if old.kind == "command" and name not in self._retired:
-                other = ", apart from its schedule" * old.scheduled
-                change.conditions.append(f"No pending timer or pass calls {name}(){other}.")
+                other = " apart from its schedule" * old.scheduled
+                change.assume(Condition.NO_TIMER, f"{name}(){other}")
         for name, new in sorted(added.items()):
             change = self._change(name, f"{name}() is new.")
             (self.new_schedules if new.scheduled else change.fails_newer).add(name)
@@ -217,11 +254,10 @@ class Changes:
 
     def _compare_method(self, name: str, old: Method, new: Method) -> None:
         if old.kind != new.kind:
-            self._change(name, f"{name}() was a {old.kind}, and is a {new.kind}.").conditions += [
-                f"Each caller of {name}() is a proxy that may write.",
-                "All nodes and callers have txraft 0.6 or later.",
-                *[f"No pending timer or pass calls {name}()."] * (old.kind == "command"),
-            ]
+            change = self._change(name, f"{name}() was a {old.kind}, and is a {new.kind}.")
+            change.assume(Condition.MAY_WRITE, f"{name}()")
+            if old.kind == "command":
+                change.assume(Condition.NO_TIMER, f"{name}()")
         if (old.kind, new.kind) == ("query", "command"):
             self.new_commands.add(name)
         label = f"The argument {{}} of {name}()"
@@ -231,7 +267,7 @@ class Changes:
                 self.new_arguments.add(name)
             # A timer, unlike a caller, cannot give a deleted field that is not `retired`.
             if old.kind == "command" and (name in change.fails_older or edit.new is None):
-                change.conditions.append(f"No pending timer or pass calls {name}().")
+                change.assume(Condition.NO_TIMER, f"{name}()")
         results = Part(self.old.shape(old.result)), Part(self.new.shape(new.result))
         for edit, change in self._edits(
             Edit(f"{name}.return", f"The result of {name}()", *results)
@@ -240,9 +276,11 @@ class Changes:
 
     def _judge_argument(self, edit: Edit, change: Change, method: str, may_store: bool) -> None:
         self._judge_meaning(edit, change)
+        if _judge_constraints(edit, change, may_store) and not change.postponed:
+            change.fails_newer.add(method)
         record = edit.records[1] if edit.records else None
         is_stored = may_store and edit.name in self.new_fields
-        is_nested = is_stored and record is not None and record.tag in self._nested
+        is_nested = is_stored and record is not None and record.tag in self._stored.nested
         if edit.new is None:
             is_refused = record is None or not self._takes_deleted(edit, change)
         else:
@@ -252,19 +290,61 @@ class Changes:
             is_refused = _fails(edit.old, reader, change, is_argument=True)
         if is_refused:
             change.fails_older.add(method)
+        if may_store and edit.new is None:
+            self._judge_deleted_input(edit, change, method)
+        elif may_store and edit.old is None and not is_refused:
+            self._judge_new_input(edit, change, method)
         if record and is_stored and not is_refused:
             if is_nested:
                 change.say(
                     f"Deploy every caller that writes {record} before you store values in it."
                 )
                 # Until then it has its default, which an older node ignores in an argument.
-                change.wait = f"store values in {edit.name}"
+                change.postponed.append(("store values", edit.name))
                 return
             change.say(f"It keeps its value if an older caller's {record} replaces the row.")
         cannot_wait = edit.old and edit.new and is_recoded(edit.old.shape, edit.new.shape)
         if _is_new_argument(edit) and (cannot_wait or not self._waits(edit, change)):
             change.fails_newer.add(method)
         change.remedy = change.remedy or _remedy(edit)
+
+    def _judge_new_input(self, edit: Edit, change: Change, method: str) -> None:
+        """Find the stored values that a command may replace by the default of this input.
+
+        A node keeps the field for an older caller only if the argument's own class is stored.
+        """
+        namesakes = self._stored.fields[_name_in_code(edit)] & self.new_fields
+        if edit.records and edit.name in self.new_fields:
+            resets = self._in_subclasses(edit) & self.new_fields
+        elif not namesakes and self._stored_before.fields[_name_in_code(edit)]:
+            # Those fields have their values already, so it would not help to wait.
+            change.assume(Condition.KEPT_IF_LEFT_OUT, _lower(edit.label))
+            return
+        else:
+            # Under another name, the command may store it in any new field.
+            resets = namesakes or self.new_fields
+        if resets:
+            change.say(f"Older callers leave it out in {method}().")
+        change.resets |= resets
+        for each in sorted(resets):
+            change.assume(Condition.NOT_STORED_YET, each)
+            change.postponed.append(("store values", each))
+
+    def _in_subclasses(self, edit: Edit) -> set[str]:
+        """Return this field of a record as each stored subclass of that record has it."""
+        owner, _, name = edit.name.rpartition(".")
+        nodes = (it for each in self.served.fields for it in nodes_in(each.node))
+        heads = (each.head() for each in nodes if isinstance(each, Record))
+        return {f"{each}.{name}" for each in heads if owner in each.classes[1:]}
+
+    def _judge_deleted_input(self, edit: Edit, change: Change, method: str) -> None:
+        """Judge a new caller on an older node, which has this field or argument."""
+        stored, tag = self._stored_before, edit.records[0].tag if edit.records else None
+        if tag in stored.nested:
+            # That node refuses to replace a nested record that has a value in this field.
+            change.fails_newer.add(method)
+        elif tag not in stored.tags and stored.fields[_name_in_code(edit)]:
+            change.assume(Condition.KEPT_IF_LEFT_OUT, _lower(edit.label))
 
     def _has_factory(self, edit: Edit) -> bool:
         """Return whether a node fills in this field of an argument, although not of a row."""
@@ -279,6 +359,9 @@ class Changes:
 
     def _judge_result(self, edit: Edit, change: Change, method: str) -> None:
         self._judge_meaning(edit, change, is_result=True)
+        if edit.records:
+            # The method builds this record from stored values, and no caller checks a result.
+            _judge_constraints(edit, change, may_store=False)
         is_replaced = edit.new is None and self._access(edit, change) is Access.REPLACED
         if is_replaced or (_fails(edit.new, edit.old, change) and not self._waits(edit, change)):
             change.fails_older.add(method)
@@ -309,9 +392,10 @@ class Changes:
 
     def _waits(self, edit: Edit, change: Change) -> bool:
         """Return whether the new values are stored ones, which the plan postpones anyway."""
-        if (values := _widening(edit)) not in self._widened:
+        if (values := _widening(edit)) not in self.widened:
             return False
-        change.wait = change.wait or f"use {listed(values)} in {_lower(edit.label)}"
+        if (f"store {listed(values)}", edit.label) not in change.postponed:
+            change.postponed.append((f"use {listed(values)}", _lower(edit.label)))
         return True
 
     def _access(self, edit: Edit, change: Change) -> Access | None:
@@ -418,6 +502,7 @@ class Changes:
 
     def _judge_old_jobs(self, root: Edit) -> None:
         for edit, change in self._edits(root):
+            self.edits_jobs = True
             self._judge_meaning(edit, change)
             if _fails(edit.old, edit.new, None) or self._may_be_renamed(edit):
                 change.refuse(
@@ -426,6 +511,9 @@ class Changes:
                     "Keep the former fields and types, and give each new field a default. Name a "
                     "deleted field in `retired`. Or keep the queue empty during the deploy.",
                 )
+            elif edit.old and edit.new and edit.old.optional and not edit.new.optional:
+                # Unlike a row, a job from before that field does not get its first default.
+                change.assume(Condition.JOBS_HAVE, edit.name)
 
     def _may_be_renamed(self, edit: Edit) -> bool:
         """Return whether a worker refuses a job that has this deleted field and lacks another."""
@@ -436,12 +524,23 @@ class Changes:
         return bool(new.fields.keys() - old.fields) and not is_retired
 
 
-def _nested_records(row: Node) -> Iterator[Record]:
-    """Yield the records within a row. Without a key, a node cannot tell which one is replaced."""
-    for member in row.items if row.kind == "union" else [row]:
-        slots = member.slots if isinstance(member, Record) else ()
-        for inner in (*member.items, *(each.node for each in slots)):
-            yield from (each for each in nodes_in(inner) if isinstance(each, Record))
+def _judge_constraints(edit: Edit, change: Change, may_store: bool = True) -> bool:
+    """Return whether the new release allows values here that the previous one refuses.
+
+    Reading checks no constraint. But a release cannot pass or save again what it has read.
+    """
+    if edit.old is None or edit.new is None:
+        return False
+    old, new = constraints_of(edit.old), constraints_of(edit.new)
+    if added := stricter(new, old):
+        change.assume(Condition.FITS, f"{_lower(edit.label)} fits {written(added)}")
+    if (lifted := stricter(old, new)) and may_store:
+        change.postponed.append((f"go beyond {written(lifted)}", _lower(edit.label)))
+    return bool(lifted)
+
+
+def _name_in_code(edit: Edit) -> str:
+    return edit.name.rpartition(".")[2]
 
 
 def _fails(
@@ -459,7 +558,7 @@ def _fails(
     if change is None or not all(each.depends for each in found):
         return bool(found)
     if found:
-        change.conditions.append(f"Each value of {change.name} is a valid {reader.shape}.")
+        change.assume(Condition.VALID, f"{change.name} is a valid {reader.shape}")
     return False
 
 
@@ -500,6 +599,9 @@ def _sentence(edit: Edit) -> str:
             found += [f"{verb} {listed(values)}"] if values else []
         if len({each.partition(" ")[2] for each in found[-2:]}) < len(found[-2:]):
             found[-2:] = ["has values of another type"]
+    if (before := constraints_of(old)) != (after := constraints_of(new)):
+        texts = [written(each) or "no constraint" for each in (before, after)]
+        found.append(f"had {texts[0]}, and has {texts[1]}")
     if old.optional != new.optional:
         found.append("is now optional" if new.optional else "is now required")
     elif old.default != new.default and new.default:

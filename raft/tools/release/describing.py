@@ -8,6 +8,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from itertools import count
+from types import GenericAlias
 from typing import Any
 
 import attrs
@@ -18,6 +19,7 @@ from raft.objects.base import renamed_in_bases
 from raft.objects.durable.methods.operations import Operation
 from raft.objects.durable.methods.refusals import RefusalType
 from raft.objects.durable.queues.job_classes import enqueued_by
+from raft.objects.durable.rows.fields import Field
 from raft.objects.durable.serving.served import Served
 from raft.objects.durable.state.store import Store
 from raft.objects.durable.timers.timer_claims import HiddenFields
@@ -25,11 +27,15 @@ from raft.objects.durable.values import unpack
 from raft.objects.durable.values.annotations import node_of
 from raft.objects.durable.values.job_names import all_names
 from raft.objects.durable.values.marks import without_marks
+from raft.objects.durable.values.nodes import Node
+from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.shapes import Misfit, Part, Shape
 from raft.objects.methods import Refusal as RefusalError
+from raft.tools.release import constraints
 from raft.tools.release.description import (
     FORMAT,
     KINDS,
+    Constrained,
     Description,
     Index,
     Member,
@@ -37,6 +43,7 @@ from raft.tools.release.description import (
     Queue,
     Refusal,
     Type,
+    constraints_of,
     to_json,
 )
 from raft.worker import Worker
@@ -50,7 +57,7 @@ def served_from(instance: object) -> Served:
 def describe(served: Served, workers: Sequence[Worker] = ()) -> Description:
     """Return the description of a class and its workers."""
     kind, writer = served.kind, _Writer(served.kind._retired)
-    fields = {each.stored_name: Part(each.shape, names=(each.name,)) for each in served.fields}
+    fields = {each.stored_name: _field(each) for each in served.fields}
     operations = sorted(served.operations, key=lambda each: each.stored_name)
     # The names of txraft's own refusals begin with "$".
     refusals = sorted(each for each in served.plan.refusals.items() if each[0][0] != "$")
@@ -70,14 +77,41 @@ def describe(served: Served, workers: Sequence[Worker] = ()) -> Description:
     )
 
 
+def _shape(node: Node, own: Shape | None = None) -> Shape:
+    """Return the shape of a converter, in which the fields of records have their constraints."""
+    shape = own or node.shape()
+    if shape.back:
+        return shape
+    fields: dict[str, Part] = {}
+    if isinstance(node, Record):
+        for slot in node.slots:
+            part = shape.fields[slot.stored_name]
+            inner, found = _shape(slot.node, part.shape), constraints.of_field(node.cls, slot.name)
+            fields[slot.stored_name] = Constrained(
+                inner, part.optional, part.default, part.names, constraints=found
+            )
+    return replace(shape, items=tuple(map(_shape, node.items, shape.items)), fields=fields)
+
+
+def _field(field: Field) -> Part:
+    shape, hint = _shape(field.node), field.types[-1]
+    if field.is_table:
+        shape, hint = Shape("table", (field.key_shape, shape)), GenericAlias(dict, field.types)
+    return Constrained(shape, names=(field.name,), constraints=constraints.of_annotation(hint))
+
+
 def _method(operation: Operation, writer: _Writer) -> Method:
     arguments = {
-        name: Part(node.shape(), name not in operation.required)
+        name: Constrained(
+            _shape(node),
+            name not in operation.required,
+            constraints=constraints.of_annotation(operation.hints[name]),
+        )
         for name, node in operation.arguments.items()
     }
     return Method(
         "command" if operation.is_command else "query",
-        writer.type(operation.result.shape()),
+        writer.type(_shape(operation.result)),
         writer.members(arguments),
         "" if operation.name == operation.stored_name else operation.name,
         bool(operation.recurrence),
@@ -95,7 +129,7 @@ def _refusal(refusal: RefusalType, renamed: Mapping[str, str], writer: _Writer) 
     for each in listed(kind) if refusal.has_fields else ():
         defaults = each.default, getattr(each, "default_factory", attrs.NOTHING)
         is_optional = not each.init or any(it not in missing for it in defaults)
-        fields[each.name] = Part(refusal.fields[each.name].shape(), is_optional)
+        fields[each.name] = Part(_shape(refusal.fields[each.name]), is_optional)
     return Refusal(
         [RefusalType(each, renamed).stored_name for each in bases],
         writer.members(fields),
@@ -109,17 +143,17 @@ def _queues(kind: Any, workers: Sequence[Worker], writer: _Writer) -> dict[str, 
     handled: defaultdict[str, dict[str, Shape]] = defaultdict(dict)
     for queue, cls in enqueued_by(kind):
         with suppress(Misfit):
-            if (shape := node_of(cls, renamed).shape()).kind == "record":
+            if (shape := _shape(node_of(cls, renamed))).kind == "record":
                 enqueued[queue][shape.tag] = shape
     for dispatcher in (it for worker in workers for it in worker._dispatchers()):
         queue = dispatcher.queue
         for tag, hint in dispatcher.hints().items():
-            shape = node_of(hint, renamed).shape()
+            shape = _shape(node_of(hint, renamed))
             handled[queue][tag and shape.tag] = shape
         for tag in enqueued[queue].keys() - handled[queue].keys():
             with suppress(LookupError):
                 hint = dispatcher.hint_for(all_names(tag, renamed))
-                handled[queue][tag] = node_of(hint, renamed).shape()
+                handled[queue][tag] = _shape(node_of(hint, renamed))
 
     def written(shapes: Mapping[str, Shape]) -> dict[str, str]:
         return {tag: writer.type(shapes[tag]) for tag in sorted(shapes)}
@@ -140,9 +174,8 @@ class _Writer:
             name = (at, *part.names)[-1]
             default = to_json(without_marks(unpack(part.default))[0]) if part.default else UNSET
             is_optional = part.optional and not part.default
-            found[at] = Member(
-                self.type(part.shape, depth), name * (name != at), is_optional, default
-            )
+            text, declared = self.type(part.shape, depth), constraints_of(part)
+            found[at] = Member(text, name * (name != at), is_optional, default, declared)
         return found
 
     def type(self, shape: Shape, depth: int = 0) -> str:

@@ -9,12 +9,15 @@ A type is a string such as `list[Line] | None`. Each word in it is one of `KINDS
 are those of a `Shape`, except that `back` is 1 + the number of records that have begun since the
 definition. So a class has one entry, however deeply it is nested. A value that JSON cannot hold is
 `{"$msgpack": its encoding in hex}`.
+
+Format 2 adds the `constraints` of fields and arguments. In format 1 they are unknown.
 """
 
 from __future__ import annotations
 
 import json
 import re
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final, Literal
 
@@ -23,15 +26,33 @@ from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
 from raft.objects.durable.values import pack, unpack
+from raft.objects.durable.values.annotations import MOST_RECORDS
 from raft.objects.durable.values.shapes import Part, Shape
+from raft.tools.release.constraints import Constraints
 
-FORMAT: Final = 1
+FORMAT: Final = 2
 KINDS: Final = frozenset(
     "None bool int float str bytes Decimal UUID date time datetime timedelta ZoneInfo any "
     "list set deque tuple dict pairs table tagged".split()
 )
 _PACKED: Final = "$msgpack"
 _ITEM_COUNTS: Final = {"list": 1, "set": 1, "deque": 1, "tagged": 1, "dict": 2, "table": 2}
+_WORD: Final = r"[^][,| ]+"
+_MOST_NAMED: Final = 2 * MOST_RECORDS
+"""The most named types with parts in one annotation. A class may have a union for each record."""
+_MOST_WORDS: Final = 50 * MOST_RECORDS
+TOO_DEEP: Final = "its types are nested too deeply"
+
+
+class Constrained(Part, frozen=True):
+    """A field or an argument with its constraints, which a cluster does not record."""
+
+    constraints: Constraints = {}  # noqa: RUF012
+
+
+def constraints_of(part: Part | None) -> Constraints:
+    """Return the constraints of any part."""
+    return part.constraints if isinstance(part, Constrained) else {}
 
 
 class Member(Struct, omit_defaults=True):
@@ -41,6 +62,7 @@ class Member(Struct, omit_defaults=True):
     name: str = ""
     optional: bool = False
     default: Any = UNSET
+    constraints: Constraints = {}
 
 
 class Type(Struct, omit_defaults=True):
@@ -109,13 +131,23 @@ class Description(Struct, omit_defaults=True):
         """Whether it was made with `--worker`."""
         return any(each.handled for each in self.queues.values())
 
+    @property
+    def has_constraints(self) -> bool:
+        """Whether any field or argument has one."""
+        groups = (
+            self.fields,
+            *(each.arguments for each in self.methods.values()),
+            *(each.fields for each in self.types.values()),
+        )
+        return any(each.constraints for group in groups for each in group.values())
+
     def text(self) -> str:
         """Return the content of its file."""
         return json.dumps(msgspec.to_builtins(self), indent=2, sort_keys=True) + "\n"
 
     def shape(self, text: str, depth: int = 0) -> Shape:
         """Return the shape of a type within `depth` records."""
-        words = ["", *re.findall(r"[][,|]|[^][,| ]+", text)[::-1]]
+        words = ["", *re.findall(f"[][,|]|{_WORD}", text)[::-1]]
         found = self._union(words, depth)
         if words != [""]:
             raise ValueError(f"{text!r} is no type")
@@ -123,11 +155,16 @@ class Description(Struct, omit_defaults=True):
 
     def parts(self, members: dict[str, Member], depth: int = 0) -> dict[str, Part]:
         """Return fields or arguments as a node has them."""
-        found = {}
+        found: dict[str, Part] = {}
         for at, each in members.items():
-            default = b"" if each.default is UNSET else pack(from_json(each.default))
-            is_optional = each.optional or bool(default)
-            found[at] = Part(self.shape(each.type, depth), is_optional, default, (each.name or at,))
+            default = b"" if each.default is UNSET else pack(_sorted(from_json(each.default)))
+            found[at] = Constrained(
+                self.shape(each.type, depth),
+                each.optional or bool(default),
+                default,
+                (each.name or at,),
+                constraints=each.constraints if self.format > 1 else {},
+            )
         return found
 
     def _union(self, words: list[str], depth: int) -> Shape:
@@ -151,6 +188,8 @@ class Description(Struct, omit_defaults=True):
     def _named(self, word: str, depth: int) -> Shape:
         if (found := self.types.get(word)) is None:
             raise ValueError(f"the type {word!r} is not defined")
+        if len(found.items) != _ITEM_COUNTS.get(found.kind, len(found.items)):
+            raise ValueError(f"the items of {word!r} are malformed")
         return Shape(
             found.kind,
             tuple(self.shape(each, depth) for each in found.items),
@@ -163,6 +202,13 @@ class Description(Struct, omit_defaults=True):
             back=found.back and depth + 2 - found.back,
             extras=found.extras,
         )
+
+
+def _sorted(plain: Any) -> Any:
+    """Return a plain value with sorted keys, since the file does not keep their order."""
+    if type(plain) is dict:
+        return {at: _sorted(plain[at]) for at in sorted(plain, key=ascii)}
+    return [*map(_sorted, plain)] if type(plain) is list else plain
 
 
 class _Head(Struct):
@@ -179,7 +225,8 @@ def read(content: bytes) -> Description:
             _check_types(found)
             return found
     except (ValueError, TypeError, IndexError, OverflowError, RecursionError) as error:
-        text = f"it is no description of a release ({error}); write it with `raft release describe`"
+        why = TOO_DEEP if isinstance(error, RecursionError) else error
+        text = f"it is no description of a release ({why}); write it with `raft release describe`"
         raise ValueError(text) from None
     raise ValueError(
         f"it has format {number}, and this txraft reads up to {FORMAT}; upgrade txraft"
@@ -187,15 +234,42 @@ def read(content: bytes) -> Description:
 
 
 def _check_types(found: Description) -> None:
-    found.parts(found.fields)
+    members = [*_outermost(found)]
+    sizes: dict[str, tuple[int, int]] = {}
+    for each in members:
+        named, words = _size([each.type], found.types, sizes)
+        if named > _MOST_NAMED or words > _MOST_WORDS:
+            raise ValueError(f"the type {each.type[:100]} has more parts than a class can have")
+    for each in members:
+        found.parts({"": each})
+
+
+def _outermost(found: Description) -> Iterator[Member]:
+    yield from found.fields.values()
     for method in found.methods.values():
-        found.parts(method.arguments)
-        found.shape(method.result)
+        yield from (*method.arguments.values(), Member(method.result))
     for refusal in found.refusals.values():
-        found.parts(refusal.fields)
+        yield from refusal.fields.values()
     for queue in found.queues.values():
-        for each in (*queue.enqueued.values(), *queue.handled.values()):
-            found.shape(each)
+        yield from map(Member, (*queue.enqueued.values(), *queue.handled.values()))
+
+
+def _size(
+    texts: list[str], types: dict[str, Type], known: dict[str, tuple[int, int]]
+) -> tuple[int, int]:
+    """Count the named types with parts, and all words, that these types expand to.
+
+    It expands nothing, since thirty types that each name the next one twice have a billion parts.
+    """
+    named = words = 0
+    for word in re.findall(_WORD, " ".join(texts)):
+        if word not in known and word not in KINDS and (found := types.get(word)) is not None:
+            inner = [*found.items, *(each.type for each in found.fields.values())]
+            within = _size(inner, types, known)
+            known[word] = within[0] + bool(inner), within[1] + 1
+        size = known.get(word, (0, 1))
+        named, words = named + size[0], words + size[1]
+    return named, words
 
 
 def to_json(plain: Any) -> Any:

@@ -14,6 +14,7 @@ from raft.objects.durable.schema.compatibility import (
     successor,
 )
 from raft.objects.durable.values.shapes import Part, Shape
+from raft.tools.release.description import constraints_of
 
 _ARRAYS: Final = frozenset({"list", "set"})
 
@@ -56,7 +57,14 @@ def edits_in(edit: Edit, retired: Collection[str]) -> Iterator[Edit]:
 
 def _surface(part: Part) -> object:
     shape = _without_fields(part.shape)
-    return shape.outline(), str(shape), part.optional, part.default, part.names
+    return (
+        shape.outline(),
+        str(shape),
+        part.optional,
+        part.default,
+        part.names,
+        constraints_of(part),
+    )
 
 
 def _without_fields(shape: Shape) -> Shape:

@@ -6,13 +6,17 @@ Workers go with the callers, unless the nodes will enqueue jobs that only new wo
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
-from typing import Literal
+from collections.abc import Collection, Iterable, Iterator
+from typing import Final, Literal, TypeVar
 
 from msgspec import Struct
 
 from raft.objects.durable.migrations.due_migrations import held_fields
 from raft.tools.release.changes import Change, Changes, listed
+from raft.tools.release.conditions import EARLIER_JOBS, ROLLED_BACK, UNKNOWN_CONSTRAINTS, Condition
+
+_Key = TypeVar("_Key")
+_WORDS: Final = "and", "or"
 
 
 class Finding(Struct):
@@ -35,7 +39,7 @@ class Report(Struct):
     Attributes:
         order: "nodes", "workers" and "callers", in the order of the `plan`.
         plan: its steps. There are none for code that a node would refuse.
-        conditions: what the verdict assumes of the data and the callers.
+        conditions: what the verdict assumes of the data and the callers, the gravest first.
         unused_accepts: the accepted names that break nothing.
     """
 
@@ -62,12 +66,12 @@ def report_on(changes: Changes, accepted: Collection[str] = ()) -> Report:
     if any(each.stops_nodes and each.verdict == "breaks" for each in findings):
         return Report(False, findings, order=order, unused_accepts=unused)
     pending = [*_pending_work(changes)]
-    is_limited = any(each.wait and each.workers != "last" for each in found)
+    is_limited = any(each.postponed for each in found)
     switches = changes.new.version > changes.old.version
     return Report(
         all(each.verdict != "breaks" for each in findings),
         findings,
-        [*dict.fromkeys(_conditions(changes, order))],
+        [*_conditions(changes, order)],
         order,
         [*_steps(changes, order), _rollback(changes, is_limited, pending)],
         "impossible" if switches else "limited" if is_limited or pending else "possible",
@@ -112,18 +116,24 @@ def _calls(methods: Collection[str], word: str = "and") -> str:
     return listed([f"{it}()" if it.isidentifier() else it for it in sorted(methods)], word)
 
 
+def _grouped(pairs: Iterable[tuple[_Key, str]]) -> dict[_Key, list[str]]:
+    found: dict[_Key, list[str]] = {}
+    for key, subject in dict.fromkeys(pairs):
+        found.setdefault(key, []).append(subject)
+    return found
+
+
 def _conditions(changes: Changes, order: list[str]) -> Iterator[str]:
     found = changes.found.values()
+    subjects = _grouped(it for each in found for it in each.conditions)
+    if changes.ignored and not _before_nodes("workers", order):
+        subjects[Condition.IGNORED_IN_JOBS] = sorted(changes.ignored)
+    for condition in filter(subjects.__contains__, Condition):
+        yield condition.value.format_map({it: listed(subjects[condition], it) for it in _WORDS})
     if refused := [each.name for each in found if each.stops_nodes]:
         yield (
             "The nodes have no data of the previous release. Otherwise the first node refuses to "
             f"start because of {listed(refused)}, whatever you accept here."
-        )
-    yield from (it for each in found for it in each.conditions)
-    if changes.new_fields:
-        yield (
-            f"If an earlier release had {' or '.join(sorted(changes.new_fields))}, it had the same "
-            "type and default. Otherwise the first node refuses to start, and nothing changes."
         )
     newer = {it for each in found for it in each.fails_newer}
     if newer and _before_nodes("workers", order):
@@ -136,6 +146,12 @@ def _conditions(changes: Changes, order: list[str]) -> Iterator[str]:
         yield f"Older workers do not call {_calls(older)}."
     if changes.due:
         yield from _conditions_of_migration(changes)
+    if changes.lacks_constraints:
+        yield UNKNOWN_CONSTRAINTS
+    if changes.edits_rows:
+        yield ROLLED_BACK
+    if changes.edits_jobs:
+        yield EARLIER_JOBS
 
 
 def _conditions_of_migration(changes: Changes) -> Iterator[str]:
@@ -169,7 +185,8 @@ def _steps(changes: Changes, order: list[str]) -> Iterator[str]:
             )
         else:
             yield f"Deploy the {party}."
-    if waits := [each.wait for each in found if each.wait and each.workers != "last"]:
+    if places := _grouped(it for each in found for it in each.postponed):
+        waits = [f"{action} in {listed(each)}" for action, each in places.items()]
         yield (
             "Wait until nothing runs the previous release, and `raft status` shows no callers of "
             f"another release. Only then {'; '.join(waits)}. If this code does that at once, move "
@@ -192,11 +209,9 @@ def _steps_of_nodes(changes: Changes) -> Iterator[str]:
 
 def _pending_work(changes: Changes) -> Iterator[str]:
     """Yield what must be true before a rollback, because timers and jobs outlive their release."""
-    if changes.new_commands:
-        yield f"no pending timer or pass calls {_calls(changes.new_commands, 'or')}"
-    if changes.new_arguments:
-        calls = _calls(changes.new_arguments, "or")
-        yield f"no pending timer or pass that the new release has started calls {calls}"
+    if commands := changes.new_commands | changes.new_arguments:
+        which = " that the new release has started" if changes.new_arguments else ""
+        yield f"no pending timer or pass{which} calls {_calls(commands, 'or')}"
     for queue, jobs in changes.new_jobs.items():
         yield f"the queue {queue!r} has no {listed(sorted(jobs), 'or')}"
 
@@ -213,7 +228,11 @@ def _rollback(changes: Changes, is_limited: bool, pending: list[str]) -> str:
     if switches:
         sentences.append("After the switch, you cannot.")
     elif is_limited:
+        if resets := sorted({it for each in changes.found.values() for it in each.resets}):
+            sentences.append(f"Older callers can then reset {listed(resets)}.")
         sentences.append("The older code can fail at the new values that you have stored.")
+        if changes.widened:
+            sentences.append("Even after a rollback, later releases must keep the wider types.")
     elif fields := sorted(each for each in changes.new_fields if "." in each):
         sentences.append(f"An older command fails if it would drop a value of {listed(fields)}.")
     return " ".join(sentences)

@@ -1,0 +1,49 @@
+"""What a verdict assumes of the data and the callers, which no description shows."""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import Final
+
+
+class Condition(Enum):
+    """A sentence with a place for its subjects, named by the word that joins them.
+
+    They are printed in this order, so those that can lose a value come first.
+    """
+
+    NOT_STORED_YET = (
+        "Nothing stores values in {or} until all callers are deployed. Otherwise an older caller "
+        "can reset them, without an error."
+    )
+    KEPT_IF_LEFT_OUT = (
+        "A call without {or} resets no stored value that you need. The callers of one release "
+        "never give that."
+    )
+    IGNORED_IN_JOBS = "Until the workers are deployed, jobs can do without {and}."
+    NO_TIMER = "No pending timer or pass calls {or}."
+    JOBS_HAVE = "Each pending job has {and}, even one that an earlier release has enqueued."
+    VALID = "Each value of {and}."
+    FITS = "In stored rows and in the calls of older callers, {and}."
+    UNIQUE = "No two rows have the same value of {or}."
+    NOT_CALLED = "No caller calls {or}."
+    MAY_WRITE = (
+        "Each caller of {or} is a proxy that may write, and all nodes and callers have txraft 0.6 "
+        "or later."
+    )
+
+
+UNKNOWN_CONSTRAINTS: Final = (
+    "No constraint such as max_length has changed. A description of format 1 has none; to compare "
+    "them, describe the deployed release again."
+)
+ROLLED_BACK: Final = (
+    "This code also fits the fields and types that earlier or rolled-back releases have left in "
+    "the cluster. Otherwise the first node refuses to start, and nothing changes."
+)
+EARLIER_JOBS: Final = (
+    "This code can also read the pending jobs of releases before the previous one. Otherwise the "
+    "first node refuses to start, and nothing changes."
+)
+CHECKED_BY_NODES: Final = ROLLED_BACK, EARLIER_JOBS
+"""Nearly every release has these, and they risk nothing. Printed, they would hide the others."""
