@@ -293,7 +293,7 @@ class Changes:
         if may_store and edit.new is None:
             self._judge_deleted_input(edit, change, method)
         elif may_store and edit.old is None and not is_refused:
-            self._judge_new_input(edit, change, method)
+            self._judge_new_input(edit, change)
         if record and is_stored and not is_refused:
             if is_nested:
                 change.say(
@@ -308,7 +308,7 @@ class Changes:
             change.fails_newer.add(method)
         change.remedy = change.remedy or _remedy(edit)
 
-    def _judge_new_input(self, edit: Edit, change: Change, method: str) -> None:
+    def _judge_new_input(self, edit: Edit, change: Change) -> None:
         """Find the stored values that a command may replace by the default of this input.
 
         A node keeps the field for an older caller only if the argument's own class is stored.
@@ -324,7 +324,7 @@ class Changes:
             # Under another name, the command may store it in any new field.
             resets = namesakes or self.new_fields
         if resets:
-            change.say(f"Older callers leave it out in {method}().")
+            change.say("Older callers leave it out.")
         change.resets |= resets
         for each in sorted(resets):
             change.assume(Condition.NOT_STORED_YET, each)
@@ -600,8 +600,9 @@ def _sentence(edit: Edit) -> str:
         if len({each.partition(" ")[2] for each in found[-2:]}) < len(found[-2:]):
             found[-2:] = ["has values of another type"]
     if (before := constraints_of(old)) != (after := constraints_of(new)):
-        texts = [written(each) or "no constraint" for each in (before, after)]
-        found.append(f"had {texts[0]}, and has {texts[1]}")
+        had = written(dict(before.items() - after.items()))
+        has = written(dict(after.items() - before.items()))
+        found.append(", and ".join([f"had {had}"] * bool(had) + [f"has {has}"] * bool(has)))
     if old.optional != new.optional:
         found.append("is now optional" if new.optional else "is now required")
     elif old.default != new.default and new.default:

@@ -15,7 +15,11 @@ from typing import Any, Final, Literal, get_args, get_origin
 import attrs
 
 from raft.objects.durable.values.hints import hint_of, members_of
-from raft.objects.durable.values.pydantic_support import stored_class, validates_fields
+from raft.objects.durable.values.pydantic_support import (
+    constraints_among,
+    stored_class,
+    validates_fields,
+)
 from raft.objects.durable.values.record_classes import record_class
 
 Constraints = dict[str, bool | int | float | str]
@@ -47,7 +51,8 @@ def of_field(cls: Any, name: str) -> Constraints:
     if validates_fields(cls) and (info := cls.__pydantic_fields__.get(name)) is not None:
         config = getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", {})
         of_strings = {at: config.get(f"str_{at}") for at in ("min_length", "max_length")}
-        return _of_hint(info.annotation, _plain(of_strings), ()) | _of_notes(info.metadata)
+        own = _of_notes(constraints_among(info.metadata))
+        return _of_hint(info.annotation, _plain(of_strings), ()) | own
     validator = attrs.fields_dict(cls)[name].validator if attrs.has(cls) else None
     return of_annotation(hint_of(cls, name)) | _of_notes(_attrs_validators(validator))
 
