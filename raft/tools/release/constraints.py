@@ -104,7 +104,7 @@ def _attrs_validators(validator: Any) -> Iterator[object]:
 
 
 def _of_notes(notes: Iterable[Any]) -> Constraints:
-    found = {}
+    found: dict[str, Any] = {}
     for each in notes:
         found |= {at: it for at in _NAMES if (it := getattr(each, at, None)) is not None}
         if (name := _OPERATORS.get(getattr(each, "compare_op", ""))) is not None:
