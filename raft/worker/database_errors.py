@@ -1,4 +1,4 @@
-"""The errors which show that a thread's database connection would fail its next job too."""
+"""The database errors that a worker knows: broken connections, and those of concurrent jobs."""
 
 from __future__ import annotations
 
@@ -10,6 +10,31 @@ _CONNECTION_ERRORS: Final = frozenset({"InterfaceError", "OperationalError"})
 _BROKEN_STATES: Final = ("08", "25P02", "25P03", "25P04", "57P")
 """The SQLSTATEs of a lost connection, an aborted transaction and a terminated session."""
 _BROKEN_MYSQL_CODES: Final = frozenset({0, 1053, 1927, 2006, 2013, 2014, 2055, 4031})
+_TOO_MANY: Final = (
+    "Each running job has a connection of its own; lower Worker(concurrency=), or on PostgreSQL "
+    'set "pool" in the OPTIONS of the database'
+)
+_REMEDIES: Final = {
+    "database is locked": (
+        'Each running job has a connection of its own; set "transaction_mode": "IMMEDIATE" and a '
+        'longer "timeout" in the OPTIONS of the database, or lower Worker(concurrency=)'
+    ),
+    "too many clients": _TOO_MANY,
+    "too many connections": _TOO_MANY,
+    "remaining connection slots": _TOO_MANY,
+    "max_user_connections": _TOO_MANY,
+    "couldn't get a connection after": (
+        'If the database is up, raise "max_size" of its "pool", or lower Worker(concurrency=)'
+    ),
+}
+"""By a part of the error's text, because PostgreSQL's drivers give no code for a failed login."""
+
+
+def remedy_for(error: BaseException) -> str:
+    """Return the remedy if concurrent jobs may have caused an error of Django, or else ""."""
+    errors = (it for it in _chain(error, set()) if type(it).__module__ == "django.db.utils")
+    texts = [str(each).lower() for each in errors]
+    return next((it for part, it in _REMEDIES.items() if any(part in each for each in texts)), "")
 
 
 def shows_broken_connection(error: BaseException) -> bool:

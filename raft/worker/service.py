@@ -20,6 +20,7 @@ from raft.coordination.deferreds import Signal, unheard
 from raft.errors import RaftError
 from raft.worker.attempts import Attempt, error_text, log, settle
 from raft.worker.contexts import job_context
+from raft.worker.database_errors import remedy_for
 from raft.worker.dispatch import Dispatcher
 from raft.worker.executor import Executor
 from raft.worker.slots import Slots
@@ -111,7 +112,7 @@ class _Run:
         if self._has_given_up:
             return
         try:
-            log().error("%s has failed", _named(item), exc_info=error)
+            _log_failure(item, error)
         except Exception as fault:
             # A faulty log handler must neither end the slot nor hide the job's error.
             with suppress(Exception):
@@ -121,7 +122,7 @@ class _Run:
     def _report_from_asyncio(self, item: Item, error: BaseException) -> None:
         try:
             if not self._has_given_up:
-                log().error("%s has failed", _named(item), exc_info=error)
+                _log_failure(item, error)
         except Exception:
             # A log handler that uses Django's database works only outside the loop.
             self._reactor.callFromThread(copy_context().run, self._report, item, error)
@@ -179,6 +180,17 @@ class _Run:
 
 def _named(item: Item) -> str:
     return f"Attempt {item.attempt} at job {item.id} of the queue {item.queue!r}"
+
+
+def _log_failure(item: Item, error: BaseException) -> None:
+    remedy = ""
+    # The attributes of an application's exception may raise anything.
+    with suppress(Exception):
+        remedy = remedy_for(error)
+    if remedy:
+        log().error("%s has failed. %s", _named(item), remedy, exc_info=error)
+    else:
+        log().error("%s has failed", _named(item), exc_info=error)
 
 
 def _warn_if_lost(was_running: bool, item: Item) -> None:

@@ -4,7 +4,7 @@ import sqlite3
 
 import pytest
 
-from raft.worker.database_errors import shows_broken_connection
+from raft.worker.database_errors import remedy_for, shows_broken_connection
 
 
 def error(name, *args, cause=None, **attributes):
@@ -30,3 +30,19 @@ def error(name, *args, cause=None, **attributes):
 )
 def test_only_an_unusable_connection_counts_as_broken(raised, is_broken):
     assert shows_broken_connection(raised) is is_broken
+
+
+@pytest.mark.parametrize(
+    ("text", "remedy"),
+    [
+        ("database is locked", '"IMMEDIATE"'),
+        ("FATAL:  sorry, too many clients already", 'set "pool"'),
+        ("FATAL:  remaining connection slots are reserved", 'set "pool"'),
+        ("Too many connections", "lower Worker(concurrency=)"),
+        ("couldn't get a connection after 30.00 sec", '"max_size"'),
+    ],
+)
+def test_only_an_error_of_django_gets_a_remedy_in_its_settings(text, remedy):
+    cause = error("OperationalError", text, __module__="django.db.utils")
+    assert remedy in remedy_for(error("ShopError", cause=cause))
+    assert remedy_for(sqlite3.OperationalError(text)) == ""

@@ -211,147 +211,168 @@ def test_no_django_job_fails_after_a_restart_of_postgresql(postgres, program, ma
     program.start(ONE_SLOT + DJANGO % (home, max_age))
     assert [program.run(it, *["before"] * 20) for it in queues] == [0] * 4
     connects = program.output().count("connected")
-    assert connects < 20 if max_age else connects == 81
+    assert connects < 20 if max_age else connects == 100
     restart()
     assert [program.run(it, *["after"] * 20) for it in queues] == [0] * 4
     with psycopg.connect(host=home, user="test", dbname="postgres", autocommit=True) as database:
         assert database.execute("select count(*) from shop_row").fetchone() == (200,)
         clients = "select count(*) from pg_stat_activity where backend_type = 'client backend'"
-        # The end of a blocking job lets no connection of asgiref's thread expire.
-        assert max_age or until(lambda: database.execute(clients).fetchone() == (2,), 30)
+        assert max_age or until(lambda: database.execute(clients).fetchone() == (1,), 30)
 
 
-CURSOR = """
-async def async_work(value):
-    if value == "scan":
-        await Row.objects.abulk_create([Row() for _ in range(3)])
-        async for _ in Row.objects.aiterator(chunk_size=1):
-            print("scanning")
-            while not os.path.exists("scanned"):
-                await asyncio.sleep(0.02)
-    elif value == "hold":
-        print("holding")
-        await asyncio.sleep(600)
-    else:
-        await Row.objects.acreate()
-
-@worker.handler("long")
-async def in_long_job(job: AsyncItem[str]):
-    await async_work(job.value)
-"""
-
-
-def test_overlapping_django_jobs_share_a_connection_that_only_a_fault_replaces(postgres, program):
-    home, restart = postgres
-    program.start(WORKER + DJANGO % (home, 0) + CURSOR)
-    program.add("long", "scan")
-    program.expect("scanning")
-    assert program.run("asyncio", *["row"] * 30) == 0
-    program.add("asyncio", "hold")
-    program.expect("holding")
-    (program.path / "scanned").touch()
-    assert (program.run("long"), program.output().count("connected")) == (0, 1)
-    restart()
-    assert (program.run("long", *["row"] * 30), program.output().count("connected")) == (0, 2)
-
-
-SHARED = """
-import django
+OVERLAPPING = """
+import sys
+from contextlib import asynccontextmanager
 from asgiref.sync import sync_to_async
-from django.conf import settings
-
-database = {"ENGINE": "django.db.backends.sqlite3", "NAME": "db", "OPTIONS": {"timeout": 0.1}}
-settings.configure(DATABASES={"default": database, "unused": {"ENGINE": "missing_driver"}})
-django.setup()
-from django.db import IntegrityError, connection, models, transaction
-from django.db.backends.signals import connection_created
-
-class Row(models.Model):
-    class Meta:
-        app_label = "shop"
-
-with connection.schema_editor() as editor:
-    editor.create_model(Row)
-Row.objects.bulk_create([Row() for _ in range(3)])
-connection_created.connect(lambda **_: print("connected"), weak=False)
+from django.db import transaction
 
 @sync_to_async
 def sql(text):
-    connection.cursor().execute(text)
+    with connection.cursor() as cursor:
+        cursor.execute(text)
+        return cursor.description and cursor.fetchone()[0]
 
 async def hold(name):
     print("holds", name)
     while not os.path.exists(name):
         await asyncio.sleep(0.02)
 
-@worker.handler("long")
-async def in_long_job(job: AsyncItem[str]):
-    if job.value == "cursor":
-        async for _ in Row.objects.aiterator(chunk_size=1):
-            await hold("cursor")
-    elif job.value == "lock":
-        # Like an advisory lock of PostgreSQL, this one belongs to the connection.
-        await sql("pragma locking_mode = exclusive")
-        await Row.objects.acreate()
-        await hold("lock")
-    elif job.value == "atomic":
-        await sync_to_async((block := transaction.atomic()).__enter__)()
-        await hold("atomic")
-        await sync_to_async(block.__exit__)(None, None, None)
-    else:
-        await hold(job.value)
+@asynccontextmanager
+async def atomic():
+    await sync_to_async((block := transaction.atomic()).__enter__)()
+    try:
+        yield
+    finally:
+        await sync_to_async(block.__exit__)(*sys.exc_info())
 
 async def async_work(value):
-    if value == "duplicate":
-        try:
-            await Row.objects.acreate(id=1)
-        except IntegrityError:
-            return
-    elif value == "read only":
-        await sql("pragma query_only = on")
-    elif value == "autocommit":
-        await sync_to_async(transaction.set_autocommit)(False)
-    elif value == "unfinished":
-        await sync_to_async(transaction.atomic().__enter__)()
-    await Row.objects.acreate()
+    if value == "declined":
+        async with atomic():
+            await Row.objects.acreate()
+            await hold(value)
+            raise ValueError(value)
+    elif value == "count":
+        async with atomic():
+            count = await sql("select count from counter for update")
+            await asyncio.sleep(0.01)
+            await sql(f"update counter set count = {count + 1}")
+    elif value.startswith("tenant"):
+        await sql(f"set search_path = {value}")
+        await asyncio.sleep(0.01)
+        await sql(f"insert into names values ('{value}'); reset search_path")
+    elif value == "hung":
+        await asyncio.wait_for(sync_to_async(time.sleep)(600), 0.1)
+    elif value == "crowd":
+        await sql("select 1")
+        await hold(value)
+    else:
+        await sync_to_async(work)(value)
 
 def work(value):
-    asyncio.run(hold(value))
+    if value == "unfinished":
+        transaction.atomic().__enter__()
+    elif value == "autocommit":
+        transaction.set_autocommit(False)
+    Row.objects.create()
+
+@worker.handler("long")
+async def in_long_job(job: AsyncItem[str]):
+    await async_work(job.value)
+
+@worker.handler("long loop")
+def in_long_loop(job: BlockingItem[str]):
+    asyncio.run(async_work(job.value))
 """
 
 
-def stored_rows(program):
+def test_each_django_job_has_its_own_connection(postgres, program):
+    import psycopg
+
+    home, _ = postgres
+    program.start(WORKER + DJANGO % (home, 600) + OVERLAPPING)
+    with psycopg.connect(host=home, user="test", dbname="postgres", autocommit=True) as database:
+
+        def value(query):
+            return database.execute(query).fetchone()[0]
+
+        program.add("long", "declined")
+        program.add("long loop", "declined")
+        assert until(lambda: program.output().count("holds declined") == 2, 60)
+        assert program.run("asyncio", *["row"] * 20) == 0
+        (program.path / "declined").touch()
+        assert (program.run("long"), program.run("long loop")) == (1, 1)
+        assert value("select count(*) from shop_row") == 20
+
+        database.execute("create table counter as select 0 as count")
+        assert program.run("asyncio", *["count"] * 24) == 0
+        assert value("select count from counter") == 24
+
+        tenants = ["tenant_a", "tenant_b"]
+        for each in tenants:
+            database.execute(f"create schema {each} create table names (name text)")
+        assert program.run("asyncio", *tenants * 20) == 0
+        for each in tenants:
+            assert value(f"select array_agg(name) from {each}.names") == [each] * 20
+
+        assert program.run("long", "hung") == 2
+        assert program.run("asyncio", *["row"] * 20) == 0
+
+
+def test_a_django_job_leaves_no_transaction_to_later_ones(postgres, program):
+    import psycopg
+
+    home, _ = postgres
+    program.start(ONE_SLOT + DJANGO % (home, 600) + OVERLAPPING)
+    for queue in "asyncio", "thread":
+        assert program.run(queue, "unfinished", "row", "row", "autocommit", "row", "row") == 0
+    assert program.output().count("has ended within a transaction of the database 'default'") == 2
+    with psycopg.connect(host=home, user="test", dbname="postgres", autocommit=True) as database:
+        assert database.execute("select count(*) from shop_row").fetchone() == (8,)
+
+
+def test_the_log_names_the_remedy_for_too_many_connections(postgres, program):
+    import psycopg
+
+    home, _ = postgres
+    with psycopg.connect(host=home, user="test", dbname="postgres", autocommit=True) as database:
+        database.execute("create user few connection limit 2; grant all on schema public to few")
+    code = DJANGO.replace('USER="test"', 'USER="few"') % (home, 0)
+    program.start(WORKER + code + OVERLAPPING)
+    program.add("asyncio", *["crowd"] * 3)
+    program.expect('lower Worker(concurrency=), or on PostgreSQL set "pool" in the OPTIONS')
+
+
+LOCKING = """
+import django
+from asgiref.sync import sync_to_async
+from django.conf import settings
+
+database = {"ENGINE": "django.db.backends.sqlite3", "NAME": "db", "OPTIONS": %r}
+settings.configure(DATABASES={"default": database, "unused": {"ENGINE": "missing_driver"}})
+django.setup()
+from django.db import connection, transaction
+
+connection.cursor().execute("create table counter as select 0 as count")
+
+@sync_to_async
+@transaction.atomic
+def async_work(value):
+    (count,) = connection.cursor().execute("select count from counter").fetchone()
+    time.sleep(0.05)
+    connection.cursor().execute(f"update counter set count = {count + 1}")
+"""
+
+
+@pytest.mark.parametrize("options", [{}, {"transaction_mode": "IMMEDIATE", "timeout": 60}])
+def test_the_log_names_a_remedy_for_the_lock_of_sqlite_that_works(program, options):
+    pytest.importorskip("django")
+    program.start(WORKER + LOCKING % options)
+    failed = program.run("asyncio", *["count"] * 8)
     with closing(sqlite3.connect(program.path / "db")) as database:
-        return database.execute("select count(*) - 3 from shop_row").fetchone()[0]
-
-
-def test_django_jobs_write_while_another_has_a_cursor_lock_or_transaction(program):
-    pytest.importorskip("django")
-    program.start(WORKER + SHARED)
-    program.add("thread", "thread")
-    program.expect("holds thread")
-    for connects, held in enumerate(["cursor", "lock", "atomic"], 1):
-        program.add("long", held)
-        program.expect(f"holds {held}")
-        # Within `atomic`, the error would make Django roll the transaction back.
-        duplicates = [] if held == "atomic" else ["duplicate"]
-        assert program.run("asyncio", "row", *duplicates, "row") == 0
-        (program.path / held).touch()
-        # The connection expires after the last asyncio job, although a blocking job runs.
-        assert (program.run("long"), program.output().count("connected")) == (0, connects)
-    assert until(lambda: stored_rows(program) == 7, 30)
+        assert database.execute("select count from counter").fetchone() == (8 - failed,)
+    assert bool(failed) == (not options)
+    assert program.output().count('set "transaction_mode": "IMMEDIATE"') == failed
     assert "missing_driver" not in program.output()
-
-
-def test_a_django_job_leaves_no_faulty_connection_to_later_ones(program):
-    pytest.importorskip("django")
-    program.start(WORKER + SHARED)
-    assert [program.run("asyncio", it) for it in ("unfinished", "row")] == [0, 0]
-    program.add("long", "nothing")
-    program.expect("holds nothing")
-    values = "autocommit", "row", "read only", "row"
-    assert [program.run("asyncio", it) for it in values] == [0, 0, 1, 1]
-    assert stored_rows(program) == 3
 
 
 SQLITE = """
@@ -359,7 +380,6 @@ import logging
 from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.db import connection
-from raft.worker import shared_thread
 
 settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}})
 
@@ -369,9 +389,6 @@ class DatabaseLog(logging.Handler):
         print("stored", record.exc_info[0].__name__)
 
 logging.getLogger().addHandler(DatabaseLog(logging.ERROR))
-
-logging.getLogger().addHandler(logging.StreamHandler())
-shared_thread.STALL_SECONDS = 0.2
 
 def hang(seconds):
     time.sleep(seconds)
@@ -386,8 +403,6 @@ def test_a_django_job_that_times_out_is_logged_and_delays_no_stop(program):
     program.start(ONE_SLOT + SQLITE)
     assert program.run("asyncio", "0", "600") == 1
     program.expect("stored TimeoutError")
-    program.expect("for the one thread of sync_to_async")
-    assert re.search(r'tasks.py", line \d+, in hang', program.output())
     program.worker.terminate()
     assert program.worker.wait(60) == 0
 
