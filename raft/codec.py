@@ -30,7 +30,7 @@ import msgspec
 
 from raft import scanning
 from raft.canonical import canonical_encoder
-from raft.encoding import FIRST_BUFFER_BYTES, encode_within, safe_encoder
+from raft.encoding import FIRST_BUFFER_BYTES, HookedEncoder, encode_within, safe_encoder
 from raft.errors import BadCommand, CommandTooLarge
 from raft.interfaces import Value
 from raft.scanning import CONTAINERS, Cursor, header
@@ -139,7 +139,9 @@ class Codec:
         encoder = msgspec.msgpack.Encoder(enc_hook=encode_hook)
         self.encode_result: Callable[[object], bytes] = safe_encoder(encoder)
         self._encode_small = encoder.encode
-        self._encode_into = encoder.encode_into
+        self._encode_into = (
+            encoder.encode_into if encode_hook is None else HookedEncoder(encode_hook)
+        )
         self.encode_canonical = canonical_encoder(encode_hook)
         self.decode_trusted: Callable[[bytes | memoryview], Value] = _decoder(
             command_type, decode_hook

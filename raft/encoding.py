@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import cache
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -38,6 +38,42 @@ class EncodedAnswer:
 
     __slots__ = ("content",)
     content: bytes
+
+
+class HookedEncoder:
+    """An `EncodeInto` with an application's hook, which may use its argument up, as `list` does."""
+
+    __slots__ = ("_encode_into", "_hook")
+
+    def __init__(self, hook: Callable[[Any], Any]) -> None:
+        self._hook = hook
+        self._encode_into = msgspec.msgpack.Encoder(enc_hook=hook).encode_into
+
+    def __call__(self, value: Any, buffer: bytearray) -> None:
+        """Encode a value that is encoded only this once."""
+        self._encode_into(value, buffer)
+
+    def repeatable(self, most_bytes: int) -> EncodeInto:
+        """Return a function that may begin one value again, until its buffer has `most_bytes`."""
+        # Each object is kept with its result, so that no other one gets its `id`.
+        converted: dict[int, tuple[object, Any]] = {}
+        hook, may_repeat = self._hook, True
+
+        def convert(each: object) -> Any:
+            if (pair := converted.get(id(each))) is None:
+                pair = each, hook(each)
+                if may_repeat:
+                    converted[id(each)] = pair
+            return pair[1]
+
+        encoder = msgspec.msgpack.Encoder(enc_hook=convert)
+
+        def encode_into(value: Any, buffer: bytearray) -> None:
+            nonlocal may_repeat
+            may_repeat = len(buffer) < most_bytes
+            encoder.encode_into(value, buffer)
+
+        return encode_into
 
 
 class AnswerTooLarge(Exception):
@@ -81,6 +117,8 @@ def encode_within(encode_into: EncodeInto, value: object, most_bytes: int) -> by
 
     A value of up to `FIRST_BUFFER_BYTES` is always returned.
     """
+    if type(encode_into) is HookedEncoder:
+        encode_into = encode_into.repeatable(most_bytes)
     # A buffer cannot grow while there is a view of it.
     _view = memoryview(buffer := _first_buffer())
     try:
@@ -95,6 +133,9 @@ def _encode_large(encode_into: EncodeInto, value: object, most_bytes: int) -> by
     size = FIRST_BUFFER_BYTES
     while size < most_bytes:
         wanted = _SECOND_BUFFER_BYTES if size < _SECOND_BUFFER_BYTES else most_bytes
+        if _bytearray_function() is None:
+            # All of such a buffer is filled with zeros, so it must not be far too large.
+            wanted = min(wanted, 8 * size)
         try:
             buffer = _reserved(min(wanted, most_bytes))
         except MemoryError:
@@ -115,24 +156,31 @@ def _encode_large(encode_into: EncodeInto, value: object, most_bytes: int) -> by
 
 def _reserved(size: int) -> bytearray:
     """Return a buffer whose memory, unlike that of `bytearray(size)`, is not touched until used."""
-    buffer: bytearray = _bytearray_function()(None, size)
-    return buffer
+    function = _bytearray_function()
+    return bytearray(size) if function is None else function(None, size)
 
 
 @cache
-def _bytearray_function() -> Any:
-    # Most callers never need it, and would start more slowly.
-    import ctypes
+def _bytearray_function() -> Callable[[None, int], bytearray] | None:
+    """Return CPython's own function, or None if this build lacks `ctypes` or hides its symbols."""
+    try:
+        # Most callers never need it, and would start more slowly.
+        import ctypes
 
-    prototype = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_char_p, ctypes.c_ssize_t)
-    return prototype(("PyByteArray_FromStringAndSize", ctypes.pythonapi))
+        prototype = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_char_p, ctypes.c_ssize_t)
+        return prototype(("PyByteArray_FromStringAndSize", ctypes.pythonapi))
+    except (ImportError, AttributeError, OSError):
+        return None
 
 
 def encode_answer(value: object, encode_into: EncodeInto = encode_msgpack_into) -> bytes:
     """Return the encoded answer to a query, or raise `AnswerTooLarge`."""
-    if type(value) in _SMALL:
+    is_hooked = type(encode_into) is HookedEncoder
+    if type(value) in _SMALL or (is_hooked and not ANSWER_IS_LIMITED.get()):
         encode_into(value, buffer := small_buffer())
         return b"" + buffer
+    if is_hooked:
+        encode_into = cast("HookedEncoder", encode_into).repeatable(LARGEST_ANSWER_BYTES)
     # This is the beginning of `encode_within`, without the cost of its call.
     view = memoryview(buffer := _first_buffer())
     try:

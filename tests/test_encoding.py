@@ -8,6 +8,7 @@ import pytest
 from zope.interface import implementer
 
 from raft import encoding
+from raft.codec import ANY_SIZE, Codec
 from raft.errors import CommandError, CommandFailed
 from raft.interfaces import IStateMachine
 from raft.node.requests import answers
@@ -99,6 +100,40 @@ def test_an_answer_needs_no_memory_for_the_whole_limit(monkeypatch):
     assert encoding.encode_answer(bytes(300_000)) == msgspec.msgpack.encode(bytes(300_000))
     with pytest.raises(MemoryError):
         encoding.encode_answer(bytes(2 << 20))
+
+
+@pytest.mark.parametrize("count", [10, 1000, 100_000])
+@pytest.mark.parametrize("is_limited", [True, False])
+def test_a_generator_in_a_command_or_an_answer_arrives_whole(count, is_limited):
+    def value():
+        return [iter(range(5)), {"rows": (iter([at, at]) for at in range(count))}, iter("ab")]
+
+    codec = Codec(encode_hook=list)
+    expected = msgspec.msgpack.encode(value(), enc_hook=list)
+    assert codec.encode(value()) == expected
+    with encoding.limiting_answers(is_limited):
+        assert encoding.encode_answer(value(), codec._encode_into) == expected
+
+
+def test_a_hook_does_not_lift_the_limit_of_an_answer(monkeypatch):
+    monkeypatch.setattr(encoding, "LARGEST_ANSWER_BYTES", LIMIT_BYTES)
+    with pytest.raises(encoding.AnswerTooLarge):
+        encoding.encode_answer(iter([bytes(LIMIT_BYTES)]), Codec(encode_hook=list)._encode_into)
+
+
+@pytest.mark.parametrize("size", [5000, 1_000_000])
+def test_a_large_value_needs_no_ctypes(size, monkeypatch):
+    monkeypatch.setitem(sys.modules, "ctypes", None)
+    monkeypatch.setattr(encoding, "_bytearray_function", encoding._bytearray_function.__wrapped__)
+    value, sizes = {"text": "x" * size}, []
+
+    def encode_into(value, buffer):
+        sizes.append(len(buffer))
+        encoding.encode_msgpack_into(value, buffer)
+
+    assert ANY_SIZE.encode(value) == msgspec.msgpack.encode(value)
+    assert encoding.encode_answer(value, encode_into) == msgspec.msgpack.encode(value)
+    assert max(sizes) < 8 * size
 
 
 def test_a_result_that_cannot_be_copied_into_its_response_fails_alone():
