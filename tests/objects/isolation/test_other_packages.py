@@ -11,7 +11,13 @@ from tests.objects.isolation.test_libraries import obstacle
 
 ALGEBRA = """
 import functools
-DIGITS = 2
+DIGITS, CACHE = 2, {}
+
+class Options:
+    depth = 1
+
+def extend(*collections):
+    collections[-1].clear()
 
 def traced(inner):
     return functools.wraps(inner)(lambda: inner())
@@ -34,7 +40,14 @@ SHOP = """
 from raft.objects import Durable, Table, command, query
 import algebra, shop_settings
 
-TAX, RATES = 19, {{"EUR": 1}}
+from algebra import CACHE
+
+TAX, RATES, GIVEN, INNER, OPTIONS = 19, {{"EUR": 1}}, [1], [2], algebra.Options()
+
+class Limits:
+    most = 3
+
+LIMITS = Limits()
 
 LEVEL = 0
 
@@ -53,6 +66,7 @@ class App(Durable):
     @command
     def check(self) -> None:
         algebra.solve()
+        algebra.extend([INNER], GIVEN)
         descend()
 
     @query
@@ -91,7 +105,12 @@ def verdict(tmp_path, monkeypatch):
             "reads shop_settings.LANGUAGE, which another method might change",
         ),
         ("algebra.DIGITS", f"reads algebra.DIGITS, {UNKNOWN}"),
-        ("RATES['EUR']", f"reads RATES, {UNKNOWN}"),
+        ("RATES['EUR']", ""),
+        ("LIMITS.most", ""),
+        ("CACHE.get(1)", f"reads CACHE, {UNKNOWN}"),
+        ("OPTIONS.depth", f"reads OPTIONS.depth, {UNKNOWN}"),
+        ("len(GIVEN)", f"reads GIVEN, {UNKNOWN}"),
+        ("len(INNER)", f"reads INNER, {UNKNOWN}"),
     ],
 )
 def test_a_query_stays_only_for_what_an_unread_package_might_change(verdict, result, expected):
@@ -99,7 +118,7 @@ def test_a_query_stays_only_for_what_an_unread_package_might_change(verdict, res
 
 
 def test_the_steps_in_a_small_file_are_limited_too(verdict):
-    assert verdict("RATES['EUR']", "steps") == f"reads RATES, {UNKNOWN}"
+    assert verdict("CACHE.get(1)", "steps") == f"reads CACHE, {UNKNOWN}"
 
 
 def test_no_other_package_is_read_for_a_report_on_tables(verdict, tmp_path):

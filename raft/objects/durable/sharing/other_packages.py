@@ -1,13 +1,15 @@
 """Limits how much of other packages is read to find what the methods of a class might change.
 
-A package that exceeds the limit is *unread*. It might change its own variables and any mutable
-object, but is taken to assign no variable of another package, like a library that is known by name.
+A package that exceeds the limit is *unread*. It might change its own variables and objects, and
+those that a method gives to it. Like a library that is known by name, it is taken to change
+nothing else.
 """
 
 from __future__ import annotations
 
 import builtins
 import inspect
+import sys
 from collections import Counter
 from collections.abc import Sequence
 from enum import Enum
@@ -22,7 +24,8 @@ from raft.objects.table import MISSING
 PACKAGE_STEPS: Final = 3000
 """The limit for each package. Reading its source counts as steps too."""
 CHARACTERS_PER_STEP: Final = 50
-ANY_PACKAGE: Final = "*"
+ANY_HOLDER: Final = "*"
+"""Stands for each package that `holds` an object."""
 
 
 class Allowance:
@@ -30,11 +33,13 @@ class Allowance:
 
     Attributes:
         unread: each package that has exceeded the limit, with the first method that uses it.
+        given: the `id` of each argument of a function, with that function's package.
     """
 
     def __init__(self, own: str, most_steps: int) -> None:
         self.own = own
         self.unread: dict[str, str] = {}
+        self.given: set[tuple[int, str]] = set()
         self._most_steps = most_steps
         self._steps = Counter[str]()
         self._users: dict[str, str] = {}
@@ -60,6 +65,13 @@ class Allowance:
         size = file_length(function)
         return self.permits(method, package, size // CHARACTERS_PER_STEP)
 
+    def holds(self, package: str, value: object) -> bool:
+        """Return whether an object is an argument, an instance or a variable of a package."""
+        if (id(value), package) in self.given or package_of(value) == package:
+            return True
+        modules = (it for at, it in sys.modules.copy().items() if at.partition(".")[0] == package)
+        return any(it is value for each in modules for it in [*variables_of(each).values()])
+
 
 def module_of(value: Any) -> str:
     """Return the name of a module, or of that of a function, a class or an object's class."""
@@ -81,7 +93,7 @@ def changing_package(owner: Any, key: str, values: Sequence[Any]) -> str:
     The `owner` has the variable `key`. Without a key, it is a mutable collection.
     """
     if not key:
-        return ANY_PACKAGE
+        return ANY_HOLDER
     if all(map(_is_definition, values)):
         return ""
     if type(owner) is dict:
@@ -93,7 +105,7 @@ def changing_package(owner: Any, key: str, values: Sequence[Any]) -> str:
         return "" if record and key in record.attributes else package_of(owner)
     if type(owner) is ModuleType:
         return package_of(owner)
-    return "" if isinstance(owner, Enum | tuple) or is_frozen(owner) else ANY_PACKAGE
+    return "" if isinstance(owner, Enum | tuple) or is_frozen(owner) else ANY_HOLDER
 
 
 def _is_definition(value: Any) -> bool:
