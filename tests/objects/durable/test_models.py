@@ -120,6 +120,74 @@ def test_the_node_checks_what_it_does_not_parse_again():
         old.save(1, module.Row(tags="a", n=0))
 
 
+PREFERENCES = "class Inner(BaseModel):\n    key: str = 'gpg'\n    other: int = 1\n"
+UPPER = "Annotated[str, AfterValidator(str.upper)]"
+
+
+@pytest.mark.parametrize(
+    "field",
+    [
+        "key: str = 'gpg'",
+        f"key: {UPPER} = 'gpg'",
+        "key: list[str] = ['gpg']",
+        "key: Inner = Inner()",
+        "key: Inner = Field(default_factory=Inner)",
+        "key: list[Inner] = [Inner(other=2)]",
+    ],
+)
+@pytest.mark.parametrize("text", ["a", "Q&A"])
+@pytest.mark.parametrize("loads_first", [False, True])
+def test_a_loaded_value_stays_when_its_default_changes(field, text, loads_first):
+    # The node must not validate the default of `mail`, and "Q&A" makes the argument converted.
+    code = source(field, ESCAPED, "mail: str = Field('', min_length=3)", decorator=PREFERENCES)
+    first = Release(code).do(f"self.rows[1] = Row(text={text!r})")
+    release = first.then(code.replace("gpg", "plain"))
+    proxy = type("Remote", (BlockingProxy, first.module.App), {})(release)
+    loaded = (first.proxy if loads_first else proxy).find(1)
+    for key, each in enumerate([loaded, loaded.model_copy(), loaded.model_copy(deep=True)]):
+        proxy.save(key, each)
+        assert whole(release.see(f"self.rows[{key}]")) == whole(loaded)
+    assert "gpg" in repr(loaded)
+    assert repr(loaded.model_fields_set) == "{'text'}"
+
+
+def test_a_loaded_value_stays_after_a_rollback_and_under_another_name():
+    new = source("tier: str = 'paid'", "name: str = ''")
+    new = with_keywords(new, renamed={"Row.tier": "plan"})
+    first = Release(source(*USER)).do("self.rows[1] = Row()").then(new).do("self.rows[2] = Row()")
+    release = first.then(source(*USER))
+    proxy = type("Remote", (BlockingProxy, first.module.App), {})(release)
+    for key in 1, 2:
+        proxy.save(key, proxy.find(key).model_copy(update={"name": "b"}))
+    assert release.see("[it.plan for it in self.rows.values()]") == ["free", "paid"]
+
+
+@pytest.mark.parametrize("base", ["(BaseModel)", "(BaseModel, validate_assignment=True)", OPEN])
+def test_a_loaded_value_stays_when_another_field_is_assigned(base):
+    first = Release(source(*USER, base=base)).do("self.rows[1] = Row()")
+    release = first.then(first.source.replace("'free'", "'trial'"))
+    proxy = type("Remote", (BlockingProxy, first.module.App), {})(release)
+    (row := proxy.find(1)).name = "b"
+    assert whole(proxy.save(1, row)) == ("Row(name='b', plan='free')", {"name": "b"})
+
+
+def test_a_field_that_was_not_loaded_gets_the_default_of_the_node():
+    old = Release(source("name: str = ''")).do("self.rows[1] = Row()")
+    module, proxy = caller(source(*USER), old)
+    release = old.then(source(*USER).replace("'free'", "'trial'"))
+    for each in proxy.find(1), module.Row():
+        assert type(proxy)(release).save(2, each).plan == "trial"
+
+
+def test_the_loaded_values_are_in_the_list_that_earlier_releases_ignore():
+    release = Release(source(*USER)).do("self.rows[1] = Row(name='a')")
+    operation = next(it for it in release.machine.served.operations if it.name == "save")
+    row = operation.plain((1, release.proxy.find(1)), {})["row"]
+    assert row == {"name": "a", "$defaults": [b"\x81\xa4plan\xa4free"]}
+    with pytest.raises(CommandError, match="defaults is no field"):
+        release.write(["save", {"key": 1, "row": {"$defaults": [b"\x81"]}}])
+
+
 def test_a_constraint_binds_callers_but_no_timer():
     release = Release(source(*USER) + "    @command\n    def take(self, n: PositiveInt): ...\n")
     with pytest.raises(BadCommand, match="n: Input should be greater than 0"):

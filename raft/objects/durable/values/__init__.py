@@ -36,8 +36,10 @@ map, in the order of the sorted names, the lowest first.
 
 Results have marks only if the call has a third element with the key "marks". Otherwise, extra
 fields look like the others. In an argument, the key "$defaults" lists the keys that a release
-ignores if it does not know them, such as the fields that have their defaults. A proxy
-also describes its types, under the key "types" of that third element; other clients need not.
+ignores if it does not know them, such as the fields that have their defaults. A model
+leaves out the unset fields that have their defaults. If the caller has loaded those from a node,
+that list has their values as an encoded map, for a node with other defaults. A proxy also describes
+its types, under the key "types" of that third element; other clients need not.
 """
 
 from raft.objects.durable.values.nodes import pack, unpack

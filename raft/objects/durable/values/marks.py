@@ -78,6 +78,18 @@ def extras_in(plain: dict[str, Any]) -> dict[str, Any]:
         raise Misfit(f"{EXTRAS} is no field") from None
 
 
+def loaded_in(plain: dict[str, Any]) -> dict[str, Any]:
+    """Return the unset fields that an argument leaves out, with the values that were loaded."""
+    listed = plain.get(DEFAULTS)
+    for each in listed if isinstance(listed, list | tuple) else ():
+        if type(each) is bytes:
+            try:
+                return _decode_extras(each)
+            except (msgspec.DecodeError, RecursionError, TypeError, ValueError):
+                raise Misfit(f"{DEFAULTS} is no field") from None
+    return {}
+
+
 def without_marks(plain: Any) -> tuple[Any, bytes]:
     """Return a plain form as a reader without classes sees it, and its marks, if it has any."""
     shown, marks = _separated(plain)

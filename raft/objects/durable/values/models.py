@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from enum import Enum
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Any
 
 import msgspec
@@ -18,18 +18,19 @@ import msgspec
 from raft.objects.durable.values import check, marks
 from raft.objects.durable.values.carried_fields import Carried
 from raft.objects.durable.values.in_place import Images
-from raft.objects.durable.values.marks import DEFAULTS, ENUM_VALUES, EXTRAS, UNSET_FIELDS
+from raft.objects.durable.values.marks import CARRIED, DEFAULTS, ENUM_VALUES, EXTRAS, UNSET_FIELDS
 from raft.objects.durable.values.nodes import READING, UNMARKED, Dumping, Loading, Node
 from raft.objects.durable.values.pydantic_support import (
     Model,
     attach,
     attached,
     extras_of,
+    note_loaded,
     set_fields,
 )
 from raft.objects.durable.values.record_classes import RecordClass
 from raft.objects.durable.values.records import Record, Slot
-from raft.objects.durable.values.shapes import Shape
+from raft.objects.durable.values.shapes import Misfit, Shape
 
 
 class ModelRecord(Record):
@@ -143,7 +144,10 @@ class ModelRecord(Record):
             if how.has_inline_extras:
                 extras |= {at: plain[at] for at in self._unknown_in(plain, is_listed=False)}
             given.update(extras)
-        return self._hooked(self.model.restore(values, given, extras), stored)
+        made = self._hooked(self.model.restore(values, given, extras), stored)
+        if how.carries and (loaded := stored - given):
+            note_loaded(made, tuple(loaded))
+        return made
 
     def _restore_enum_values(self, values: dict[str, Any], plain: dict[str, Any]) -> None:
         if ENUM_VALUES in plain:
@@ -183,6 +187,35 @@ class ModelRecord(Record):
 
     # From a caller's input.
 
+    def _with_loaded(self, plain: dict[str, Any]) -> dict[str, Any]:
+        given = {self.stored_name_of(at): it for at, it in marks.loaded_in(plain).items()}
+        kept = {
+            at: given[at]
+            for _, at, node, _ in self.slots
+            if at in given and at not in plain and not self._is_default(at, node, given[at])
+        }
+        if not kept:
+            return plain
+        found = plain | kept
+        marks.move_masks(plain, found, {})
+        # They stay unset, and no validator changes them.
+        for mark in UNSET_FIELDS, CARRIED:
+            marks.put_names(found, mark, [*marks.names_in(plain, mark), *kept])
+        return found
+
+    def _is_default(self, stored_name: str, node: Node, plain: Any) -> bool:
+        default = self._defaults[stored_name]
+        with suppress(Misfit):
+            if check.packed(plain) == default:
+                return True
+            # Records have other marks within an argument.
+            return check.content_of(node, node.load(plain, READING), Dumping()) == default
+        return False
+
+    @cached_property
+    def _defaults(self) -> dict[str, bytes]:
+        return self.constant_defaults()
+
     def _constructed(self, values: dict[str, Any], plain: dict[str, Any], how: Loading) -> Any:
         if how.keeps_given:
             self._restore_enum_values(values, plain)
@@ -198,9 +231,10 @@ class ModelRecord(Record):
     def _validated(self, values: dict[str, Any], plain: dict[str, Any]) -> Any:
         made = self.described.construct(dict(values))
         if unset := marks.names_in(plain, UNSET_FIELDS):
+            carried = marks.names_in(plain, CARRIED)
             for name, at in self._present_names.items():
-                # A validator may set a field that the caller has not.
-                if at in unset and values[name] == getattr(made, name):
+                # A validator may set a field that the caller has not, except for a carried one.
+                if at in unset and (at in carried or values[name] == getattr(made, name)):
                     set_fields(made).discard(name)
         return made
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from datetime import date, datetime
 from functools import cached_property, partial
@@ -103,9 +103,13 @@ class Adapter:
 
 
 class _SetFields(set[str]):
-    """The names of a model's set fields. pydantic copies it with the model, and so `attached`."""
+    """The names of a model's set fields. A copy of the model has its attributes too."""
 
     attached: object
+    loaded: Collection[str]
+
+    def __repr__(self) -> str:
+        return repr(set(self))
 
 
 class Model:
@@ -240,11 +244,28 @@ def private_values(instance: object) -> dict[str, Any]:
 
 def attach(instance: object, value: object) -> None:
     """Keep `value` with a model and its copies, without changing what it equals."""
-    names = _SetFields(set_fields(instance))
-    names.attached = value
-    _set(instance, _SET_FIELDS, names)
+    _with_attributes(instance).attached = value
 
 
 def attached(instance: object) -> Any:
     """Return what `attach` has kept, or None."""
     return getattr(set_fields(instance), "attached", None)
+
+
+def note_loaded(instance: object, names: Collection[str]) -> None:
+    """Keep the unset fields whose values came from a node with a model and its copies."""
+    _with_attributes(instance).loaded = names
+
+
+def loaded_fields(instance: object) -> Collection[str]:
+    """Return the names that `note_loaded` has kept."""
+    return getattr(set_fields(instance), "loaded", ())
+
+
+def _with_attributes(instance: object) -> _SetFields:
+    """Give a model a new set, because pydantic lets two models share one."""
+    names = _SetFields(former := set_fields(instance))
+    if type(former) is _SetFields:
+        vars(names).update(vars(former))
+    _set(instance, _SET_FIELDS, names)
+    return names

@@ -10,7 +10,7 @@ import msgspec
 from msgspec import UNSET
 
 from raft.objects.durable.reader.names import outer_names
-from raft.objects.durable.values import marks
+from raft.objects.durable.values import check, marks
 from raft.objects.durable.values.carried_fields import CARRIED_FIELDS, Carried
 from raft.objects.durable.values.job_names import JobNames
 from raft.objects.durable.values.marks import (
@@ -32,7 +32,7 @@ from raft.objects.durable.values.nodes import (
     pack,
     unpack,
 )
-from raft.objects.durable.values.pydantic_support import BOOKKEEPING
+from raft.objects.durable.values.pydantic_support import BOOKKEEPING, loaded_fields
 from raft.objects.durable.values.record_classes import Attribute, RecordClass, cached_names
 from raft.objects.durable.values.scalars import NATIVE, TEXTS
 from raft.objects.durable.values.shapes import Misfit, Part, Release, Shape
@@ -189,16 +189,23 @@ class Record(Node):
 
     def _mark_argument(self, value: Any, plain: dict[str, Any], how: Dumping) -> None:
         """Add the marks of an argument, and list the keys that another release may ignore."""
-        listed = []
+        listed: list[str | bytes] = []
+        left_out = {}
         for name, stored_name, _, _ in self.slots:
             default = self.described.attributes[name].default
             if default is None or stored_name not in plain or getattr(value, name) != default():
                 continue
             if self._is_unset(value, name) and _is_constant(self.described.attributes[name]):
                 # A command may ask which fields the caller has set.
-                del plain[stored_name]
+                each = plain.pop(stored_name)
+                if name in loaded_fields(value):
+                    left_out[stored_name] = each
             else:
                 listed.append(stored_name)
+        if left_out:
+            # As fields, they would meet validators that a default need not pass. As a key of their
+            # own, they would shift the masks for a release that does not know that key.
+            listed.append(check.packed(left_out))
         if (carried := self.carried_by(value)) is not None:
             names = [each for each in carried.fields if each not in self._stored_names]
             plain |= {each: marks.with_ignorable_marks(carried.fields[each]) for each in names}
@@ -236,6 +243,8 @@ class Record(Node):
             raise Misfit(f"expected {self.tag}, got another record")
         if EXTRAS in plain:
             plain = self.with_declared_extras(plain)
+        if DEFAULTS in plain:
+            plain = self._with_loaded(plain)
         if how.job_names is not None:
             plain = self._with_job_names(plain, how.job_names)
         values, count = {}, len(plain)
@@ -262,6 +271,10 @@ class Record(Node):
         if self.foreign and how.unknown is not None:
             how.unknown.note(self, made, stored)
         return made
+
+    def _with_loaded(self, plain: dict[str, Any]) -> dict[str, Any]:
+        """Return an argument with the values that its caller has loaded, but left out."""
+        return plain
 
     def _rebuilt(self, values: dict[str, Any], plain: dict[str, Any], how: Loading) -> Any:
         """Make a stored record, of whose `values` `plain` is the source."""
