@@ -400,9 +400,43 @@ def test_a_record_that_is_rebuilt_within_a_dict_is_checked(fields, changes):
     assert "never names it" in found
 
 
-def test_the_dump_of_a_rebuilt_row_is_checked():
-    found = failure(release_with("twoFactor=True"), [CREDIT], convert("dict(Account(**row))"))
-    assert "two_factor would change" in found
+def test_the_refusal_of_a_record_within_a_dict_names_a_remedy_that_works():
+    first = release_with(REBUILT[1][0])
+    result = f"{{{DECIMAL}, 'address': row['address'] and Address(**row['address'])}}"
+    found = failure(first, [CREDIT], convert(result))
+    assert "build no new record for address, but give a dict of its changed fields" in found
+    release = migrated(first, [CREDIT], convert(result.replace("Address(", "dict(")))
+    assert release.see("self.accounts[2].address.street") == "&amp;"
+
+
+STRIPPED = "{at: it.strip('a ') if type(it) is str else it for at, it in %s.items()}"
+
+
+@pytest.mark.parametrize(
+    ("result", "changed"),
+    [
+        (STRIPPED % "row", ["note"]),
+        (f"{{'lines': [{STRIPPED % 'line'} for line in row['lines']]}}", ["lines.sku"]),
+        ("{**row, 'NOTE'.lower(): ''}", ["note"]),
+        ("{**row, 'MAIN'.lower(): None}", ["main"]),
+        ("{**row, 'LINES'.lower(): []}", ["lines.count", "lines.sku"]),
+        ("{**row, 'main': dict(zip(row['main'], ['d', 3]))}", ["main.count", "main.sku"]),
+        ("{**row, 'lines': lines_of(row), 'NOTE'.lower(): ''}", ["note"]),
+    ],
+)
+def test_each_value_in_a_dict_is_intended(plain, result, changed):
+    release = migrated(plain, [], convert(result, "orders"))
+    assert release.changed_fields == [(f"orders.{each}", 1) for each in changed]
+
+
+def test_the_values_in_a_row_that_is_a_list_of_dicts_are_intended():
+    source = PLAIN.replace(
+        "@dataclass\nclass Line:", "import typing\nclass Line(typing.TypedDict):"
+    )
+    first = Release(source.replace("int, Order]", "int, list[Line]]"))
+    first.do("self.orders[1] = [{'sku': 'ab', 'count': 1}]")
+    release = migrated(first, [], convert(f"[{STRIPPED % 'line'} for line in row]", "orders"))
+    assert release.see("self.orders[1]") == [{"sku": "b", "count": 1}]
 
 
 def test_naming_a_list_does_not_name_the_records_within_its_items():

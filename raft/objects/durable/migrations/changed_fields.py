@@ -6,6 +6,7 @@ other value replaces the stored one, unless it is what the former row had there.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache
@@ -16,6 +17,7 @@ from raft.objects.durable.migrations.places import Member, Place, members_of
 from raft.objects.durable.values import check, marks, pack
 from raft.objects.durable.values.marks import EXTRAS
 from raft.objects.durable.values.nodes import TAG, Node, storing
+from raft.objects.durable.values.record_classes import record_class
 from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.shapes import Misfit
 from raft.objects.table import MISSING
@@ -42,6 +44,17 @@ def has_changes(node: Node, given: object, or_value: bool = False) -> bool:
     return any(has_changes(item, each, or_value) for item in items for each in given)
 
 
+def has_objects(given: object) -> bool:
+    """Return whether `given` is, or holds, a record that has passed through a constructor."""
+    if isinstance(given, dict):
+        return any(map(has_objects, given.values()))
+    if record_class(type(given)) is not None:
+        return True
+    return isinstance(given, list | tuple | set | frozenset | deque) and any(
+        map(has_objects, given)
+    )
+
+
 @lru_cache(1024)
 def _takers_of_dicts(node: Node) -> tuple[bool, list[Node]]:
     """Return whether `node` has records, and its members whose values are dicts themselves."""
@@ -57,7 +70,7 @@ class Changing:
     that place, and `given` what it has returned there. The first two may be `MISSING`.
 
     Attributes:
-        names: those of the fields that a partial dict has changed.
+        names: those of the fields that a dict has changed.
         has_former_order: whether the present row is as the function has seen it, and the function
             sorts nothing. Otherwise the items of its lists may have other positions.
     """
@@ -100,8 +113,6 @@ class Changing:
             _check_left_out(node, stored, given)
         former = former if isinstance(former, dict) else {}
         changes, others = {}, dict(given)
-        # Such a dict may be the dump of a rebuilt record, and so does not say what is to change.
-        is_whole = all(each.name in given for each in node.slots)
         for name, stored_name, inner, _ in node.slots:
             if name not in others:
                 continue
@@ -114,7 +125,7 @@ class Changing:
                     changes[stored_name] = self.changed(place, *values)
             except Misfit as error:
                 raise error.within(f".{name}") from None
-            if stored_name in changes and not is_whole:
+            if stored_name in changes:
                 self.names.add(name)
         if others := others and {at: it for at, it in others.items() if not _is_in(former, at, it)}:
             stored = _with_extras(node, stored, others)

@@ -8,8 +8,7 @@ values in each column, or a part of them.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from raft.objects.durable.migrations.places import CONTAINERS, RETYPED
@@ -111,9 +110,7 @@ class Comparing:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._with_records = {
-            each for each in nodes_in(node) if any(it.kind == "record" for it in nodes_in(each))
-        }
+        self._with_records = {*filter(has_records, nodes_in(node))}
 
     def differences(self, before: Any, after: Any) -> Iterator[Difference]:
         """Yield each column that differs."""
@@ -128,7 +125,8 @@ class Comparing:
             self._add(one, (), node, before)
             self._add(other, (), node, after)
         for path in one | other:
-            if one[path].values != other[path].values and not _are_equal(one[path], other[path]):
+            values = one[path].values, other[path].values
+            if values[0] != values[1] and not is_rewritten(other[path].node, *values):
                 yield Difference(path, one[path], other[path])
 
     def _add(self, columns: Columns, path: Path, node: Node, plain: Any) -> None:
@@ -182,12 +180,19 @@ def _items_of(node: Node, plain: Any) -> Iterator[tuple[Node, Any]]:
         yield from ((node.items[0], it) for it in (plain[1] if node.kind == "deque" else plain))
 
 
-def _are_equal(before: Column, after: Column) -> bool:
+def has_records(node: Node) -> bool:
+    """Return whether a value of `node` may have more than one column."""
+    return any(each.kind == "record" for each in nodes_in(node))
+
+
+def is_rewritten(node: Node | None, before: Sequence[Any], after: Sequence[Any]) -> bool:
     """Return whether two columns differ only because another release has written the first."""
-    node = after.node
-    if node is None or len(before.values) != len(after.values) or RETYPED in before.values:
+    if node is None or len(before) != len(after) or RETYPED in before:
         return False
-    with suppress(Misfit):
-        written = [node.dump(node.load(it, READING), Dumping(), None) for it in before.values]
-        return pack(written) == pack(after.values)
-    return False
+    try:
+        for one, other in zip(before, after, strict=True):
+            if pack(node.dump(node.load(one, READING), Dumping(), None)) != pack(other):
+                return False
+    except Misfit:
+        return False
+    return True

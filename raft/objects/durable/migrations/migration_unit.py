@@ -10,6 +10,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
+from raft.objects.durable.migrations.changed_fields import has_objects
 from raft.objects.durable.rows.fields import LARGE_ROW_BYTES, Field
 from raft.objects.durable.rows.unit import KEPT_ROWS, Changed, Place, Row, Unit
 from raft.objects.durable.schema.plain_rows import keep_unset
@@ -20,6 +21,8 @@ from raft.objects.table import MISSING
 
 MOST_REPEATS: Final = 2
 """A row that keeps changing stays an object, or a growing list would take quadratic time."""
+RECENT_ROWS: Final = 16
+"""Converted rows are stored after so many others, before the garbage collector has to keep them."""
 
 
 class MigrationUnit(Unit):
@@ -30,7 +33,9 @@ class MigrationUnit(Unit):
         last_values: what is wrong with the values of that row, for a message.
         former_row: the row that `former` has last yielded, during a loop over it.
         former_place: the table and the key of that row.
-        rebuilt: the keys of the rows that were assigned while their former rows were the last ones.
+        rebuilt: the keys of the rows that were assigned while their former rows were the last ones,
+            and that have an object of a record class.
+        with_dicts: those among them whose objects were only within a dict of changes.
         write_count: how many rows the migrations have assigned or deleted.
         on_scan: called before each loop over a table.
     """
@@ -47,7 +52,9 @@ class MigrationUnit(Unit):
         self.former_row: object = None
         self.former_place: tuple[str, bytes] | None = None
         self.rebuilt: defaultdict[Field, set[bytes]] = defaultdict(set)
+        self.with_dicts: defaultdict[Field, set[bytes]] = defaultdict(set)
         self.on_scan: Callable[[Field], None] = lambda _: None
+        self._recent: list[Place] = []
         self._stored: defaultdict[Field, dict[bytes, bytes]] = defaultdict(dict)
         self._repeats: Counter[Place] = Counter()
         """How often a row that was stored early has been stored again."""
@@ -68,9 +75,22 @@ class MigrationUnit(Unit):
         if field.has_models:
             keep_unset(value, self.former_row)
         # A row that is a dict has passed through no constructor.
-        if (field.table, key) == self.former_place and not isinstance(value, dict):
+        is_converted = (field.table, key) == self.former_place
+        if is_converted and not isinstance(value, dict) and has_objects(value):
             self.rebuilt[field].add(key)
+        if is_converted and self.write_count > KEPT_ROWS and self._unknown is None:
+            if len(self._recent) >= RECENT_ROWS:
+                if self.rows and not self._live_savepoints():
+                    self._store_unshared(self.rows, self._recent)
+                self._recent = []
+            self._recent.append((field, key))
         super().write(field, key, value)
+
+    def note_objects(self, field: Field, key: bytes) -> None:
+        """Note that the dict of changes for a row has an object, which may have been rebuilt."""
+        if key not in self.rebuilt[field]:
+            self.rebuilt[field].add(key)
+            self.with_dicts[field].add(key)
 
     def content_of(self, field: Field, key: bytes) -> Any:
         """Return the bytes that a row has by now, or `MISSING`; or raise `Misfit`."""
@@ -101,23 +121,28 @@ class MigrationUnit(Unit):
                 yield pair
 
     def _forget_rows(self, rows: dict[Place, Row]) -> None:
-        unknown, last_row = self._unknown, self.last_row
+        unknown = self._unknown
         # An inner command may be undone, and the fields of a newer release are checked at the end.
         if self._live_savepoints() or (unknown is not None and unknown.has_newer_fields):
             super()._forget_rows(rows)
             return
-        for (field, key), row in list(rows.items()):
-            if field.is_table and not is_shared(row, unknown.origins if unknown else ()):
+        self._store_unshared(rows, [*rows])
+        if self._unknown is not None:
+            self._unknown.begin_encoding()
+            self._unknown.forget_unused(it for row in rows.values() for it in row.origins or ())
+        self._most_rows = max(KEPT_ROWS, 2 * len(rows))
+
+    def _store_unshared(self, rows: dict[Place, Row], places: list[Place]) -> None:
+        last_row, noted = self.last_row, self._unknown.origins if self._unknown else ()
+        for field, key in places:
+            row = rows.get((field, key))
+            if row is not None and field.is_table and not is_shared(row, noted):
                 try:
                     self._store(rows, field, key, row)
                 except Misfit:
                     # The migration may yet correct this row.
                     continue
-        if self._unknown is not None:
-            self._unknown.begin_encoding()
-            self._unknown.forget_unused(it for row in rows.values() for it in row.origins or ())
         self.last_row = last_row
-        self._most_rows = max(KEPT_ROWS, 2 * len(rows))
 
     def _store(self, rows: dict[Place, Row], field: Field, key: bytes, row: Row) -> None:
         if row.value is MISSING or self._repeats.get((field, key), 0) >= MOST_REPEATS:
@@ -164,5 +189,6 @@ class MigrationUnit(Unit):
         self.store.indexes = {}
         self._stored.clear()
         self.rebuilt.clear()
+        self.with_dicts.clear()
         self._added = {}
         self.on_scan = lambda _: None

@@ -87,22 +87,19 @@ class Place:
         """Whether none of its values can be carried."""
         return not self.is_same and all(each.is_lost for each in self._members.values())
 
-    def retyped_fields(self) -> list[Slot] | None:
-        """Return the retyped fields of a record, or None unless all others are the same."""
-        (member, *others), node = self._members.values(), self.node
-        if others or not isinstance(node, Record) or member.node is not node:
-            return None
-        places = [(it, member.fields.get(it.stored_name)) for it in node.slots]
-        if not all(it is None or it.is_same or it.is_retyped for _, it in places):
-            return None
-        return [slot for slot, it in places if it is not None and it.is_retyped]
-
     def carried(self, plain: Any) -> Any:
         """Return a stored value as this code would write it, or raise `Misfit`."""
         if self.is_same:
             return plain
         member, inner = self.member_of(plain)
         return member.carried(inner)
+
+    def carried_or_retyped(self, plain: Any) -> Any:
+        """Return `RETYPED` where `carried` raises `Misfit`."""
+        try:
+            return self.carried(plain)
+        except Misfit:
+            return RETYPED
 
 
 class Member:

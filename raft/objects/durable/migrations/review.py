@@ -7,21 +7,25 @@ which may ignore a key, convert a value a second time, or choose another class.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import cached_property
-from typing import Any
+from typing import Final
 
 from raft.errors import CommandError
 from raft.objects.durable.migrations.differences import Comparing, Difference, Path
 from raft.objects.durable.migrations.migration_unit import MigrationUnit
-from raft.objects.durable.migrations.places import RETYPED, Place
+from raft.objects.durable.migrations.paired_columns import Batch, Values, counts_in, step_for
+from raft.objects.durable.migrations.places import Place
 from raft.objects.durable.reader.named_fields import Named
 from raft.objects.durable.rows.fields import Field
 from raft.objects.durable.values import unpack
 from raft.objects.durable.values.nodes import TAG
-from raft.objects.durable.values.records import Slot
-from raft.objects.durable.values.shapes import Misfit
 from raft.objects.interfaces import ChangedField
+
+BATCH_BYTES: Final = 16 << 10
+
+Row = tuple[bytes, bytes, bytes]
+"""The key, the stored content and the new one."""
 
 
 class Review:
@@ -35,28 +39,30 @@ class Review:
     def _named(self) -> Named:
         return self._read_names()
 
-    def compare(
-        self, field: Field, place: Place, rows: Iterable[tuple[bytes, bytes, bytes]]
-    ) -> None:
-        """Take the key and both contents of each row that was written, or raise `CommandError`."""
+    def compare(self, field: Field, place: Place, rows: Iterable[Row]) -> None:
+        """Take the rows that were written, or raise `CommandError`."""
         unit, comparing, counts = self._unit, Comparing(field.node), Counter[str]()
         rebuilt = unit.rebuilt.get(field, ())
-        retyped = place.retyped_fields()
-        usual_count = 0
-        for key, former, content in rows:
-            unit.progress += 1
-            before, after = unpack(former), unpack(content)
-            if retyped and _differ_only_in(retyped, before, after):
-                usual_count += 1
-                continue
-            found = [*comparing.differences(_carried(place, before), after)]
-            for each in found:
-                if name := each.name_within(field.name, found):
-                    counts[name] += 1
-            if found and key in rebuilt:
-                self._check(field, key, found)
-        counts.update({f"{field.name}.{each.name}": usual_count for each in retyped or ()})
+        step = step_for((), field.node, place)
+        for group in _groups(rows):
+            keys, before, after = zip(*group, strict=True)
+            before, after = (tuple(map(unpack, each)) for each in (before, after))
+            numbers = [*range(len(keys))]
+            batch = Batch(len(keys), lambda name: not rebuilt or self._may_change(name))
+            step(Values(before, numbers), Values(after, numbers), batch)
+            others = batch.unusual | {at for at in batch.doubtful if keys[at] in rebuilt}
+            unit.progress += len(keys)
+            for path, count in counts_in(batch, others):
+                counts[".".join((field.name, *path))] += count
+            for at in sorted(others):
+                found = [*comparing.differences(place.carried_or_retyped(before[at]), after[at])]
+                counts.update(filter(None, (it.name_within(field.name, found) for it in found)))
+                if found and keys[at] in rebuilt:
+                    self._check(field, keys[at], found)
         self.changed_fields += [ChangedField(*each) for each in sorted((+counts).items())]
+
+    def _may_change(self, name: str) -> bool:
+        return self._named.has(name) or not self._named.is_known
 
     def _check(self, field: Field, key: bytes, found: Collection[Difference]) -> None:
         unstored = {each.path for each in found if not each.before.is_stored}
@@ -66,7 +72,10 @@ class Review:
                 name = f"the class of {name}" if TAG in each.path else name
                 self._unit.last_row = (field.name, key) if field.is_table else None
                 self._unit.last_values = "{} would change from {} to {}".format(name, *each.shown())
-                remedy = _remedy(field, min(filter(None, unstored), default=("field",)))
+                if key in self._unit.with_dicts.get(field, ()):
+                    remedy = _remedy_within_dict(each.path)
+                else:
+                    remedy = _remedy(field, min(filter(None, unstored), default=("field",)))
                 raise CommandError(
                     "bad-value",
                     f"it would change {name} but never names it. To keep the stored value, "
@@ -85,13 +94,19 @@ def _remedy(field: Field, retyped: Path) -> str:
     )
 
 
-def _differ_only_in(slots: list[Slot], before: dict[str, Any], after: dict[str, Any]) -> bool:
-    """Decide the usual case quickly, because commands wait for it."""
-    return before | {it.stored_name: after.get(it.stored_name) for it in slots} == after
+def _remedy_within_dict(path: Path) -> str:
+    place = ".".join(path[:-1]) or "the row"
+    return f"build no new record for {place}, but give a dict of its changed fields there too"
 
 
-def _carried(place: Place, plain: Any) -> Any:
-    try:
-        return place.carried(plain)
-    except Misfit:
-        return RETYPED
+def _groups(rows: Iterable[Row]) -> Iterator[list[Row]]:
+    group: list[Row] = []
+    size_bytes = 0
+    for row in rows:
+        group.append(row)
+        size_bytes += len(row[1]) + len(row[2])
+        if size_bytes >= BATCH_BYTES:
+            yield group
+            group, size_bytes = [], 0
+    if group:
+        yield group

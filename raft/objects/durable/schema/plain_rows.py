@@ -233,12 +233,19 @@ class _Rewriting:
 
     def _of_union(self, shape: Shape, around: Around) -> Rewrite:
         members = {id(each): self.of(each, around) for each in shape.items}
+        by_tag: dict[str | None, Rewrite] = {}
+        """For the maps with each tag, and for those without one."""
 
         def rewrite(plain: Any) -> Any:
             if type(plain) not in (list, dict):
                 return plain
             if not is_wrapper(plain):
-                return members[id(owner_of(shape, plain))](plain)
+                # An application's dict may have anything under that key.
+                if type(plain) is list or (TAG in plain and type(plain[TAG]) is not str):
+                    return members[id(owner_of(shape, plain))](plain)
+                if (tag := plain.get(TAG)) not in by_tag:
+                    by_tag[tag] = members[id(owner_of(shape, plain))]
+                return by_tag[tag](plain)
             member = next(each for each in shape.items if each.tag == plain[TAG])
             found = members[id(member)](plain[VALUE])
             return {**plain, VALUE: found} if self._keeps_tags else found
