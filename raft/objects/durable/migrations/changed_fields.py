@@ -23,6 +23,8 @@ from raft.objects.durable.values.shapes import Misfit
 from raft.objects.table import MISSING
 
 _ARRAYS: Final = ("list", "set", "deque", "tuple")
+_COLLECTIONS: Final = (dict, list, tuple, set, frozenset, deque)
+_SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 _LATER: Final = "to add or remove items, loop over the table after convert_rows()"
 MOST_LISTED_FIELDS: Final = 20
 
@@ -46,13 +48,12 @@ def has_changes(node: Node, given: object, or_value: bool = False) -> bool:
 
 def has_objects(given: object) -> bool:
     """Return whether `given` is, or holds, a record that has passed through a constructor."""
-    if isinstance(given, dict):
-        return any(map(has_objects, given.values()))
     if record_class(type(given)) is not None:
         return True
-    return isinstance(given, list | tuple | set | frozenset | deque) and any(
-        map(has_objects, given)
-    )
+    if not isinstance(given, _COLLECTIONS):
+        return False
+    items = given.values() if isinstance(given, dict) else given
+    return not _SCALARS.issuperset(map(type, items)) and any(map(has_objects, items))
 
 
 @lru_cache(1024)

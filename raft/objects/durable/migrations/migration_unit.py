@@ -74,10 +74,11 @@ class MigrationUnit(Unit):
         self.write_count += 1
         if field.has_models:
             keep_unset(value, self.former_row)
-        # A row that is a dict has passed through no constructor.
         is_converted = (field.table, key) == self.former_place
+        # A row that is a dict has passed through no constructor.
         if is_converted and not isinstance(value, dict) and has_objects(value):
             self.rebuilt[field].add(key)
+        # A small migration keeps all its rows. Unknown fields need the work of `_forget_rows`.
         if is_converted and self.write_count > KEPT_ROWS and self._unknown is None:
             if len(self._recent) >= RECENT_ROWS:
                 if self.rows and not self._live_savepoints():

@@ -86,7 +86,7 @@ def step_for(path: Path, node: Node, place: Place | None) -> Step:
         return partial(_compare_field, path, node, place)
     if isinstance(node, Union) or (place is not None and place.stored.kind == "union"):
         return _Members(path, node, place).compare
-    return _member_step(path, node, place and place.member_of(None)[0])
+    return _member_step(path, node, place.member_of(None)[0] if place else None)
 
 
 def _member_step(path: Path, node: Node, member: Member | None) -> Step:
