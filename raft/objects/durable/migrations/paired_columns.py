@@ -36,11 +36,6 @@ class Values(NamedTuple):
         selectors = [*selectors]
         return Values([*compress(self.values, selectors)], [*compress(self.rows, selectors)])
 
-    def by_row(self, count: int) -> list[Sequence[Any]]:
-        """Return the values of each of `count` rows."""
-        bounds = [*map(bisect_left, repeat(self.rows), range(count + 1))]
-        return [*map(self.values.__getitem__, map(slice, bounds, bounds[1:]))]
-
 
 class Batch:
     """The findings for `count` rows. `is_named` says whether a field of that name may change.
@@ -58,6 +53,15 @@ class Batch:
         self.resized: dict[Path, set[int]] = {}
         self.unusual: set[int] = set()
         self.doubtful: set[int] = set()
+        self._slices: dict[int, tuple[object, list[slice]]] = {}
+
+    def by_row(self, column: Values) -> list[Sequence[Any]]:
+        """Return the values of each row."""
+        # The fields of a record share one list of rows, which is kept so that its `id` stays.
+        if (key := id(column.rows)) not in self._slices:
+            bounds = [*map(bisect_left, repeat(column.rows), range(self.count + 1))]
+            self._slices[key] = column.rows, [*map(slice, bounds, bounds[1:])]
+        return [*map(column.values.__getitem__, self._slices[key][1])]
 
     def may_change(self, path: Path) -> bool:
         """Return whether the migrations name the field at `path`, or that is the whole row."""
@@ -71,7 +75,7 @@ class Batch:
         """Return the rows that have more or fewer values than before."""
         if before.rows == after.rows:
             return set()
-        counts = (map(len, each.by_row(self.count)) for each in (before, after))
+        counts = (map(len, self.by_row(each)) for each in (before, after))
         return {*compress(range(self.count), map(ne, *counts))}
 
 
@@ -137,22 +141,15 @@ def _compare_field(
     changed |= retyped
     if retyped.issuperset(before.rows) and retyped.issuperset(after.rows):
         return
-    sides = cache(lambda: (before.by_row(batch.count), after.by_row(batch.count)))
-
-    def in_row(number: int) -> tuple[Sequence[Any], Sequence[Any]]:
-        return sides()[0][number], sides()[1][number]
-
-    if before.rows == after.rows:
-        rows = {*compress(before.rows, map(ne, before.values, after.values))} - retyped
-    else:
-        rows = {*compress(range(batch.count), map(ne, *sides()))} - retyped
+    ones, others = batch.by_row(before), batch.by_row(after)
+    rows = {*compress(range(batch.count), map(ne, ones, others))} - retyped
     # Each release writes such values in the same way. But NaN differs from itself.
     if node.exact is float or {*map(type, before.values)} != {node.exact}:
-        rows = {at for at in rows if not is_rewritten(node, *in_row(at))}
+        rows = {at for at in rows if not is_rewritten(node, ones[at], others[at])}
     changed |= rows
     if rows and not batch.may_change(path):
         resized = rows & batch.around(path, batch.resized)
-        batch.doubtful |= rows - {at for at in resized if _is_filtered(*in_row(at))}
+        batch.doubtful |= rows - {at for at in resized if _is_filtered(ones[at], others[at])}
 
 
 def _is_filtered(one: Sequence[Any], other: Sequence[Any]) -> bool:
