@@ -183,7 +183,7 @@ class SingletonService(Service):
                 why = "is lost" if hold.lease.is_lost else "could not be renewed"
                 _log.warn("{name} stops here: its lease {why}", name=self._name, why=why)
         may_run = not run.has_failed or getattr(run.service, "running", False)
-        has_stopped = await run.stop()
+        has_stopped = await run.stop(has_limit=not may_run)
         if may_run and not has_stopped:
             _log.critical("{name} failed to stop here, and may run elsewhere too", name=self._name)
             if self._overdue is not None:

@@ -98,17 +98,19 @@ class ChildRun:
         else:
             _log.failure("A timer of {name} failed, and goes on", failure, name=self.name)
 
-    async def stop(self) -> bool:
+    async def stop(self, has_limit: bool = True) -> bool:
         """Stop the service, also after a failed start, which may have left a port open.
 
-        Returns whether that has succeeded. A failure is logged, unless the start has failed too.
+        With `has_limit`, the stop after a failed start is cancelled after `UNDO_SECONDS`.
+
+        Returns whether it has succeeded. A failure is logged, unless the start has failed too.
         """
         if self.service is None:
             return True
         self._is_stopping = has_stopped = True
         stop = partial(_undo_start, self.service) if self.has_failed else self.service.stopService
         stopping: Deferred[Any] = maybeDeferred(lambda: _as_deferred(self.reactor, stop()))
-        if self.has_failed:
+        if self.has_failed and has_limit:
             stopping.addTimeout(UNDO_SECONDS, self.reactor)
         try:
             await stopping

@@ -417,6 +417,19 @@ def test_a_singleton_whose_start_fails_halfway_is_undone(cluster: Any, logged_er
     assert (first.running, late, used(cluster)["leases"]) == (0, [], 0)
 
 
+def test_a_singleton_keeps_its_lock_during_the_stop_after_a_failed_start(
+    cluster: Any, logged_errors: Any
+) -> None:
+    child, stopping = Service(), Deferred()
+    child.startService = lambda: Service.startService(child) or 1 / 0
+    child.stopService = lambda: stopping
+    service = SingletonService(child, cluster.coordination(), "s")
+    service.startService()
+    cluster.advance(5)
+    assert (stopping.called, service.hold is None) == (False, False)
+    assert logged_errors.flush(ZeroDivisionError)
+
+
 def test_wrong_arguments_are_named(cluster: Any) -> None:
     c = cluster.coordination()
     for name, make in {
