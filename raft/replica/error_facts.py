@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from traceback import walk_tb
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -25,6 +26,8 @@ _ADDRESS: Final = re.compile(r" at 0x[0-9a-f]+>")
 # These descriptors run no code of a subclass.
 _ERRNO: Final = vars(OSError)["errno"]
 _CAUSES: Final = vars(BaseException)["__cause__"], vars(BaseException)["__context__"]
+_TRACEBACK: Final = vars(BaseException)["__traceback__"]
+_LOADERS: Final = ("ctypes", "cffi.api")
 
 Read = TypeVar("Read")
 
@@ -39,10 +42,14 @@ def is_local_fault(error: BaseException) -> bool:
 
     The operating system gives each of its errors an errno. An `OSError` without one is how `gzip`,
     `socket.inet_aton` and others report bad input, unless a library has raised it for another.
+    The dynamic loader has no errno either, but its errors are those of the host.
     """
     kind = type(error)
     if not issubclass(kind, OSError):
         return issubclass(kind, MemoryError | RecursionError) or not issubclass(kind, Exception)
+    frames = (frame for frame, _ in walk_tb(_TRACEBACK.__get__(error)))
+    if any(each.f_globals.get("__name__") in _LOADERS for each in frames):
+        return True
     seen: list[Any] = [error]
     for each in seen:
         if issubclass(type(each), OSError) and type(_ERRNO.__get__(each)) is int:

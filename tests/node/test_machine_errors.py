@@ -1,5 +1,7 @@
 """What the exceptions of a hand-written state machine mean, also beside an earlier release."""
 
+import ctypes
+
 import msgspec
 import pytest
 from zope.interface import implementer
@@ -35,6 +37,12 @@ def caused(error, cause):
 )
 def test_only_an_errno_makes_an_os_error_a_fault_of_the_host(error, is_local):
     assert is_local_fault(error) == is_local
+
+
+def test_a_missing_shared_library_is_a_fault_of_the_host():
+    with pytest.raises(OSError, match="libmissing") as caught:
+        ctypes.CDLL("libmissing.so")
+    assert (caught.value.errno, is_local_fault(caught.value)) == (None, True)
 
 
 def test_a_circle_of_causes_ends():
