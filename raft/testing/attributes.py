@@ -10,11 +10,13 @@ from __future__ import annotations
 import inspect
 import io
 import random
-from collections import OrderedDict, deque
+import reprlib
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from functools import lru_cache, partial
+from itertools import islice
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
@@ -28,13 +30,17 @@ from raft.replica.machine import is_built_in
 DECLARATION: Final = "transient_attributes"
 """The attribute of a class that names the attributes which its snapshots leave out on purpose."""
 
+MOST_MISMATCHES: Final = 1000
+"""The limit for each attribute."""
+
 _NO_DATA: Final = frozenset(
     "_io _thread asyncio concurrent logging multiprocessing prometheus_client raft socket ssl "
-    "structlog tempfile threading twisted weakref".split()
+    "sqlite3 structlog tempfile threading twisted weakref".split()
 )
 """The packages whose objects belong to a process, and not to a state."""
 
 _CODE: Final = (BuiltinFunctionType, FunctionType, MethodType, ModuleType, partial, type)
+_ATOMS: Final = frozenset({type(None), bool, int, float, str, bytes})
 _SEQUENCES: Final = (list, tuple, deque)
 
 
@@ -48,12 +54,17 @@ MISSING: Final = _Missing()
 
 @frozen
 class Field:
-    """The step from an object to one of its attributes. Any other step is a key or an index."""
+    """The step from an object to one of its attributes. A step of no such class is a key."""
 
     name: str
 
 
+class Index(int):
+    """The step from a sequence to one of its items."""
+
+
 Path = tuple[object, ...]
+Seen = dict[tuple[int, int], object]
 
 
 @frozen
@@ -73,8 +84,8 @@ class Mismatch:
 
     @property
     def keys(self) -> list[object]:
-        """The keys and indexes on the way, and a member that only one of two sets has."""
-        keys = [step for step in self.path if not isinstance(step, Field)]
+        """The keys of the dicts on the way, and a member that only one of two sets has."""
+        keys = [step for step in self.path if not isinstance(step, Field | Index)]
         if isinstance(self.one, AbstractSet) and isinstance(self.other, AbstractSet):
             keys += sorted(self.one ^ self.other, key=repr)[:1]
         return keys
@@ -104,35 +115,24 @@ def declared(instance: object) -> frozenset[str] | None:
     return frozenset().union(*given)
 
 
-def mismatches(
-    one: object, other: object, ignored: AbstractSet[Path] = frozenset()
-) -> Iterator[Mismatch]:
-    """Yield the first mismatch in each attribute of two state machines, outside `ignored`."""
-    for step, left, right in _fields(one, other):
-        found = (it for it in _walk((step,), left, right, (one, other)) if it.path not in ignored)
-        if (first := next(found, None)) is not None:
-            yield first
+def mismatches(one: object, other: object) -> tuple[list[Mismatch], int]:
+    """Return where two state machines differ, and how many pairs of values were compared."""
+    # It keeps the objects, or a temporary one could leave its id to another.
+    seen: Seen = {(id(one), id(other)): (one, other)}
+    walks = (_walk(name, left, right, seen) for name, left, right in _fields(one, other))
+    found = [each for walk in walks for each in islice(walk, MOST_MISMATCHES)]
+    return found, len(seen)
 
 
-def differing_paths(one: object, other: object) -> frozenset[Path]:
-    """Return all places at which two state machines differ."""
-    return frozenset(
-        found.path
-        for step, left, right in _fields(one, other)
-        for found in _walk((step,), left, right, (one, other))
-    )
-
-
-def _walk(path: Path, one: Any, other: Any, roots: tuple[object, object]) -> Iterator[Mismatch]:
-    # A stack, because a linked list is deeper than Python's recursion limit. `seen` keeps the
-    # objects, or a temporary one could leave its id to another.
-    stack: list[tuple[Any, Any, Any]] = [((None, path[0]), one, other)]
-    seen: dict[tuple[int, int], object] = {(id(roots[0]), id(roots[1])): roots}
+def _walk(first: Field, one: Any, other: Any, seen: Seen) -> Iterator[Mismatch]:
+    # A stack, because a linked list is deeper than Python's recursion limit.
+    stack: list[tuple[Any, Any, Any]] = [((None, first), one, other)]
     while stack:
         link, one, other = stack.pop()
         if one is other or (id(one), id(other)) in seen:
             continue
-        seen[id(one), id(other)] = one, other
+        if type(one) not in _ATOMS:
+            seen[id(one), id(other)] = one, other
         one, other = _readable(one), _readable(other)
         if _is_equal(one, other) or _is_no_data(one) or _is_no_data(other):
             continue
@@ -184,6 +184,12 @@ def _has_equality(kind: Any) -> bool:
 
 
 def _is_equal(one: Any, other: Any) -> bool:
+    """Return whether two values are known to be equal without a walk through their parts."""
+    if type(one) not in _ATOMS:
+        # The `==` of linked records takes exponential time, or ends at the recursion limit.
+        parts = one.values() if isinstance(one, dict) else one if type(one) in _SEQUENCES else ()
+        if _is_record(one) or not _ATOMS.issuperset(map(type, parts)):
+            return False
     # The application's `__eq__` may raise, or return an array. NaN is not equal to itself.
     with suppress(Exception):
         return bool(one == other) or (type(one) is type(other) and one != one and other != other)
@@ -207,20 +213,61 @@ def _parts(one: Any, other: Any) -> list[tuple[object, Any, Any]] | None:
             return None
         keys = [*one, *(key for key in other if key not in one)]
         items = ((key, _item(one, key), _item(other, key)) for key in keys)
-        return [each for each in items if not _is_equal(each[1], each[2])]
+        # A look-up alone gives these an empty item, which no command can tell from a missing one.
+        has_default = isinstance(one, defaultdict | Counter) and type(one) is type(other)
+        return [
+            (key, left, right)
+            for key, left, right in items
+            if not _is_equal(left, right) and not (has_default and _is_empty(left, right))
+        ]
     if isinstance(one, _SEQUENCES) and isinstance(other, _SEQUENCES):
         if len(one) != len(other):
             return None
-        return [(index, *pair) for index, pair in enumerate(zip(one, other, strict=True))]
+        return [(Index(index), *pair) for index, pair in enumerate(zip(one, other, strict=True))]
     kind: Any = type(one)
     if kind is not type(other):
         return None
-    has_fields = _own_fields(one) or _own_fields(other)
-    if not _has_equality(kind):
-        return _fields(one, other)
     # The fields of other values, such as a UUID or a path, are no help to the reader.
-    is_record = hasattr(one, "__match_args__") or hasattr(one, "__dict__")
-    return _fields(one, other) if has_fields and is_record else None
+    if not _has_equality(kind) or _is_record(one) or getattr(one, "__dict__", None):
+        return _fields(one, other)
+    return None
+
+
+def _is_record(value: object) -> bool:
+    """Return whether `value` is a dataclass, an attrs class or a `Struct`."""
+    return hasattr(type(value), "__match_args__") and not isinstance(value, tuple)
+
+
+def _is_empty(*values: Any) -> bool:
+    return all(it is MISSING or (type(it) in (int, list, set, dict) and not it) for it in values)
+
+
+def brief(value: object) -> str:
+    """Return a short `repr`, in a time that does not depend on what `value` refers to."""
+    return _Brief().repr(value)
+
+
+class _Brief(reprlib.Repr):
+    def __init__(self) -> None:
+        super().__init__()
+        self.maxlevel, self.maxstring, self.maxother = 2, 80, 80
+
+    def repr_instance(self, value: Any, level: int) -> str:
+        if isinstance(value, dict):
+            return self.repr_dict(value, level)
+        if isinstance(value, _SEQUENCES):
+            return self.repr_list(list(value), level)
+        if not _is_record(value) and (_has_equality(type(value)) or not _own_fields(value)):
+            return super().repr_instance(value, level)
+        fields = _own_fields(value).items()
+        texts = [f"{name}={self.repr1(it, level - 1)}" for name, it in fields if level > 0]
+        return f"{type(value).__name__}({', '.join(texts) or '...'})"
+
+    def repr_dict(self, value: Any, level: int) -> str:
+        # The inherited method sorts the keys, and the order may be what differs.
+        items = islice(value.items(), 8 if level > 0 else 0)
+        texts = [f"{self.repr1(key, level - 1)}: {self.repr1(it, level - 1)}" for key, it in items]
+        return "{" + ", ".join(texts + ["..."] * (len(value) > len(texts))) + "}"
 
 
 def _item(mapping: Mapping[Any, Any], key: object) -> object:

@@ -3,7 +3,7 @@
 Two snapshots cannot show what both leave out, so this compares the objects themselves. An attribute
 that differs may be a cache or a metric. It is therefore a fault only if one of these proves it:
 
-- a query has another answer, and gets the right one when the attribute is put back;
+- a query for a key that differs has another answer, and the right one with the original attribute;
 - the key of a dict has become a string;
 - the class declares its `transient_attributes`, and this is none of them.
 """
@@ -13,7 +13,6 @@ from __future__ import annotations
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from types import CodeType
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
@@ -30,20 +29,23 @@ from raft.testing.attributes import (
     MISSING,
     Mismatch,
     Path,
+    brief,
     declared,
-    differing_paths,
     mismatches,
 )
 from raft.testing.machine_fault import MachineFault, Words, shown, table
 from raft.testing.watched import Watched
 
 DIFFERS: Final = "a state machine restored from a snapshot differs from the original"
-ABSENT_KEYS: Final[dict[type, object]] = {str: "no-such-key", bytes: b"no-such-key", int: -1}
-MOST_VERBS: Final = 40
-ALWAYS_CHECKED: Final = 30
-"""So many of a test's restores are all checked. After that, one in ten is."""
+ABSENT_KEYS: Final = ("no-such-key", b"no-such-key", -1)
+ALWAYS_CHECKED_VALUES: Final = 10_000
+"""A test's restores are all checked until they add up to so many values. Then one in 32 is."""
 
+_LABELS: Final = ("query", "its answer", "restored")
 _warned: Final = WeakKeyDictionary[type, set[str]]()
+
+
+Rows = tuple[tuple[str, str], ...]
 
 
 @frozen
@@ -51,7 +53,7 @@ class Finding:
     """An attribute that differs after a restore. Unless it `is_fault`, that may be intended."""
 
     attribute: str
-    rows: tuple[tuple[str, str], ...]
+    rows: Rows
     advice: str
     is_fault: bool
 
@@ -75,6 +77,8 @@ class RestoreCheck:
     queries: list[bytes] = Factory(list)
     found: dict[str, Finding] = Factory(dict)
     _count: int = 0
+    _work: int = 0
+    """About how many values have been restored and compared."""
     _machine: object = None
     _of_instances: frozenset[Path] | None = None
     """The places at which even two new instances differ, as in the time of their creation."""
@@ -82,11 +86,11 @@ class RestoreCheck:
     def observe(self, original: Replica, machine: Any) -> None:
         """Now and then, add the `findings` for a state machine that a test has done with."""
         self._count += 1
-        if self._count > ALWAYS_CHECKED and self._count % 10:
+        if self._work > ALWAYS_CHECKED_VALUES and self._count % 32:
             return
         for each in self.findings(original, machine):
             self._machine, known = machine, self.found.get(each.attribute)
-            if known is None or each.is_fault > known.is_fault:
+            if known is None or (each.is_fault, len(each.rows)) > (known.is_fault, len(known.rows)):
                 self.found[each.attribute] = each
 
     def fault(self, index: int = 0) -> MachineFault | None:
@@ -119,6 +123,7 @@ class RestoreCheck:
         meta, chunks = original.snapshot()
         if (content := _read(chunks)) is None:
             return []
+        self._work += sum(map(len, content)) // 20
         copy = self.factory()
         restored = Replica(copy, self.codec)
         restored.restore(meta, content)
@@ -126,54 +131,61 @@ class RestoreCheck:
             # A node collects the changed topics after each command.
             if IWaitingStateMachine.providedBy(each):
                 IWaitingStateMachine(each).changed()
-        found = list(mismatches(machine, copy))
-        if found:
-            if self._of_instances is None:
-                self._of_instances = differing_paths(self.factory(), self.factory())
-            found = list(mismatches(machine, copy, self._of_instances))
+        found = self._first_mismatches(machine, copy)
         # The values are formatted first, because the queries may change them.
         rows = [_rows(each) for each in found]
-        evidence = self._evidence(machine, copy, found, original, restored)
-        judged = (
-            _judged(each, shown_rows + evidence.get(each.attribute, ()), machine)
-            for each, shown_rows in zip(found, rows, strict=True)
-        )
+        index, query, evidence = self._evidence(machine, copy, found, original, restored)
+        judged = [_judged(*pair, machine) for pair in zip(found, rows, strict=True)]
+        if evidence:
+            # A report of statistics differs too, but it asks for no key.
+            is_lookup = any(key in query for key in self._encoded_keys(found[index]))
+            judged[index] = _judged(found[index], rows[index] + evidence, machine, is_lookup)
         return sorted(judged, key=lambda each: not each.is_fault)
+
+    def _first_mismatches(self, machine: object, copy: object) -> list[Mismatch]:
+        """Return one mismatch for each attribute, apart from those that any two instances have."""
+        found, count = mismatches(machine, copy)
+        self._work += count
+        if found and self._of_instances is None:
+            of_new, _ = mismatches(self.factory(), self.factory())
+            self._of_instances = frozenset(each.path for each in of_new)
+        first: dict[str, Mismatch] = {}
+        for each in found:
+            if each.path not in (self._of_instances or ()):
+                first.setdefault(each.attribute, each)
+        return list(first.values())
 
     def _evidence(
         self, machine: Any, copy: Any, found: list[Mismatch], original: Replica, restored: Replica
-    ) -> dict[str, tuple[tuple[str, str], ...]]:
-        """Return the rows of a query whose answer a mismatch changes, by the attribute's name."""
+    ) -> tuple[int, bytes, Rows]:
+        """Return the position of a mismatch that changes an answer, the query, and its rows."""
         if not found or declared(machine) is not None:
-            return {}
+            return 0, b"", ()
 
         def answers(query: bytes) -> tuple[Result, Result]:
             return _answer(original, query), _answer(restored, query)
 
-        # A guess counts only if its answer is about its key, unlike a report of statistics.
-        guesses = [it for it, blank in self._guesses(original, found) if _same(*answers(blank))]
-        asked = {query: answers(query) for query in dict.fromkeys([*self.queries, *guesses])}
+        # Each key is tried as a query, unless the answer differs for any key.
+        keys = [key for each in found for key in self._encoded_keys(each)]
+        is_by_key = all(_same(*answers(self.codec.encode(each))) for each in ABSENT_KEYS)
+        queries = [*(keys if is_by_key else ()), *self.queries]
+        queries.sort(key=lambda query: not any(key in query for key in keys))
+        asked = {query: answers(query) for query in dict.fromkeys(queries)}
         wrong = {query: pair for query, pair in asked.items() if not _same(*pair)}
         words = Words(self.codec)
-        for each in found if wrong else ():
+        for index, each in enumerate(found if wrong else ()):
             with suppress(AttributeError):
                 object.__setattr__(copy, each.attribute, getattr(machine, each.attribute))
             for query, (right, before) in wrong.items():
                 if _same(right, _answer(restored, query)):
-                    rows = [("query", shown(words.command(query)))]
-                    rows += [("its answer", words.outcome(right))]
-                    return {each.attribute: (*rows, ("restored", words.outcome(before)))}
-        return {}
+                    texts = shown(words.command(query)), *map(words.outcome, (right, before))
+                    return index, query, tuple(zip(_LABELS, texts, strict=True))
+        return 0, b"", ()
 
-    def _guesses(self, replica: Replica, found: list[Mismatch]) -> Iterator[tuple[bytes, bytes]]:
-        """Yield queries for the keys that differ, each with the same query for an absent key."""
-        code = getattr(_own(replica).query, "__code__", None)
-        verbs = list(dict.fromkeys(_strings(code)))[:MOST_VERBS]
-        for key in (key for each in found for key in each.keys[:1]):
-            absent = ABSENT_KEYS.get(type(key), ABSENT_KEYS[str])
-            for one, other in [(key, absent), *(([it, key], [it, absent]) for it in verbs)]:
-                with suppress(RaftError):
-                    yield self.codec.encode(one), self.codec.encode(other)
+    def _encoded_keys(self, found: Mismatch) -> Iterator[bytes]:
+        for key in found.keys:
+            with suppress(RaftError):
+                yield self.codec.encode(key)
 
 
 def is_hand_written(replica: Replica) -> bool:
@@ -210,15 +222,6 @@ def _read(chunks: Iterator[bytes]) -> list[bytes] | None:
             return end.value  # type: ignore[no-any-return]
 
 
-def _strings(constant: object) -> Iterator[str]:
-    """Yield the string literals of a code object."""
-    if isinstance(constant, str):
-        yield constant
-    elif isinstance(constant, CodeType | tuple):
-        for each in constant.co_consts if isinstance(constant, CodeType) else constant:
-            yield from _strings(each)
-
-
 def _answer(replica: Replica, query: bytes) -> Result:
     """Answer as `Replica.query` does, but log nothing, since the query may be only a guess."""
     try:
@@ -232,14 +235,14 @@ def _same(one: Result, other: Result) -> bool:
     return sorted(one[1]) == sorted(other[1])
 
 
-def _rows(found: Mismatch) -> tuple[tuple[str, str], ...]:
-    other = shown(found.other)
+def _rows(found: Mismatch) -> Rows:
+    other = brief(found.other)
     if found.has_string_key:
         other = f"{MISSING!r}, and its key has become {str(found.path[-1])!r}"
-    return ("attribute", found.place), ("as it was", shown(found.one)), ("restored", other)
+    return ("attribute", found.place), ("as it was", brief(found.one)), ("restored", other)
 
 
-def _judged(found: Mismatch, rows: tuple[tuple[str, str], ...], machine: Any) -> Finding:
+def _judged(found: Mismatch, rows: Rows, machine: Any, is_proven: bool = False) -> Finding:
     name = found.attribute
     if found.has_string_key:
         advice = "JSON turns keys into strings. Write the dict as a list of pairs."
@@ -250,5 +253,4 @@ def _judged(found: Mismatch, rows: tuple[tuple[str, str], ...], machine: Any) ->
         "bring it back, or a restart loses it. If it is a cache or belongs to one process, write "
         f"`{DECLARATION} = {names!r}` in the class."
     )
-    is_proven = any(label == "query" for label, _ in rows)
     return Finding(name, rows, advice, is_proven or declared(machine) is not None)

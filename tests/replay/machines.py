@@ -7,8 +7,9 @@ import json
 import os
 import signal
 import sys
+import weakref
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, ClassVar
 
 import msgspec
 from attrs import Factory, define
@@ -62,6 +63,16 @@ class Tally:
 class SavesNothing(Tally):
     def snapshot(self) -> list[bytes]:
         return [b"{}"]
+
+
+class Single(Tally):
+    registry: ClassVar[Any] = weakref.WeakSet()
+
+    def __init__(self) -> None:
+        super().__init__()
+        if self.registry:
+            raise ValueError("the metric is registered already")
+        self.registry.add(self)
 
 
 class Measured(Tally):

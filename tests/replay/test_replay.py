@@ -87,6 +87,11 @@ def test_it_checks_a_snapshot_of_the_last_state(data: Path) -> None:
     assert replay(data, "SavesNothing", "--state-every", 0).code == 0
 
 
+def test_a_machine_that_allows_one_instance_is_replayed_without_that_check(data: Path) -> None:
+    ran = replay(write_directory(data, ADDS, Tally()), "Single")
+    assert (ran.code, "No snapshot was checked" in ran.out) == (0, True)
+
+
 def test_it_only_warns_of_what_may_be_a_metric(data: Path) -> None:
     ran = replay(write_directory(data, ADDS, Tally()), "Measured")
     assert ran.code == 0

@@ -128,6 +128,16 @@ class RebuildsAnIndex(Plain):
         self.index()
 
 
+class LooksUp(RebuildsAnIndex):
+    def apply(self, command, context):
+        super().apply(command, context)
+        return len(self.by_value["other"])
+
+    def __init__(self):
+        super().__init__()
+        self.index()
+
+
 class HasTuples(Plain):
     def apply(self, command, context):
         self.rows[command[1]] = (command[2], float("nan"))
@@ -289,7 +299,7 @@ class Declares(CountsCommands):
 QUIET = [
     *(Plain, WithTools, WithIdentity, CachesAnswers, HasCachedProperty, RebuildsAnIndex),
     *(HasTuples, Waiting, Pickled, ManyTypes, Linked, Attrs, Dataclass, CopyOnWrite),
-    *(CopiesThenYields, ExtendsTheStore, Declares),
+    *(CopiesThenYields, ExtendsTheStore, Declares, LooksUp),
 ]
 UNSURE = {CountsCommands: "metrics", Memoizes: "squares", KeepsAHeap: "heap"}
 
@@ -336,7 +346,7 @@ class Forgets(Plain):
         self.accounts[command[1]] = Row(command[2], None)
 
     def query(self, query):
-        return self.accounts[query[1]].value if query[0] == "account" else None
+        return self.accounts[query[-1]].value
 
 
 @pytest.mark.parametrize("tool", [stormed, checked])
@@ -344,24 +354,48 @@ def test_a_forgotten_dict_is_named_with_both_values_and_a_query(tool):
     with pytest.raises(MachineFault) as caught:
         tool(Forgets)
     assert re.search(
-        r"attribute +self.accounts\['(.)'\]\n +as it was +<.*Row.*\n +restored +\(missing\)\n"
-        r" +query +\['account', '\1'\]\n +its answer +\d\n +restored +'raises KeyError'",
+        r"attribute +self.accounts\['(.)'\]\n +as it was +Row\(former=None, value=\d\)\n"
+        r" +restored +\(missing\)\n"
+        r" +query +'\1'\n +its answer +\d\n +restored +'raises KeyError'",
         str(caught.value),
     )
 
 
-def test_a_query_of_the_storm_proves_a_forgotten_value():
-    class Last(Plain):
-        last = None
+def test_a_query_of_the_storm_proves_a_forgotten_key():
+    class WithVerbs(Forgets):
+        def query(self, query):
+            return super().query(query) if query[0] == "get" else None
+
+    with pytest.raises(MachineFault, match=r"query +\['get', "), SimCluster(WithVerbs) as cluster:
+        cluster.storm(200, commands, queries)
+
+
+def test_a_query_for_statistics_is_only_shown():
+    def with_statistics(machine, state):
+        with SimCluster(machine) as cluster:
+            cluster.storm(200, commands, lambda rng: ["stats"])
+
+    (text,) = warnings_of(with_statistics, CountsCommands)
+    assert re.search(r"query +\['stats'\]", text)
+
+
+def test_records_that_all_refer_to_each_other_are_compared_and_shown():
+    @dataclass
+    class User:
+        friends: list
+
+    class Graph(Plain):
+        def __init__(self):
+            super().__init__()
+            self.users, self.last = [User([]) for _ in range(30)], None
+            for each in self.users:
+                each.friends += self.users
 
         def apply(self, command, context):
-            self.last = command[2]
+            self.last = self.users[0]
 
-        def query(self, query):
-            return self.last
-
-    with pytest.raises(MachineFault, match=r"attribute +self.last\n"), SimCluster(Last) as cluster:
-        cluster.storm(200, commands, queries)
+    (text,) = warnings_of(checked, Graph)
+    assert "User(friends=[User(...), " in text
 
 
 @pytest.mark.parametrize("tool", [stormed, checked])

@@ -191,7 +191,9 @@ class Auditor:
         watched: Any = replica.machine
         original, machine, version = self.replica, self.machine, replica.versions.active
         is_probed = self.restored_count < PROBED_RESTORES and is_hand_written(replica)
-        with reading_late(watched) if is_probed and since else nullcontext():
+        # `state=` is for snapshots whose bytes cannot be compared.
+        is_read_late = is_probed and since and self.states.read is None
+        with reading_late(watched) if is_read_late else nullcontext():
             for record in since:
                 replica.apply(record)
         self.restored_count += 1

@@ -180,8 +180,14 @@ class _Run:
         check = RestoreCheck(lambda: self._factory("")[0], replica.codec, queries)
         if not is_hand_written(replica) or replica.restorations.current is not None:
             return
-        with _as_a_node():
+        try:
             findings = check.findings(replica, replica.application)
+        except BadConfiguration as error:
+            # A class that takes a lock, or registers a metric, can have only one instance.
+            self.report.note(f"No snapshot was checked, which needs a second instance: {error}.")
+            return
+        except Exception as error:
+            raise _NodeWouldStop(error) from error
         for each in findings:
             if each.is_fault:
                 self.report.add(
