@@ -107,7 +107,7 @@ def check(
 
 
 def _print(report: Report) -> None:
-    from raft.tools.release.conditions import CHECKED_BY_NODES
+    from raft.tools.release.conditions import CHECKED_BY_NODES, UNKNOWN_CONSTRAINTS
 
     for each in sorted(report.changes, key=lambda each: each.verdict != "safe"):
         prefix = {"safe": "", "breaks": "BREAKS: ", "accepted": "Accepted: "}[each.verdict]
@@ -117,7 +117,8 @@ def _print(report: Report) -> None:
         if each.verdict == "breaks" and not each.stops_nodes:
             say(f"  If that does not concern you, add --accept {each.name}")
     if not report.changes:
-        say("Nothing has changed that another release depends on.")
+        unless = ", unless a constraint has" * (UNKNOWN_CONSTRAINTS in report.conditions)
+        say(f"Nothing has changed that another release depends on{unless}.")
     for name in report.unused_accepts:
         say(f"{name} breaks nothing; remove --accept {name}", "yellow")
     if conditions := [each for each in report.conditions if each not in CHECKED_BY_NODES]:

@@ -77,6 +77,7 @@ def test_like_conditions_are_joined_and_those_that_can_lose_a_value_come_first(c
         "def remind(self, at",
     )
     _, out, _ = check(module := shop(*edits))
+    assert "keeps its value" not in out
     printed = out.partition("Conditions:\n")[2].partition("\n\n")[0].splitlines()
     assert printed == [
         (
@@ -87,6 +88,15 @@ def test_like_conditions_are_joined_and_those_that_can_lose_a_value_come_first(c
     ]
     conditions = json.loads(check(module, "--json")[1])["conditions"]
     assert conditions == [*(each[2:] for each in printed), ROLLED_BACK]
+
+
+def test_format_1_does_not_claim_that_no_constraint_has_changed(check):
+    file = Path("release.json")
+    file.write_text(json.dumps(json.loads(file.read_text()) | {"format": 1}))
+    code, out, _ = check(shop("price: str", "price: Annotated[str, pydantic.Field(max_length=5)]"))
+    assert code == 0
+    assert "depends on, unless a constraint has." in out
+    assert "This check cannot tell" in out
 
 
 def test_a_new_field_alone_prints_no_condition(check):

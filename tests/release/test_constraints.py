@@ -11,6 +11,7 @@ from raft.tools.release.description import read
 from raft.tools.release.plan import report_on
 from tests.objects.loading import load
 from tests.release.deploys import checked, described
+from tests.release.shop import shop
 
 SOURCE = """
 import attrs, dataclasses, msgspec, pydantic
@@ -114,3 +115,15 @@ def test_format_1_makes_no_constraint_look_new(hint):
     report = report_on(Changes(read(json.dumps(plain).encode()), *described(module)))
     assert (report.ok, report.changes) == (True, [])
     assert report.conditions == [UNKNOWN_CONSTRAINTS] * (hint != "str")
+
+
+def test_a_tightened_job_is_a_condition_that_precedes_those_which_a_node_checks():
+    edits = (
+        "to: str",
+        "to: Annotated[str, pydantic.Field(max_length=5)]",
+        '    note: str = ""\n',
+        "",
+    )
+    first, second = checked(shop(), shop(*edits)).conditions[:2]
+    assert first.endswith("Mail.to fits max_length=5.")
+    assert second.startswith("No pending timer")

@@ -41,6 +41,7 @@ SMS_HANDLER = "# handlers", '@worker.handler("mail")\ndef text(job: BlockingItem
 MODEL = "@dataclass(kw_only=True)\nclass Order:", "class Order(pydantic.BaseModel):"
 SWEEP = method("@command(every=datetime.resolution * 10**9)", "def sweep(self) -> None: ...")
 SIZE = "= Status.OPEN\n", "= Status.OPEN\n    size: int = 1\n"
+COPY = "to: str\n", "to: str\n    cc: str = ''\n"
 UUID_FIELD = "ref: UUID = field(default_factory=uuid4)"
 UUIDS = "import pydantic", "import pydantic\nfrom dataclasses import field\nfrom uuid import *"
 SHORT = *MODEL, "customer: str", "customer: str = pydantic.Field(max_length=4)"
@@ -156,7 +157,7 @@ ROWS = {
         )
     ],
     "Add a field to a job's class": [
-        case("nodes", "Mail.copies is new", "to: str\n", "to: str\n    copies: int = 1\n"),
+        case("workers", "Mail.copies is new", "to: str\n", "to: str\n    copies: int = 1\n"),
         case(
             *("", "New workers cannot read the jobs"),
             *("to: str\n", "to: str\n    copies: int\n", 'to="ada"', 'to="ada", copies=1'),
@@ -369,9 +370,9 @@ OTHERS = [
     ),
     case("nodes", "Otherwise calls that use orders fail with stored-types", *DECIMAL, *TO_DECIMAL),
     case("nodes", "or use keep_serving=True", *migration("self.visits.clear()")),
-    case("nodes", "Older workers ignore Mail.cc in", "to: str\n", "to: str\n    cc: str = ''\n"),
+    case("workers", "Older workers ignore Mail.cc in", *COPY),
     case("nodes", "roll back at any time", *NEW_QUERY),
-    case("nodes", "jobs can do without Mail.cc", "to: str\n", "to: str\n    cc: str = ''\n"),
+    case("nodes", "jobs can do without Mail.cc", *COPY, *NEW_QUERY),
     case("nodes", "later releases must keep the wider types", "price: str", "price: str | None"),
     case("nodes", "A call without the argument note of visit()", "date)", "date, note: str = '')"),
     case("nodes", "Only then store values in Order.size", *SIZE, "date)", "date, big: int = 0)"),
@@ -438,3 +439,54 @@ def test_a_queue_that_loses_its_last_handler_is_a_break():
     # No attempt fails, but these jobs never run.
     report = checked(shop(), shop('handler("mail")', 'handler("post")'))
     assert [each.name for each in report.changes if each.verdict == "breaks"] == ["mail.Mail"]
+
+
+TEXT = "day: date)", "day: date, text: str = '')"
+
+
+@pytest.mark.parametrize(
+    ("before", "edits"),
+    [
+        ((), TEXT),
+        (TEXT, TEXT[::-1]),
+        ((), (*TEXT, "    by_name", "    audit: Table[int, str]\n    by_name")),
+    ],
+    ids=["new", "deleted", "beside a new table"],
+)
+def test_an_optional_argument_may_be_stored_under_another_name(before, edits):
+    report = checked(shop(*before), shop(*before, *edits))
+    assert report.conditions[0].startswith("A call without the argument text of visit() resets")
+    assert "Only then" not in str(report.plan)
+
+
+@pytest.mark.slow
+def test_no_job_runs_without_its_new_field():
+    before = (
+        *("worker = Worker()", "worker = Worker()\nsent = []"),
+        *('assert job.value.to == "ada"', "sent.append(job.value)"),
+    )
+    old, new = shop(*before), shop(*before, *COPY, 'to="ada"', 'to="ada", cc="bob"')
+    report = checked(old, new)
+    deploy = Deploy(old, new, use, report)
+    with deploy.started():
+        for party in report.order:
+            if party == "workers":
+                deploy.running[party] = [new]
+            elif party == "nodes":
+                old.worker.drain(deploy.cluster)
+                old.sent.clear()
+                deploy.cluster.deploy(new.App)
+            deploy.traffic()
+            deploy.traffic()
+    assert old.sent == []
+    assert new.sent[-1].cc == "bob"
+
+
+def test_an_edit_of_a_class_is_not_repeated_for_a_default_of_that_class():
+    before = "@dataclass\nclass Address:", "@dataclass(frozen=True)\nclass Address:"
+    before += "address: Address", "address: Address = Address('A')"
+    old = shop(*before)
+    edited = shop(*before, "street: str", "street: str\n    flat: int = 0")
+    assert [each.name for each in checked(old, edited).changes] == ["Address.flat"]
+    edited = shop(*before, "Address('A')", "Address('B')")
+    assert [each.name for each in checked(old, edited).changes] == ["Order.address"]

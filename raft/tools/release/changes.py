@@ -294,15 +294,11 @@ class Changes:
             self._judge_deleted_input(edit, change, method)
         elif may_store and edit.old is None and not is_refused:
             self._judge_new_input(edit, change)
-        if record and is_stored and not is_refused:
-            if is_nested:
-                change.say(
-                    f"Deploy every caller that writes {record} before you store values in it."
-                )
-                # Until then it has its default, which an older node ignores in an argument.
-                change.postponed.append(("store values", edit.name))
-                return
-            change.say(f"It keeps its value if an older caller's {record} replaces the row.")
+        if is_nested and not is_refused:
+            change.say(f"Deploy every caller that writes {record} before you store values in it.")
+            # Until then it has its default, which an older node ignores in an argument.
+            change.postponed.append(("store values", edit.name))
+            return
         cannot_wait = edit.old and edit.new and is_recoded(edit.old.shape, edit.new.shape)
         if _is_new_argument(edit) and (cannot_wait or not self._waits(edit, change)):
             change.fails_newer.add(method)
@@ -313,16 +309,15 @@ class Changes:
 
         A node keeps the field for an older caller only if the argument's own class is stored.
         """
-        namesakes = self._stored.fields[_name_in_code(edit)] & self.new_fields
         if edit.records and edit.name in self.new_fields:
             resets = self._in_subclasses(edit) & self.new_fields
-        elif not namesakes and self._stored_before.fields[_name_in_code(edit)]:
-            # Those fields have their values already, so it would not help to wait.
-            change.assume(Condition.KEPT_IF_LEFT_OUT, _lower(edit.label))
-            return
         else:
-            # Under another name, the command may store it in any new field.
-            resets = namesakes or self.new_fields
+            # Under another name, the command may store it in any field of a record.
+            namesakes = self._stored.fields[edit.name.rpartition(".")[2]]
+            resets = {it for it in self.new_fields if (it in namesakes if namesakes else "." in it)}
+            if not resets:
+                # It would not help to wait, if the field has its values already.
+                change.assume(Condition.KEPT_IF_LEFT_OUT, _lower(edit.label))
         if resets:
             change.say("Older callers leave it out.")
         change.resets |= resets
@@ -343,7 +338,7 @@ class Changes:
         if tag in stored.nested:
             # That node refuses to replace a nested record that has a value in this field.
             change.fails_newer.add(method)
-        elif tag not in stored.tags and stored.fields[_name_in_code(edit)]:
+        elif tag not in stored.tags and edit.old and edit.old.optional:
             change.assume(Condition.KEPT_IF_LEFT_OUT, _lower(edit.label))
 
     def _has_factory(self, edit: Edit) -> bool:
@@ -503,6 +498,8 @@ class Changes:
     def _judge_old_jobs(self, root: Edit) -> None:
         for edit, change in self._edits(root):
             self.edits_jobs = True
+            # A command builds the job from its arguments or from rows.
+            _judge_constraints(edit, change, may_store=False)
             self._judge_meaning(edit, change)
             if _fails(edit.old, edit.new, None) or self._may_be_renamed(edit):
                 change.refuse(
@@ -537,10 +534,6 @@ def _judge_constraints(edit: Edit, change: Change, may_store: bool = True) -> bo
     if (lifted := stricter(old, new)) and may_store:
         change.postponed.append((f"go beyond {written(lifted)}", _lower(edit.label)))
     return bool(lifted)
-
-
-def _name_in_code(edit: Edit) -> str:
-    return edit.name.rpartition(".")[2]
 
 
 def _fails(

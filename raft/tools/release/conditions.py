@@ -9,7 +9,8 @@ from typing import Final
 class Condition(Enum):
     """A sentence with a place for its subjects, named by the word that joins them.
 
-    They are printed in this order, so those that can lose a value come first.
+    They are printed in this order, so those that can lose a value come first, and those that a
+    starting node checks come last.
     """
 
     NOT_STORED_YET = (
@@ -17,12 +18,10 @@ class Condition(Enum):
         "can reset them, without an error."
     )
     KEPT_IF_LEFT_OUT = (
-        "A call without {or} resets no stored value that you need. The callers of one release "
-        "never give that."
+        "A call without {or} resets no stored value that you need. During the deploy, some callers "
+        "leave that out, and the command gets the default without an error."
     )
     IGNORED_IN_JOBS = "Until the workers are deployed, jobs can do without {and}."
-    NO_TIMER = "No pending timer or pass calls {or}."
-    JOBS_HAVE = "Each pending job has {and}, even one that an earlier release has enqueued."
     VALID = "Each value of {and}."
     FITS = "In stored rows and in the calls of older callers, {and}."
     UNIQUE = "No two rows have the same value of {or}."
@@ -31,11 +30,13 @@ class Condition(Enum):
         "Each caller of {or} is a proxy that may write, and all nodes and callers have txraft 0.6 "
         "or later."
     )
+    NO_TIMER = "No pending timer or pass calls {or}."
+    JOBS_HAVE = "Each pending job has {and}, even one that an earlier release has enqueued."
 
 
 UNKNOWN_CONSTRAINTS: Final = (
-    "No constraint such as max_length has changed. A description of format 1 has none; to compare "
-    "them, describe the deployed release again."
+    "You have changed no constraint such as max_length. This check cannot tell, because the file "
+    "has format 1; describe the deployed release again."
 )
 ROLLED_BACK: Final = (
     "This code also fits the fields and types that earlier or rolled-back releases have left in "

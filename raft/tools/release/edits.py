@@ -43,9 +43,16 @@ def edits_in(edit: Edit, retired: Collection[str]) -> Iterator[Edit]:
     if edit.old is None or edit.new is None:
         yield edit
         return
-    if _surface(edit.old) != _surface(edit.new):
+    inner = [*_edits_of_records(edit.old.shape, edit.new.shape, retired)]
+    # A default that is a record changes with each edit of its class, and would repeat that edit.
+    old = replace(edit.old, default=edit.new.default) if inner else edit.old
+    if _surface(old) != _surface(edit.new):
         yield edit
-    for old, new in record_pairs(edit.old.shape, edit.new.shape):
+    yield from inner
+
+
+def _edits_of_records(before: Shape, after: Shape, retired: Collection[str]) -> Iterator[Edit]:
+    for old, new in record_pairs(before, after):
         renamed = renamed_fields(old.fields, new.fields, new.classes, retired)
         successors = {former: new.fields[name].names[-1] for name, former in renamed.items()}
         for key in sorted(old.fields.keys() | new.fields.keys()):

@@ -1,7 +1,8 @@
 """The order of a deploy, and the verdict on it.
 
 Nodes go first, unless older callers fail on new nodes and new callers work with the older ones.
-Workers go with the callers, unless the nodes will enqueue jobs that only new workers can read.
+Workers go with the callers, unless the nodes will enqueue jobs that only new workers can read
+in full.
 """
 
 from __future__ import annotations
@@ -55,9 +56,12 @@ class Report(Struct):
 def report_on(changes: Changes, accepted: Collection[str] = ()) -> Report:
     """Choose the order, and judge each change in it."""
     found = [*changes.found.values()]
-    callers_first = any(it.fails_older for it in found) and not any(it.fails_newer for it in found)
+    nodes_can_wait = not any(it.fails_newer for it in found)
+    callers_first = nodes_can_wait and any(it.fails_older for it in found)
     needs = {each.workers for each in found}
-    workers_first = "first" in needs or (callers_first and "last" not in needs)
+    # An older worker would run a job without its new fields, and report no error.
+    prefers_workers = callers_first or (nodes_can_wait and bool(changes.ignored))
+    workers_first = "first" in needs or (prefers_workers and "last" not in needs)
     order = ["callers", "nodes"] if callers_first else ["nodes", "callers"]
     if changes.old.queues or changes.new.queues:
         order.insert(0 if workers_first else order.index("nodes") + 1, "workers")
