@@ -12,8 +12,8 @@ import msgspec
 from counter import Counter
 from zope.interface import implementer
 
+from raft import UnknownCommand
 from raft.codec import Codec
-from raft.errors import UnknownCommand
 from raft.interfaces import Context, IStateMachine, IVersionedStateMachine, Value
 
 

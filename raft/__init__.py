@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from raft.client import RaftClient, SavedSession
     from raft.core.configuration import Configuration, Member
     from raft.core.outputs import ConfigurationCommitted, Role, RoleChanged
-    from raft.errors import CommandError, RaftError
+    from raft.errors import CommandError, RaftError, UnknownCommand
     from raft.interfaces import (
         Context,
         IEncodedStateMachine,
@@ -105,6 +105,7 @@ __all__ = [
     "SavedSession",
     "ServingEnded",
     "SessionCall",
+    "UnknownCommand",
     "Value",
     "close_sessions",
     "get_entry",
@@ -126,7 +127,7 @@ _MODULES = {
     "raft.client": ("RaftClient", "SavedSession"),
     "raft.core.configuration": ("Configuration", "Member"),
     "raft.core.outputs": ("ConfigurationCommitted", "Role", "RoleChanged"),
-    "raft.errors": ("CommandError", "RaftError"),
+    "raft.errors": ("CommandError", "RaftError", "UnknownCommand"),
     "raft.interfaces": (
         *("Context", "IGradualStateMachine", "IOnDiskStateMachine", "IPreparingStateMachine"),
         *("IRevivedStateMachine", "ITimedStateMachine", "IWaitingStateMachine"),
