@@ -3,6 +3,8 @@
 Every node tells its core the priorities from the health reports, which order the elections. A
 leader has an `UnfitLeader` for each voter with a higher priority, whose fault is that this voter
 could lead. So each voter has its own backoff, and one that flaps does not delay the others.
+
+A leader whose release or clock is not the majority's gives way to a good successor of any priority.
 """
 
 from __future__ import annotations
@@ -11,14 +13,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from attrs import Factory, define
+from attrs import Factory, define, field
 from twisted.internet.defer import Deferred
 
 from raft.core import events as ev
 from raft.core.roles import Leader
 from raft.node.context import NodeContext, Serving
 from raft.node.health.reports import STOPPING, Preference, Reports
-from raft.node.health.successors import WRONG_CLOCK, Successors
+from raft.node.health.successors import OTHER_RELEASE, WRONG_CLOCK, Successors
 from raft.node.health.unfit_leader import UnfitLeader
 from raft.node.health.voter_links import VoterLinks
 from raft.node.upgrades.policy import Upgrades
@@ -31,7 +33,7 @@ UNABLE: Final = -1
 
 @define(eq=False)
 class PreferredLeader:
-    """Follows the voters' priorities. While they are equal, it has no effect.
+    """Follows the voters' priorities. While they are equal, only the leader's release matters.
 
     Attributes:
         transfer: transfers leadership to a node, with a timeout in seconds.
@@ -48,6 +50,18 @@ class PreferredLeader:
     _posted: dict[str, int] = Factory(dict)
     _chosen_term: int = 0
     """The last term whose leader an operator is known to have chosen."""
+    _giving_way: UnfitLeader = field(init=False)
+
+    @_giving_way.default
+    def _make_giving_way(self) -> UnfitLeader:
+        return UnfitLeader(
+            self.context,
+            lambda: "" if not (defect := self._defect()) or self._leader_obstacle() else defect,
+            lambda id: not self._voter_obstacle(id),
+            self.transfer,
+            FIRST_SECONDS,
+            is_urgent=False,
+        )
 
     @property
     def is_chosen(self) -> bool:
@@ -66,15 +80,13 @@ class PreferredLeader:
         for report in self.reports.newest.values():
             differ |= report.preference.priority != own
             self._chosen_term = max(self._chosen_term, report.preference.chosen_term)
+        self._giving_way.update()
         if not (differ or self._posted or self._is_leaving):
             return
         if (priorities := self._election_priorities()) != self._posted:
             self._posted = priorities
             self.context.turns.post(ev.Priorities(priorities))
-        voters, better = (
-            self.context.server.configuration.voters,
-            self._better_than(self.context.id),
-        )
+        voters, better = self.context.server.configuration.voters, self._better_than(own)
         self._transfers = {id: each for id, each in self._transfers.items() if id in voters}
         for id in better:
             if id not in self._transfers:
@@ -106,21 +118,27 @@ class PreferredLeader:
                 found[id] = UNABLE
         return found
 
-    def _better_than(self, leader: str) -> list[str]:
-        """Return the voters with a higher priority than `leader`, the best first."""
-        voters = self.context.server.configuration.voters - {leader}
+    def _better_than(self, priority: int) -> list[str]:
+        """Return the voters with a higher priority, the best first."""
+        voters = self.context.server.configuration.voters
         ranked = sorted((-(self.reports.priority(id) or 0), id) for id in voters)
+        return [id for negated, id in ranked if -negated > priority]
+
+    def _defect(self) -> str:
+        """Return why this node should not lead although it serves, or ""."""
+        if self.context.server.leader_id != self.context.id:
+            return ""
         # An election can be won with a wrong clock, and the timers would then wait.
-        is_off = self._posted and self.reports.clocks.is_off(leader)
-        own = UNABLE if is_off else self.reports.priority(leader) or 0
-        return [id for negated, id in ranked if -negated > own]
+        if self._posted and self.reports.clocks.is_off(self.context.id):
+            return WRONG_CLOCK
+        common = self.successors.majority_release()
+        return OTHER_RELEASE if common and common != self.reports.release else ""
 
     def _fault(self, id: str) -> str:
-        own = self.context.id
-        if id not in self._better_than(own) or self._voter_obstacle(id) or self._leader_obstacle():
+        is_better = (self.reports.priority(id) or 0) > self.context.settings.priority
+        # A leader with a defect chooses its successor itself, and two transfers would collide.
+        if not is_better or self._voter_obstacle(id) or self._leader_obstacle() or self._defect():
             return ""
-        if self.reports.clocks.is_off(own):
-            return WRONG_CLOCK
         return f"{id} has a higher priority"
 
     def _leader_obstacle(self) -> str:
@@ -170,11 +188,9 @@ class PreferredLeader:
         """Return a sentence on why the voter with the highest priority does not lead, or ""."""
         leader = self.context.server.leader_id
         priority = self.reports.priority(leader) if leader else None
-        if leader is None or priority is None or not (better := self._better_than(leader)):
+        if leader is None or priority is None or not (better := self._better_than(priority)):
             return ""
         id = better[0]
-        if (self.reports.priority(id) or 0) <= priority:
-            return f"{leader} leads, but {WRONG_CLOCK}."
         if leader != self.context.id:
             report = self.reports.newest.get(leader)
             unexplained = f"{id} has a higher priority than the leader, {leader}."

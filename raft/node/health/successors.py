@@ -6,7 +6,7 @@ A good successor:
 2. is not stopping, and is connected to every voter that the leader reaches,
 3. answers the leader, and has caught up with its log,
 4. has working indexes, and runs no migration,
-5. runs the leader's release of the application,
+5. runs the majority's release of the application, or the leader's if no majority agrees,
 6. has a clock that agrees with those of most voters, and
 7. is ready, and not slow.
 
@@ -17,6 +17,7 @@ elects a leader.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
@@ -31,6 +32,7 @@ from raft.node.upgrades.policy import Upgrades
 PROMPT_HEARTBEATS: Final = 2
 """A follower that has answered within so many heartbeats can take over without a delay."""
 WRONG_CLOCK: Final = "its clock differs from the others' by more than an hour"
+OTHER_RELEASE: Final = "it runs another release of the application than most voters"
 _UNREACHABLE: Final = "it is unreachable"
 
 
@@ -107,14 +109,25 @@ class Successors:
         leads = isinstance(self.context.server.state, Leader)
         if leads and self.upgrades.runs_other_code(id) and not self.upgrades.runs_active_schema(id):
             return "it runs other code than the leader, and the upgrade is not complete"
-        # Which of two releases is the newer is not known, but callers work with the leader's.
+        # Which of two releases is the newer is not known. The leader's alone does not decide,
+        # because a rolling deploy leaves the leadership with the host that it has missed.
         led, own = self.reports.last_led or NodeReport(), report.condition.application_release
-        serving = self.reports.release if leads else led.condition.application_release
-        if not serving or own == serving:
+        leaders = self.reports.release if leads else led.condition.application_release
+        common = self.majority_release()
+        if not (common or leaders) or own == (common or leaders):
             return ""
         if own is None:
             return "its version of txraft does not report the release of the application"
+        if common:
+            return OTHER_RELEASE
         return "it runs another release of the application than the leader"
+
+    def majority_release(self) -> str | None:
+        """Return the release that a majority of the voters is running, if there is one."""
+        voters, reports = self.context.server.configuration.voters, self.reports
+        running = filter(reports.is_near, voters & reports.newest.keys())
+        counts = Counter(reports.newest[id].condition.application_release for id in running)
+        return next((each for each, count in counts.items() if 2 * count > len(voters)), None)
 
     def best(self, ids: Sequence[str]) -> str | None:
         """Return the best successor among the voters `ids`, and of equal ones the first."""

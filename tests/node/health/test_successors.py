@@ -174,11 +174,43 @@ def test_without_a_good_successor_a_leader_is_still_elected():
         assert (cluster.leader, cluster.write(ADD)) == ("n2", 1)
 
 
-def test_a_preferred_leader_whose_clock_jumps_gives_way():
+def test_a_preferred_leader_whose_clock_jumps_gives_way(logged_texts):
     with Sites(100, 50, 0) as cluster:
         cluster.settle("n1")
         set_clock(cluster, "n1", 86_400)
         cluster.until(lambda: cluster.leader == "n2", 8)
+        assert sum("because its clock differs" in each for each in logged_texts) == 1
+
+
+def deploy(cluster, ids, code):
+    for id in ids:
+        cluster.run(cluster.nodes[id].stopService())
+        cluster.install(id, code)
+        cluster.advance(2)
+
+
+@pytest.mark.parametrize(
+    ("priorities", "missed", "leaders"),
+    [((100, 50, 0), "n3", ["n1"]), ((100, 50, 0), "n1", ["n2"]), ((50,) * 3, "n1", ["n2", "n3"])],
+)
+def test_a_rolling_deploy_does_not_leave_the_leadership_with_a_missed_host(
+    priorities, missed, leaders
+):
+    with Sites(*priorities, code=Tally) as cluster:
+        cluster.advance(6)
+        deploy(cluster, sorted(cluster.nodes.keys() - {missed}), LaterTally)
+        cluster.until(lambda: cluster.leader in leaders, 6)
+        term = cluster.term
+        cluster.advance(8)
+        assert (cluster.write(["reset", {}]), cluster.term) == (None, term)
+
+
+def test_a_chosen_leader_stays_with_another_release():
+    with Sites(50, 50, 50, code=Tally) as cluster:
+        deploy(cluster, [id := cluster.follower], LaterTally)
+        cluster.run(cluster.caller.transfer_leadership(id))
+        cluster.advance(8)
+        assert cluster.leader == id
 
 
 def test_a_voter_that_reports_no_release_is_not_preferred():
