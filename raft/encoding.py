@@ -26,6 +26,7 @@ ANSWER_IS_LIMITED: Final = ContextVar("raft answer is limited", default=True)
 
 FIRST_BUFFER_BYTES: Final = 2 << 10
 _SMALL: Final = frozenset({int, float, bool, type(None)})
+_MUTABLE: Final = frozenset({bytearray, list, dict})
 _SECOND_BUFFER_BYTES: Final = 64 << 10
 encode_msgpack_into: Final = msgspec.msgpack.Encoder().encode_into
 # A copy is quicker than a call of `bytearray`, and `b"" + buffer` is quicker than one of `bytes`.
@@ -60,11 +61,13 @@ class HookedEncoder:
         hook, may_repeat = self._hook, True
 
         def convert(each: object) -> Any:
-            if (pair := converted.get(id(each))) is None:
-                pair = each, hook(each)
-                if may_repeat:
-                    converted[id(each)] = pair
-            return pair[1]
+            if (pair := converted.get(id(each))) is not None:
+                return pair[1]
+            result = hook(each)
+            if may_repeat:
+                # The hook may fill the same buffer again for the next object.
+                converted[id(each)] = each, result.copy() if type(result) in _MUTABLE else result
+            return result
 
         encoder = msgspec.msgpack.Encoder(enc_hook=convert)
 

@@ -115,6 +115,17 @@ def test_a_generator_in_a_command_or_an_answer_arrives_whole(count, is_limited):
         assert encoding.encode_answer(value(), codec._encode_into) == expected
 
 
+def test_a_hook_may_reuse_its_buffer():
+    buffer = bytearray()
+
+    def hook(each):
+        buffer[:] = b"%d" % each.stop
+        return buffer
+
+    content = Codec(encode_hook=hook).encode([*map(range, range(2000))])
+    assert msgspec.msgpack.decode(content) == [b"%d" % at for at in range(2000)]
+
+
 def test_a_hook_does_not_lift_the_limit_of_an_answer(monkeypatch):
     monkeypatch.setattr(encoding, "LARGEST_ANSWER_BYTES", LIMIT_BYTES)
     with pytest.raises(encoding.AnswerTooLarge):
