@@ -400,6 +400,22 @@ def test_a_record_that_is_rebuilt_within_a_dict_is_checked(fields, changes):
     assert "never names it" in found
 
 
+@pytest.mark.parametrize("result", ["dict(Account(**row))", "Account(**row).model_dump()"])
+@pytest.mark.parametrize(("fields", "values"), REBUILT[:2])
+def test_the_dump_of_a_rebuilt_row_is_checked(result, fields, values):
+    found = failure(release_with(fields), [CREDIT], convert(result))
+    assert values in found
+    assert "rebuild no record" in found
+
+
+def test_a_dict_with_the_fields_of_a_class_is_no_dump():
+    result = (
+        f"{{at: row[at] for at in Account.model_fields}} | {{{DECIMAL}, 'BANNED'.lower(): True}}"
+    )
+    release = migrated(release_with(""), [CREDIT], convert(result))
+    assert release.changed_fields == [("accounts.banned", 2), ("accounts.credit", 2)]
+
+
 def test_the_refusal_of_a_record_within_a_dict_names_a_remedy_that_works():
     first = release_with(REBUILT[1][0])
     result = f"{{{DECIMAL}, 'address': row['address'] and Address(**row['address'])}}"

@@ -71,7 +71,10 @@ class Changing:
     that place, and `given` what it has returned there. The first two may be `MISSING`.
 
     Attributes:
-        names: those of the fields that a dict has changed.
+        names: those of the fields that a dict has changed, other than within a dump.
+        dumped: the classes whose objects the function may turn into dicts. A dict with all their
+            fields may be such a dump, whose values come from a constructor.
+        has_dump: whether one was met since this was last cleared.
         has_former_order: whether the present row is as the function has seen it, and the function
             sorts nothing. Otherwise the items of its lists may have other positions.
     """
@@ -79,6 +82,8 @@ class Changing:
     def __init__(self, machine_version: int) -> None:
         self._machine_version = machine_version
         self.names: set[str] = set()
+        self.dumped: set[type] = set()
+        self.has_dump = False
         self.has_former_order = True
 
     def changed(self, place: Place, stored: Any, former: Any, given: Any) -> Any:
@@ -86,7 +91,8 @@ class Changing:
         if stored is not MISSING and has_changes(place.node, given, or_value=True):
             member, inner = place.member_of(stored)
             if isinstance(member.node, Record) and isinstance(given, dict):
-                return self._record(member, member.node, inner, former, given)
+                change = self._dump if self._is_dump(member.node, given) else self._record
+                return change(member, member.node, inner, former, given)
             # An empty container has nothing to change, and may get new items that are dicts.
             node = member.node if inner else None
             if node and node.kind in _ARRAYS and not isinstance(given, dict):
@@ -106,6 +112,18 @@ class Changing:
                 f"return the whole {node.head()}",
             )
         return check.plain_of(node, given, storing(self._machine_version))
+
+    def _is_dump(self, node: Record, given: dict[Any, Any]) -> bool:
+        return node.cls in self.dumped and all(each.name in given for each in node.slots)
+
+    def _dump(
+        self, member: Member, node: Record, stored: Any, former: Any, given: dict[Any, Any]
+    ) -> Any:
+        names, self.names, self.has_dump = self.names, set(), True
+        try:
+            return self._record(member, node, stored, former, given)
+        finally:
+            self.names = names
 
     def _record(
         self, member: Member, node: Record, stored: Any, former: Any, given: dict[Any, Any]
