@@ -6,13 +6,17 @@ settings all jobs would share. Like a request of Django's ASGI server, each job 
 
 from __future__ import annotations
 
+import asyncio
 import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, TypeVar
+from weakref import WeakSet
 
+from raft.worker.database_errors import shows_broken_connection
 from raft.worker.django_connections import close_connections, end_job, uses_django
 
 T = TypeVar("T")
@@ -36,15 +40,12 @@ class QueryThreads:
             return
         # `async with` would need a loop, and only recent versions let it take an executor.
         key = asgiref.ThreadSensitiveContext()
-        bridge.context_to_thread_executor[key] = (lazy := _LazyThread(self._take))
+        bridge.context_to_thread_executor[key] = lazy = _LazyThread(self._take, self._release_later)
         bridge.thread_sensitive_context.set(key)
         try:
             yield
         finally:
-            # A task that outlasts its job then gets a new thread from asgiref.
-            del bridge.context_to_thread_executor[key]
-            if lazy.thread is not None:
-                self._release_later(lazy.thread)
+            lazy.job_ended()
 
     def close(self) -> None:
         """Let each thread end after its job."""
@@ -77,12 +78,46 @@ class QueryThreads:
 
 
 class _LazyThread(Executor):
-    """Takes a thread at its first call, since most jobs make none."""
+    """Takes a thread at a call, and keeps it until the job and the tasks that called have ended.
 
-    def __init__(self, take: Callable[[], Executor]) -> None:
-        self._take = take
-        self.thread: Executor | None = None
+    A task may outlast its job, as after an error in `gather`, and still be within a transaction.
+    """
+
+    def __init__(self, take: Callable[[], Executor], release: Callable[[Executor], None]) -> None:
+        self._take, self._release = take, release
+        self._thread: Executor | None = None
+        self._users = WeakSet[object]([self])
+        """The unfinished tasks, and this object for as long as the job runs."""
+        self._lock = threading.Lock()
 
     def submit(self, function: Callable[..., T], /, *args: Any, **named: Any) -> Future[T]:
-        self.thread = self.thread or self._take()
-        return self.thread.submit(function, *args, **named)
+        call = partial(function, *args, **named)
+        with self._lock:
+            self._thread = self._thread or self._take()
+            future = self._thread.submit(call if self in self._users else partial(_renewing, call))
+            user = asyncio.current_task() or future
+            if user in self._users:
+                return future
+            self._users.add(user)
+        user.add_done_callback(self._leave)
+        return future
+
+    def job_ended(self) -> None:
+        self._leave(self)
+
+    def _leave(self, user: object) -> None:
+        with self._lock:
+            self._users.discard(user)
+            if self._thread is not None and not self._users:
+                self._release(self._thread)
+                self._thread = None
+
+
+def _renewing(call: Callable[[], T]) -> T:
+    """Close a broken connection, because a task that has outlasted its job may never end."""
+    try:
+        return call()
+    except Exception as error:
+        if shows_broken_connection(error):
+            close_connections()
+        raise

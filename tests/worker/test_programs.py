@@ -330,6 +330,64 @@ def test_a_django_job_leaves_no_transaction_to_later_ones(postgres, program):
         assert database.execute("select count(*) from shop_row").fetchone() == (8,)
 
 
+OUTLASTING = """
+TASKS, REQUESTS = [], asyncio.Queue()
+
+async def late():
+    await asyncio.sleep(0.02)
+    await Row.objects.acreate()
+    print("stored late")
+
+async def serve():
+    while ended := await REQUESTS.get():
+        try:
+            ended.set_result(await Row.objects.acreate())
+        except Exception as error:
+            ended.set_exception(error)
+
+async def unfinished(begun):
+    async with atomic():
+        await Row.objects.acreate()
+        begun.set()
+        await hold("commit")
+        await Row.objects.acreate()
+    print("committed")
+
+@worker.handler("outlasting")
+async def outlasting(job: AsyncItem[str]):
+    if job.value == "late":
+        TASKS.append(asyncio.create_task(late()))
+    elif job.value == "unfinished":
+        TASKS.append(asyncio.create_task(unfinished(begun := asyncio.Event())))
+        await begun.wait()
+    elif job.value == "serve":
+        TASKS.append(asyncio.create_task(serve()))
+    else:
+        REQUESTS.put_nowait(ended := asyncio.Future())
+        await ended
+"""
+
+
+def test_a_task_that_outlasts_its_job_keeps_its_connection_until_it_ends(postgres, program):
+    import psycopg
+
+    home, restart = postgres
+    program.start(ONE_SLOT + DJANGO % (home, 0) + OVERLAPPING + OUTLASTING)
+    assert program.run("outlasting", "unfinished", *["late"] * 8) == 0
+    (program.path / "commit").touch()
+    program.expect("committed")
+    assert until(lambda: program.output().count("stored late") == 8, 60)
+    with psycopg.connect(host=home, user="test", dbname="postgres", autocommit=True) as database:
+        assert database.execute("select count(*) from shop_row").fetchone() == (10,)
+        clients = "select count(*) from pg_stat_activity where backend_type = 'client backend'"
+        # The other one is that of the import.
+        assert until(lambda: database.execute(clients).fetchone()[0] <= 2, 30)
+
+    assert program.run("outlasting", "serve", "request") == 0
+    restart()
+    assert program.run("outlasting", "request", "request") == 1
+
+
 def test_the_log_names_the_remedy_for_too_many_connections(postgres, program):
     import psycopg
 
