@@ -133,6 +133,9 @@ def _bind_to_reactor(service: Any, reactor: Any, log: Callable[[Failure], None])
     if IServiceCollection.providedBy(service):
         for each in service:
             _bind_to_reactor(each, reactor, log)
+        if isinstance(service, MultiService):
+            # Its start may add further services, which it starts at once.
+            vars(service)["addService"] = partial(_add_bound, service, reactor, log)
     elif isinstance(service, internet.TimerService):
         function, arguments, named = service.call
         if isinstance(function, _LoggedCall):
@@ -144,6 +147,11 @@ def _bind_to_reactor(service: Any, reactor: Any, log: Callable[[Failure], None])
     elif type(service).__module__ == internet.__name__ and getattr(service, "reactor", 0) is None:
         # The clock of a `Coordination` may be no more than that.
         service.reactor = reactor if hasattr(reactor, "connectTCP") else None
+
+
+def _add_bound(parent: Any, reactor: Any, log: Callable[[Failure], None], service: Any) -> None:
+    _bind_to_reactor(service, reactor, log)
+    type(parent).addService(parent, service)
 
 
 def _undo_start(service: Any) -> Any:

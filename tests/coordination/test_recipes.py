@@ -385,7 +385,10 @@ def test_a_child_that_cannot_start_is_tried_less_often(cluster: Any, logged_erro
     assert used(cluster)["leases"] == 0
 
 
-def test_a_singleton_s_timer_goes_on_after_a_failed_call(cluster: Any, logged_errors: Any) -> None:
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_singleton_s_timer_goes_on_after_a_failed_call(
+    cluster: Any, logged_errors: Any, is_late: bool
+) -> None:
     calls: list[int] = []
 
     def job() -> None:
@@ -394,10 +397,13 @@ def test_a_singleton_s_timer_goes_on_after_a_failed_call(cluster: Any, logged_er
             raise (KeyError, errors.Overloaded)[len(calls) - 1]
 
     child = MultiService()
-    TimerService(1, job).setServiceParent(child)
+    if not is_late:
+        TimerService(1, job).setServiceParent(child)
     service = SingletonService(child, cluster.coordination(), "s")
     service.startService()
     cluster.until(lambda: service.hold)
+    if is_late:
+        TimerService(1, job).setServiceParent(child)
     hold = service.hold
     cluster.advance(4.5)
     assert (len(calls), service.hold) == (5, hold)
