@@ -289,7 +289,7 @@ class IWaitingStateMachine(IStateMachine):
     def changed() -> Collection[str] | None:
         """Return the topics that changed since the last call, or None to mean all topics.
 
-        Called after commands were applied. An exception stops this node.
+        Called after commands were applied. An exception is logged, and counts as None.
         """
 
 

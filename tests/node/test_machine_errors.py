@@ -128,6 +128,19 @@ class Rooms(Adder):
         return []
 
 
+@pytest.mark.parametrize("changed", [lambda self: {}["a"], lambda self: True])
+def test_an_error_of_changed_wakes_all_waiters(changed):
+    methods = {"changed": changed, "awaits": lambda self, query: [] if self.total else ["total"]}
+    with InProcessCluster(type("Failing", (Rooms,), methods)) as cluster, logged() as lines:
+        node = cluster.nodes[cluster.leader]
+        waiting = node.wait("a")
+        cluster.advance(1)
+        assert not waiting.called
+        cluster.run(node.write("add"))
+        cluster.run(waiting, 1)
+    assert any("changed() raised" in line for line in lines)
+
+
 def test_an_error_of_awaits_fails_the_wait():
     with InProcessCluster(Rooms, nodes=1) as cluster, logged() as lines:
         node = cluster.nodes["n1"]

@@ -21,6 +21,7 @@ from raft.node.requests.answers import Outcome
 from raft.node.requests.reads import ReadBatch
 from raft.node.requests.staleness import Staleness
 from raft.node.snapshots.installing import Installing
+from raft.replica.outcomes import where
 
 SERVE_SECONDS: Final = 0.005
 """How long queries are answered before the reactor gets a turn."""
@@ -124,7 +125,7 @@ class WaitingQueries:
         if replica.last_applied == self._applied or self.installing.is_active:
             return
         self._applied = replica.last_applied
-        changed = self.context.calls.run("changed", self.machine.changed)
+        changed = self.context.calls.run("changed", self._changed)
         before, self._replaced = self._replaced, (replica.copied_index, replica.revived_index)
         if not self._topics:
             return
@@ -136,6 +137,20 @@ class WaitingQueries:
                     self._wake(list(self._by_topic[topic]))
         if self._woken and self._serving is None:
             self._serve()
+
+    def _changed(self) -> Collection[str] | None:
+        try:
+            topics = self.machine.changed()
+            return None if topics is None else dict.fromkeys(topics)
+        except Exception as error:
+            # Every node would fail here, and the state does not depend on it.
+            self.context.complaints.warn(
+                "The state machine's changed() raised {exception} in {where}, so all waiting "
+                "queries are asked again",
+                exception=type(error).__name__,
+                where=where(error),
+            )
+            return None
 
     def stop(self) -> None:
         """Fail all waiting queries with `NodeStopped`, and cancel the timers."""
