@@ -105,7 +105,7 @@ class _ReplayCommand(VerdictCommand):
 @click.option(
     "--migrate",
     is_flag=True,
-    help="Start at the newest snapshot, and try a class's migration after the last entry.",
+    help="Start at the newest snapshot, and try a migration or switch() after the last entry.",
 )
 @click.option("--save", type=_FILE, help="Save the state after the last entry as this new backup.")
 @click.option("--record", type=_FILE, help="Write the results to this new file.")

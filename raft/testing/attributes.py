@@ -15,6 +15,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
+from copy import deepcopy
 from functools import lru_cache, partial
 from itertools import islice
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
@@ -113,6 +114,19 @@ def declared(instance: object) -> frozenset[str] | None:
                 'names of attributes, such as ["cache"]'
             )
     return frozenset().union(*given)
+
+
+def class_containers(machine: object) -> dict[str, Any]:
+    """Return a copy of the dicts, lists and sets that `machine` has from its classes' bodies."""
+    found: dict[str, Any] = {}
+    for kind in reversed(type(machine).__mro__):
+        for name, value in vars(kind).items():
+            if isinstance(value, dict | list | set | deque) and not name.startswith("__"):
+                # What cannot be copied is no state.
+                with suppress(Exception):
+                    found[name] = deepcopy(value)
+    own = _own_fields(machine)
+    return {name: found[name] for name in found if name not in own and name != DECLARATION}
 
 
 def mismatches(one: object, other: object) -> tuple[list[Mismatch], int]:

@@ -13,6 +13,7 @@ from __future__ import annotations
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from copy import deepcopy
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
@@ -30,6 +31,7 @@ from raft.testing.attributes import (
     Mismatch,
     Path,
     brief,
+    class_containers,
     declared,
     mismatches,
 )
@@ -80,8 +82,15 @@ class RestoreCheck:
     _work: int = 0
     """About how many values have been restored and compared."""
     _machine: object = None
+    _of_class: dict[str, Any] = Factory(dict)
+    """The containers in the class body as a new process has them. All instances share those."""
     _of_instances: frozenset[Path] | None = None
     """The places at which even two new instances differ, as in the time of their creation."""
+
+    def begin(self, machine: object) -> None:
+        """Look at a state machine to which no command has been applied."""
+        declared(machine)
+        self._of_class = class_containers(machine)
 
     def observe(self, original: Replica, machine: Any) -> None:
         """Now and then, add the `findings` for a state machine that a test has done with."""
@@ -125,12 +134,16 @@ class RestoreCheck:
             return []
         self._work += sum(map(len, content)) // 20
         copy = self.factory()
+        for name, value in deepcopy(self._of_class).items():
+            with suppress(AttributeError):
+                object.__setattr__(copy, name, value)
         restored = Replica(copy, self.codec)
         restored.restore(meta, content)
         for each in (original.machine, restored.machine):
             # A node collects the changed topics after each command.
             if IWaitingStateMachine.providedBy(each):
-                IWaitingStateMachine(each).changed()
+                with suppress(Exception):
+                    IWaitingStateMachine(each).changed()
         found = self._first_mismatches(machine, copy)
         # The values are formatted first, because the queries may change them.
         rows = [_rows(each) for each in found]

@@ -17,7 +17,7 @@ from raft.replica import Replica
 from raft.replica.outcomes import Result
 from raft.testing.machine_fault import Words
 from raft.testing.named import Name, load
-from raft.testing.restore_check import RestoreCheck
+from raft.testing.restore_check import RestoreCheck, is_hand_written
 from raft.testing.watched import Ledger, States, WallClock, Watched
 
 STEP_US = 1_000_000
@@ -81,8 +81,7 @@ def run(
     the run, and is reported in `Ran.failure`.
     """
     # This ledger belongs to one run, and only serves to collect its outcomes.
-    ledger = Ledger(Words(codec))
-    skew = crc32(asked.name.encode()) / 1e5
+    ledger, skew = Ledger(Words(codec)), crc32(asked.name.encode()) / 1e5
 
     def new() -> Replica:
         machine = factory()
@@ -92,6 +91,9 @@ def run(
     ran, replica = Ran([]), new()
     machine: Any = replica.machine
     marks, failing, switches = set(asked.marks), set(asked.failing), dict(asked.switches)
+
+    if restores is not None and not asked.restored_every and is_hand_written(replica):
+        restores.begin(machine.machine)
 
     def append(kind: Kind, payload: bytes, time_us: int = 0) -> int:
         index = replica.last_applied + 1
@@ -113,10 +115,8 @@ def run(
             before = states.of(machine.machine) if at in failing else None
             answer = ledger.answers.get(append(Kind.COMMAND, payload, at * STEP_US))
             seen = Seen(UNREADABLE if answer is None else answer.outcome, before=before)
-            if at in failing:
-                seen.after = states.of(machine.machine)
-            if at in marks:
-                seen.state = states.of(machine.machine)
+            seen.after = states.of(machine.machine) if at in failing else None
+            seen.state = states.of(machine.machine) if at in marks else None
             ran.seen.append(seen)
     except NodeFailed as error:
         ran.failure = str(error)

@@ -17,7 +17,7 @@ from zope.interface import implementer
 
 from raft.codec import Codec
 from raft.errors import CommandError
-from raft.interfaces import Context, IStateMachine
+from raft.interfaces import Context, IStateMachine, IVersionedStateMachine
 from raft.machines.sqlite import SQLiteDatabase
 from raft.objects import Durable, Replicated, Table, command, query
 
@@ -73,6 +73,14 @@ class Single(Tally):
         if self.registry:
             raise ValueError("the metric is registered already")
         self.registry.add(self)
+
+
+@implementer(IVersionedStateMachine)
+class Switching(Tally):
+    version, active_version = 2, 1
+
+    def switch(self, version: int) -> None:
+        self.counts["b"] = self.counts.pop("a")
 
 
 class Measured(Tally):

@@ -92,6 +92,13 @@ def test_a_machine_that_allows_one_instance_is_replayed_without_that_check(data:
     assert (ran.code, "No snapshot was checked" in ran.out) == (0, True)
 
 
+def test_it_tries_the_switch_of_a_hand_written_machine(data: Path) -> None:
+    write_directory(data, ADDS, Tally())
+    assert replay(data, "Switching", "--migrate", "--query", '"b"').out == "65\n"
+    ran = replay(data, "Switching", "--migrate", "--to", 2)
+    assert (ran.code, "failed to switch to version 2" in ran.err) == (1, True)
+
+
 def test_it_only_warns_of_what_may_be_a_metric(data: Path) -> None:
     ran = replay(write_directory(data, ADDS, Tally()), "Measured")
     assert ran.code == 0

@@ -17,6 +17,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass, field
 from decimal import Decimal
 from functools import cached_property, lru_cache
+from typing import ClassVar
 
 import attrs
 import msgspec
@@ -80,6 +81,8 @@ class WithTools(Plain):
 
 
 class WithIdentity(Plain):
+    verbs: ClassVar = {"set": Plain.apply, "limits": [1, 2]}
+
     def __init__(self):
         super().__init__()
         self.id, self.created = uuid.uuid4(), time.perf_counter()
@@ -368,6 +371,16 @@ def test_a_query_of_the_storm_proves_a_forgotten_key():
 
     with pytest.raises(MachineFault, match=r"query +\['get', "), SimCluster(WithVerbs) as cluster:
         cluster.storm(200, commands, queries)
+
+
+@pytest.mark.parametrize("tool", [stormed, checked])
+def test_a_forgotten_dict_in_the_class_body_is_found(tool):
+    def apply(self, command, context):
+        self.last[command[1]] = command[2]
+
+    methods = {"apply": apply, "query": lambda self, query: self.last.get(query[-1])}
+    with pytest.raises(MachineFault, match=r"attribute +self.last\['.'\]"):
+        tool(type("Shared", (Plain,), {"last": {}, "limits": [1], **methods}))
 
 
 def test_a_query_for_statistics_is_only_shown():

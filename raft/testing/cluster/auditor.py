@@ -21,7 +21,6 @@ from raft.interfaces import SnapshotMeta
 from raft.replica import Replica
 from raft.replica.machine import adapted, verified_machine
 from raft.replica.outcomes import is_refusal
-from raft.testing.attributes import declared
 from raft.testing.cluster.snapshot_probes import reading_late, restore_again
 from raft.testing.machine_fault import (
     DIFFERENT_BYTES,
@@ -79,7 +78,8 @@ class Auditor:
     def __attrs_post_init__(self) -> None:
         """Start with an empty replica."""
         self.replica = self._new()
-        declared(self.machine)
+        if is_hand_written(self.replica):
+            self.restores.begin(self.machine)
         verified_machine(adapted(self.machine))
 
     def _new(self) -> Replica:

@@ -156,6 +156,7 @@ class _Run:
             self._snapshots.stored[index] = self._stored_state(index)
             self._progress(0)
         with self._replica(source.snapshot_index) as replica:
+            restores = self._restore_check(replica)
             self._prepare(replica)
             stops = self._stops()
             self._check(replica)
@@ -167,19 +168,24 @@ class _Run:
                 self._check(replica)
             if self._options.save is not None:
                 self.report.note(self._options.save(*replica.snapshot()))
-            if self._hashes_states:
-                self._check_restore(replica)
+            if restores and self._hashes_states and replica.restorations.current is None:
+                self._check_restore(replica, restores)
             self._migrate(replica)
             if self._options.query is not None:
                 self.report.answer = replica.ask(self._options.query)
                 self.report.query_exception = replica.raised.get(replica.last_applied)
 
-    def _check_restore(self, replica: ReplayingReplica) -> None:
-        """Report what a hand-written machine would lose in a snapshot of the last state."""
-        index, queries = replica.last_applied, list(filter(None, [self._options.query]))
+    def _restore_check(self, replica: ReplayingReplica) -> RestoreCheck | None:
+        if not is_hand_written(replica):
+            return None
+        queries = list(filter(None, [self._options.query]))
         check = RestoreCheck(lambda: self._factory("")[0], replica.codec, queries)
-        if not is_hand_written(replica) or replica.restorations.current is not None:
-            return
+        check.begin(replica.application)
+        return check
+
+    def _check_restore(self, replica: ReplayingReplica, check: RestoreCheck) -> None:
+        """Report what a hand-written machine would lose in a snapshot of the last state."""
+        index = replica.last_applied
         try:
             findings = check.findings(replica, replica.application)
         except BadConfiguration as error:
@@ -201,7 +207,16 @@ class _Run:
         machine, report = replica.class_machine, self.report
         if replica.chain is not None and replica.chain.machine.logs_outcomes:
             report.note("The log of a Durable class holds rows, so no command was run again.")
-        if machine is None or machine.active_schema in (b"", machine.schema):
+        versions = replica.versions
+        if (
+            self._options.migrates
+            and is_hand_written(replica)
+            and versions.active < versions.newest
+        ):
+            with _as_a_node():
+                versions.switch(versions.newest, replica.last_applied + 1)
+            report.note(f"The switch to version {versions.newest} succeeds.")
+        elif machine is None or machine.active_schema in (b"", machine.schema):
             if self._options.migrates:
                 report.note("No switch is waiting after the replayed entries, so none was tried.")
         elif replica.chain is not None:
