@@ -52,5 +52,6 @@ def _source(code: Any) -> str:
     """Return the source of a module or function, or "" if it was installed without."""
     try:
         return inspect.getsource(code)
-    except (OSError, TypeError, SyntaxError):
+    except Exception:
+        # `inspect` also calls a module's own `__getattr__`, which may raise anything.
         return ""
