@@ -3,6 +3,9 @@
 A node cannot test its own port, and a client on its host proves nothing about a firewall. So it
 names the member that has reported the fault as its witness. That member dials the port until it
 succeeds, and reports each result. It also reminds a node that has been restarted meanwhile.
+
+A firewall may block only the nodes from each other's client ports. So a failure counts only if the
+witness reaches a third member's port, and a node that leads again is judged by its clients again.
 """
 
 from __future__ import annotations
@@ -17,8 +20,9 @@ from raft.node.context import NodeContext
 from raft.node.health.reports import Reports
 
 DOUBT_SECONDS: Final = 120.0
-"""If the port is open as soon as its node follows, the fault may come with the leadership. That
-is then no evidence of a repair, and the node waits this long, so that nodes do not take turns."""
+"""If the port is not shown to be closed once its node follows, the fault may come with the
+leadership. Nothing can then show a repair, and the node waits this long, so that nodes do not
+take turns."""
 
 
 @define(eq=False)
@@ -28,7 +32,7 @@ class ClosedPorts:
     Attributes:
         dial: returns why the client port at an address cannot be reached, or "".
         witness: the member that has to reach this node's port, or "" if that is not in doubt.
-        results: for each member of which this node is the witness, whether its port is open.
+        results: for each member of which this node is the witness, False if its port is closed.
     """
 
     context: NodeContext
@@ -49,6 +53,7 @@ class ClosedPorts:
         configuration, newest = self.context.server.configuration, self.reports.newest
         wanted = {id for id, report in newest.items() if report.witness == self.context.id}
         wanted |= {id for id, is_open in self.results.items() if not is_open}
+        wanted -= {self.context.server.leader_id or ""}
         self.results = {id: it for id, it in self.results.items() if id in wanted & newest.keys()}
         self._dialling = {id: each for id, each in self._dialling.items() if not each.called}
         for member in configuration.members:
@@ -64,19 +69,34 @@ class ClosedPorts:
             for id, report in sorted(reports.newest.items())
             if id != own and report.open_ports is not None and reports.is_near(id)
         }
-        if failing := [id for id, is_open in results.items() if is_open is False]:
+        is_over = self.context.clock() >= self._doubted_until
+        if self.context.server.leader_id == own:
+            self.witness = "" if is_over else self.witness
+        elif failing := [id for id, is_open in results.items() if is_open is False]:
             self.witness, self._doubted_until = failing[0], 0.0
-        elif results.get(self.witness) and self.context.clock() >= self._doubted_until:
+        elif results.get(self.witness) and is_over:
             self.witness = ""
         elif self.witness and self.witness not in results:
             self.witness = next(iter(results), self.witness)
 
     async def _test(self, id: str, address: str) -> None:
         try:
-            is_open = not await self.dial(address)
+            is_closed = bool(await self.dial(address))
+            if is_closed and self.results.get(id, True):
+                is_closed = await self._reaches_another(id)
         except CancelledError:
             return
-        self.results = self.results | {id: is_open}
+        self.results = self.results | {id: not is_closed}
+
+    async def _reaches_another(self, id: str) -> bool:
+        """Return whether this node reaches the client port of a member other than `id`."""
+        context = self.context
+        for member in context.server.configuration.members:
+            is_other = member.id not in (id, context.id) and context.network.is_connected(member.id)
+            address = context.client_address(member) if is_other else ""
+            if address and not await self.dial(address):
+                return True
+        return False
 
     def stop(self) -> None:
         """Cancel the connection attempts."""

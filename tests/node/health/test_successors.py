@@ -13,7 +13,7 @@ from twisted.internet.defer import CancelledError
 from raft import RaftClient
 from raft.errors import ElectionInProgress
 from raft.machines.kv import KeyValueStore
-from raft.node.health import voter_links
+from raft.node.health import closed_port, voter_links
 from raft.node.health.release_digest import release_digest
 from raft.objects import command
 from tests.node.deployment import Adder, Deployment
@@ -255,6 +255,7 @@ def test_only_the_source_makes_a_release(tmp_path, monkeypatch):
     assert digest("here", SOURCE) == digest("there", SOURCE.replace("\n", "\r\n")) == "c1942444c2a1"
     assert digest("corrected", SOURCE.replace("+= 1", "+= 2")) != digest("here", SOURCE)
     assert release_digest(KeyValueStore) == ""
+    assert digest("lazy", SOURCE + "def __getattr__(name): return __import__(name)")
 
 
 def test_the_settings_in_a_script_make_no_release(tmp_path):
@@ -308,6 +309,39 @@ def test_a_closed_client_port_counts_until_it_is_open(meanwhile, blocked):
         cluster.until(lambda: cluster.leader == "n1", 10)
         cluster.advance(3)
         assert not any(it.self_check.outages.closed_ports.results for it in cluster.nodes.values())
+
+
+@pytest.mark.parametrize("size", [2, 3])
+def test_a_witness_that_reaches_no_client_port_proves_nothing(size, blocked, monkeypatch):
+    monkeypatch.setattr(closed_port, "DOUBT_SECONDS", 12.0)
+    with Sites(*(100, 50, 0)[:size]) as cluster:
+        cluster.settle("n1")
+        ids, rules = list(cluster.nodes), blocked(cluster)
+        # The clients have hosts of their own, which this firewall lets through.
+        rules.update((id, 7100 + int(to[1])) for id in ids[1:] for to in ids)
+        for id in ids[2:]:
+            cluster.crash(id)
+        close_client_port(cluster, rules)
+        failed_writes(cluster, 12)
+        assert cluster.leader == "n2"
+        rules.remove((None, 7101))
+        for id in ids[2:]:
+            cluster.restart(id)
+        cluster.until(lambda: cluster.leader == "n1", 25)
+
+
+def test_a_transfer_ends_the_doubt_about_a_port_that_only_clients_reach(blocked):
+    with Sites(100, 50, 0) as cluster:
+        cluster.settle("n1")
+        close_client_port(cluster, rules := blocked(cluster))
+        failed_writes(cluster, 14)
+        rules.remove((None, 7101))
+        rules.update({("n2", 7101), ("n3", 7101)})
+        assert cluster.leader == "n2"
+        cluster.run(cluster.caller.transfer_leadership("n1"))
+        assert not failed_writes(cluster, 3)
+        cluster.depose()
+        cluster.until(lambda: cluster.leader == "n1", 10)
 
 
 @pytest.mark.parametrize("fault", [not_dialled, not_dialling, not_connected])
