@@ -58,9 +58,9 @@ class SingletonService(Service):
         """Set up the service, without starting it.
 
         Args:
-            child: a service, or a function that makes one for each `Hold`. Twisted's `TimerService`
-                uses the clock of `coordination` unless it has another, and goes on after a failed
-                call.
+            child: a service, or a function that makes one for each `Hold`. A `TimerService`, as the
+                child or within a `MultiService`, goes on after a failed call. It uses the clock of
+                `coordination` unless it has another.
             coordination: the `Coordination` that provides the lock.
             name: the lock's name, which must be the same in all processes.
             lease_seconds: the time after which another process replaces a dead one. It must be at

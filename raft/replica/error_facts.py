@@ -47,16 +47,18 @@ def is_local_fault(error: BaseException) -> bool:
     kind = type(error)
     if not issubclass(kind, OSError):
         return issubclass(kind, MemoryError | RecursionError) or not issubclass(kind, Exception)
-    frames = (frame for frame, _ in walk_tb(_TRACEBACK.__get__(error)))
-    if any(each.f_globals.get("__name__") in _LOADERS for each in frames):
-        return True
     seen: list[Any] = [error]
     for each in seen:
-        if issubclass(type(each), OSError) and type(_ERRNO.__get__(each)) is int:
+        if issubclass(type(each), OSError) and _is_of_host(each):
             return True
         causes = (link.__get__(each) for link in _CAUSES)
         seen += [it for it in causes if it is not None and all(it is not one for one in seen)]
     return False
+
+
+def _is_of_host(error: OSError) -> bool:
+    modules = (frame.f_globals.get("__name__") for frame, _ in walk_tb(_TRACEBACK.__get__(error)))
+    return type(_ERRNO.__get__(error)) is int or any(each in _LOADERS for each in modules)
 
 
 def encoded_error(error: RaftError) -> tuple[str, bytes]:

@@ -149,9 +149,11 @@ def _bind_to_reactor(service: Any, reactor: Any, log: Callable[[Failure], None])
         service.reactor = reactor if hasattr(reactor, "connectTCP") else None
 
 
-def _add_bound(parent: Any, reactor: Any, log: Callable[[Failure], None], service: Any) -> None:
+def _add_bound(
+    parent: Any, reactor: Any, log: Any, /, service: Any, *more: Any, **named: Any
+) -> Any:
     _bind_to_reactor(service, reactor, log)
-    type(parent).addService(parent, service)
+    return type(parent).addService(parent, service, *more, **named)
 
 
 def _undo_start(service: Any) -> Any:

@@ -43,6 +43,7 @@ def test_a_missing_shared_library_is_a_fault_of_the_host():
     with pytest.raises(OSError, match="libmissing") as caught:
         ctypes.CDLL("libmissing.so")
     assert (caught.value.errno, is_local_fault(caught.value)) == (None, True)
+    assert is_local_fault(caused(OSError("install the library"), caught.value))
 
 
 def test_a_circle_of_causes_ends():

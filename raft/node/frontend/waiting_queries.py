@@ -14,7 +14,15 @@ from typing import Any, Final
 
 from attrs import Factory, define
 
-from raft.errors import ElectionInProgress, MachineHeld, NodeStopped, Overloaded, RaftError, Timeout
+from raft.errors import (
+    ElectionInProgress,
+    MachineHeld,
+    NodeFailed,
+    NodeStopped,
+    Overloaded,
+    RaftError,
+    Timeout,
+)
 from raft.interfaces import LONGEST_WAIT_SECONDS, IQueueingStateMachine, IWaitingStateMachine
 from raft.node.context import NodeContext
 from raft.node.requests.answers import Outcome
@@ -142,6 +150,8 @@ class WaitingQueries:
         try:
             topics = self.machine.changed()
             return None if topics is None else dict.fromkeys(topics)
+        except NodeFailed:
+            raise
         except Exception as error:
             # Every node would fail here, and the state does not depend on it.
             self.context.complaints.warn(
