@@ -15,7 +15,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
-from copy import deepcopy
+from copy import copy
 from functools import lru_cache, partial
 from itertools import islice
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
@@ -42,6 +42,7 @@ _NO_DATA: Final = frozenset(
 
 _CODE: Final = (BuiltinFunctionType, FunctionType, MethodType, ModuleType, partial, type)
 _ATOMS: Final = frozenset({type(None), bool, int, float, str, bytes})
+_CONTAINERS: Final = frozenset({Counter, OrderedDict, defaultdict, deque, dict, list, set})
 _SEQUENCES: Final = (list, tuple, deque)
 
 
@@ -118,15 +119,24 @@ def declared(instance: object) -> frozenset[str] | None:
 
 def class_containers(machine: object) -> dict[str, Any]:
     """Return a copy of the dicts, lists and sets that `machine` has from its classes' bodies."""
-    found: dict[str, Any] = {}
-    for kind in reversed(type(machine).__mro__):
-        for name, value in vars(kind).items():
-            if isinstance(value, dict | list | set | deque) and not name.startswith("__"):
-                # What cannot be copied is no state.
-                with suppress(Exception):
-                    found[name] = deepcopy(value)
-    own = _own_fields(machine)
-    return {name: found[name] for name in found if name not in own and name != DECLARATION}
+    kind, own = type(machine), _own_fields(machine)
+    found = {name: _default(kind, name) for name in dir(kind) if name not in own}
+    return {
+        name: copy_of_containers(value)
+        for name, value in found.items()
+        if type(value) in _CONTAINERS and not name.startswith("__") and name != DECLARATION
+    }
+
+
+def copy_of_containers(value: Any, depth: int = 8) -> Any:
+    """Copy nested dicts, lists and sets. Other objects may be compared by their identity."""
+    if type(value) not in _CONTAINERS or not depth:
+        return value
+    copied = copy(value)
+    if isinstance(value, dict | list):
+        for key in value if isinstance(value, dict) else range(len(value)):
+            copied[key] = copy_of_containers(value[key], depth - 1)
+    return copied
 
 
 def mismatches(one: object, other: object) -> tuple[list[Mismatch], int]:

@@ -13,7 +13,6 @@ from __future__ import annotations
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from copy import deepcopy
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
@@ -32,6 +31,7 @@ from raft.testing.attributes import (
     Path,
     brief,
     class_containers,
+    copy_of_containers,
     declared,
     mismatches,
 )
@@ -134,9 +134,11 @@ class RestoreCheck:
             return []
         self._work += sum(map(len, content)) // 20
         copy = self.factory()
-        for name, value in deepcopy(self._of_class).items():
-            with suppress(AttributeError):
-                object.__setattr__(copy, name, value)
+        for name, value in self._of_class.items():
+            # The copy gets its own only if commands have changed it. `==` may raise.
+            with suppress(Exception):
+                if getattr(copy, name) != value:
+                    object.__setattr__(copy, name, copy_of_containers(value))
         restored = Replica(copy, self.codec)
         restored.restore(meta, content)
         for each in (original.machine, restored.machine):

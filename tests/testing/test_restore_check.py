@@ -88,6 +88,15 @@ class WithIdentity(Plain):
         self.id, self.created = uuid.uuid4(), time.perf_counter()
 
 
+class HasConstants(WithIdentity):
+    marker = object()
+    verbs, by_marker = ("set",), {marker: 1}
+
+    def restore(self, chunks):
+        assert (self.verbs, self.by_marker[self.marker]) == (("set",), 1)
+        super().restore(chunks)
+
+
 class CachesAnswers(Plain):
     def __init__(self):
         super().__init__()
@@ -302,7 +311,7 @@ class Declares(CountsCommands):
 QUIET = [
     *(Plain, WithTools, WithIdentity, CachesAnswers, HasCachedProperty, RebuildsAnIndex),
     *(HasTuples, Waiting, Pickled, ManyTypes, Linked, Attrs, Dataclass, CopyOnWrite),
-    *(CopiesThenYields, ExtendsTheStore, Declares, LooksUp),
+    *(CopiesThenYields, ExtendsTheStore, Declares, LooksUp, HasConstants),
 ]
 UNSURE = {CountsCommands: "metrics", Memoizes: "squares", KeepsAHeap: "heap"}
 

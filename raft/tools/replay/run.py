@@ -168,9 +168,9 @@ class _Run:
                 self._check(replica)
             if self._options.save is not None:
                 self.report.note(self._options.save(*replica.snapshot()))
+            self._migrate(replica)
             if restores and self._hashes_states and replica.restorations.current is None:
                 self._check_restore(replica, restores)
-            self._migrate(replica)
             if self._options.query is not None:
                 self.report.answer = replica.ask(self._options.query)
                 self.report.query_exception = replica.raised.get(replica.last_applied)
@@ -188,7 +188,7 @@ class _Run:
         index = replica.last_applied
         try:
             findings = check.findings(replica, replica.application)
-        except BadConfiguration as error:
+        except (BadConfiguration, SystemExit) as error:
             # A class that takes a lock, or registers a metric, can have only one instance.
             self.report.note(f"No snapshot was checked, which needs a second instance: {error}.")
             return
