@@ -103,6 +103,10 @@ class _LazyThread(Executor):
         return future
 
     def job_ended(self) -> None:
+        with self._lock:
+            # The tasks never end if a blocking handler has closed their loop.
+            tasks = [it for it in self._users if isinstance(it, asyncio.Task)]
+            self._users -= [it for it in tasks if it.get_loop().is_closed()]
         self._leave(self)
 
     def _leave(self, user: object) -> None:

@@ -388,6 +388,35 @@ def test_a_task_that_outlasts_its_job_keeps_its_connection_until_it_ends(postgre
     assert program.run("outlasting", "request", "request") == 1
 
 
+CLOSED_LOOP = """
+TASKS = []
+
+@worker.handler("closed loop")
+def closes_its_loop(job: BlockingItem[str]):
+    async def poll():
+        await Row.objects.acreate()
+        loop.stop()
+        await asyncio.sleep(600)
+
+    loop = asyncio.new_event_loop()
+    TASKS.append(loop.create_task(poll()))
+    loop.run_forever()
+    loop.close()
+"""
+
+
+def test_a_task_of_a_closed_loop_keeps_no_connection(postgres, program):
+    import psycopg
+
+    home, _ = postgres
+    program.start(ONE_SLOT + DJANGO % (home, 0) + CLOSED_LOOP)
+    assert program.run("closed loop", *"abcd") == 0
+    with psycopg.connect(host=home, user="test", dbname="postgres", autocommit=True) as database:
+        clients = "select count(*) from pg_stat_activity where backend_type = 'client backend'"
+        # The other one is that of the import.
+        assert until(lambda: database.execute(clients).fetchone()[0] <= 2, 10)
+
+
 def test_the_log_names_the_remedy_for_too_many_connections(postgres, program):
     import psycopg
 
