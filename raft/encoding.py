@@ -26,7 +26,7 @@ ANSWER_IS_LIMITED: Final = ContextVar("raft answer is limited", default=True)
 
 FIRST_BUFFER_BYTES: Final = 2 << 10
 _SMALL: Final = frozenset({int, float, bool, type(None)})
-_MUTABLE: Final = frozenset({bytearray, list, dict})
+_BUFFERS: Final = frozenset({bytearray, memoryview, msgspec.msgpack.Ext})
 _SECOND_BUFFER_BYTES: Final = 64 << 10
 encode_msgpack_into: Final = msgspec.msgpack.Encoder().encode_into
 # A copy is quicker than a call of `bytearray`, and `b"" + buffer` is quicker than one of `bytes`.
@@ -65,8 +65,7 @@ class HookedEncoder:
                 return pair[1]
             result = hook(each)
             if may_repeat:
-                # The hook may fill the same buffer again for the next object.
-                converted[id(each)] = each, result.copy() if type(result) in _MUTABLE else result
+                converted[id(each)] = each, _copied(result)
             return result
 
         encoder = msgspec.msgpack.Encoder(enc_hook=convert)
@@ -77,6 +76,22 @@ class HookedEncoder:
             encoder.encode_into(value, buffer)
 
         return encode_into
+
+
+def _copied(result: Any) -> Any:
+    """Copy a hook's result and the buffers directly in it, which its next call may fill again."""
+    kind = type(result)
+    if kind is dict:
+        return {at: _frozen(it) if type(it) in _BUFFERS else it for at, it in result.items()}
+    if kind is list or kind is tuple:
+        return [_frozen(it) if type(it) in _BUFFERS else it for it in result]
+    return _frozen(result) if kind in _BUFFERS else result
+
+
+def _frozen(buffer: Any) -> Any:
+    if type(buffer) is msgspec.msgpack.Ext:
+        return msgspec.msgpack.Ext(buffer.code, bytes(buffer.data))
+    return bytes(buffer)
 
 
 class AnswerTooLarge(Exception):

@@ -115,15 +115,26 @@ def test_a_generator_in_a_command_or_an_answer_arrives_whole(count, is_limited):
         assert encoding.encode_answer(value(), codec._encode_into) == expected
 
 
-def test_a_hook_may_reuse_its_buffer():
+@pytest.mark.parametrize(
+    "wrap",
+    [
+        lambda it: it,
+        memoryview,
+        lambda it: msgspec.msgpack.Ext(1, it),
+        lambda it: ("range", it),
+        lambda it: {"range": it},
+    ],
+    ids=["itself", "view", "extension", "tuple", "dict"],
+)
+def test_a_hook_may_reuse_its_buffer(wrap):
     buffer = bytearray()
 
     def hook(each):
         buffer[:] = b"%d" % each.stop
-        return buffer
+        return wrap(buffer)
 
     content = Codec(encode_hook=hook).encode([*map(range, range(2000))])
-    assert msgspec.msgpack.decode(content) == [b"%d" % at for at in range(2000)]
+    assert content == msgspec.msgpack.encode([wrap(b"%d" % at) for at in range(2000)])
 
 
 def test_a_hook_does_not_lift_the_limit_of_an_answer(monkeypatch):
