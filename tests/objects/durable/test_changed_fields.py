@@ -400,7 +400,17 @@ def test_a_record_that_is_rebuilt_within_a_dict_is_checked(fields, changes):
     assert "never names it" in found
 
 
-@pytest.mark.parametrize("result", ["dict(Account(**row))", "Account(**row).model_dump()"])
+@pytest.mark.parametrize(
+    "result",
+    [
+        "dict(Account(**row))",
+        "Account(**row).model_dump()",
+        "Account(**row).model_dump(exclude={'entries'})",
+        "Account.model_validate(row).model_dump(exclude_none=True)",
+        "{**Account(**row).__dict__}",
+        "{at: it for at, it in Account(**row)}",
+    ],
+)
 @pytest.mark.parametrize(("fields", "values"), REBUILT[:2])
 def test_the_dump_of_a_rebuilt_row_is_checked(result, fields, values):
     found = failure(release_with(fields), [CREDIT], convert(result))
@@ -410,8 +420,17 @@ def test_the_dump_of_a_rebuilt_row_is_checked(result, fields, values):
 
 def test_a_dict_with_the_fields_of_a_class_is_no_dump():
     result = (
-        f"{{at: row[at] for at in Account.model_fields}} | {{{DECIMAL}, 'BANNED'.lower(): True}}"
+        f"dict({{at: row[at] for at in Account.model_fields}}) | "
+        f"{{{DECIMAL}, 'BANNED'.lower(): True}}"
     )
+    first = release_with("")
+    source = second(first, [CREDIT], convert(result)).source
+    (release := Release(source, first, keeps_source=True)).migrate()
+    assert release.changed_fields == [("accounts.banned", 2), ("accounts.credit", 2)]
+
+
+def test_a_dict_of_some_fields_is_no_dump_although_the_function_builds_the_row():
+    result = f"Account(**row) and {{{DECIMAL}, 'BANNED'.lower(): True}}"
     release = migrated(release_with(""), [CREDIT], convert(result))
     assert release.changed_fields == [("accounts.banned", 2), ("accounts.credit", 2)]
 

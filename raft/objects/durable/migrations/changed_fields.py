@@ -72,9 +72,10 @@ class Changing:
 
     Attributes:
         names: those of the fields that a dict has changed, other than within a dump.
-        dumped: the classes whose objects the function may turn into dicts. A dict with all their
-            fields may be such a dump, whose values come from a constructor.
-        has_dump: whether one was met since this was last cleared.
+        dumped: the classes whose objects the function may build. A dict with all their fields may
+            be a dump, whose values come from a constructor.
+        may_dump_parts: whether a dict with fewer fields may be one too, as with `exclude_none`.
+        has_dump: whether a dump was met since this was last cleared.
         has_former_order: whether the present row is as the function has seen it, and the function
             sorts nothing. Otherwise the items of its lists may have other positions.
     """
@@ -83,7 +84,7 @@ class Changing:
         self._machine_version = machine_version
         self.names: set[str] = set()
         self.dumped: set[type] = set()
-        self.has_dump = False
+        self.may_dump_parts = self.has_dump = False
         self.has_former_order = True
 
     def changed(self, place: Place, stored: Any, former: Any, given: Any) -> Any:
@@ -114,7 +115,9 @@ class Changing:
         return check.plain_of(node, given, storing(self._machine_version))
 
     def _is_dump(self, node: Record, given: dict[Any, Any]) -> bool:
-        return node.cls in self.dumped and all(each.name in given for each in node.slots)
+        return node.cls in self.dumped and (
+            self.may_dump_parts or all(each.name in given for each in node.slots)
+        )
 
     def _dump(
         self, member: Member, node: Record, stored: Any, former: Any, given: dict[Any, Any]
