@@ -459,6 +459,17 @@ def test_an_optional_argument_may_be_stored_under_another_name(before, edits):
     assert "Only then" not in str(report.plan)
 
 
+@pytest.mark.parametrize(
+    ("name", "field"), [("text", "size"), ("street", "street")], ids=["other name", "same name"]
+)
+def test_a_new_field_does_not_hide_that_an_argument_may_reset_an_existing_one(name, field):
+    argument = "day: date)", f"day: date, {name}: str = '')"
+    added = "= Status.OPEN\n", f"= Status.OPEN\n    {field}: str = ''\n"
+    waits, resets = checked(shop(), shop(*argument, *added)).conditions[:2]
+    assert waits.startswith(f"Nothing stores values in Order.{field} until")
+    assert resets.startswith(f"A call without the argument {name} of visit() resets")
+
+
 @pytest.mark.slow
 def test_no_job_runs_without_its_new_field():
     before = (

@@ -315,8 +315,8 @@ class Changes:
             # Under another name, the command may store it in any field of a record.
             namesakes = self._stored.fields[edit.name.rpartition(".")[2]]
             resets = {it for it in self.new_fields if (it in namesakes if namesakes else "." in it)}
-            if not resets:
-                # It would not help to wait, if the field has its values already.
+            if not namesakes or namesakes - self.new_fields:
+                # It may go into a field that has its values already, and no waiting helps there.
                 change.assume(Condition.KEPT_IF_LEFT_OUT, _lower(edit.label))
         if resets:
             change.say("Older callers leave it out.")
