@@ -49,8 +49,13 @@ class ClosedPorts:
 
     def check(self) -> None:
         """Follow the witness's reports, and dial for the others. Call this once per second."""
+        newest, is_in_doubt = self.reports.newest, bool(self.witness or self.results)
+        for report in newest.values():
+            is_in_doubt |= bool(report.witness or report.open_ports)
+        if not is_in_doubt:
+            return
         self._follow_witness()
-        configuration, newest = self.context.server.configuration, self.reports.newest
+        configuration = self.context.server.configuration
         wanted = {id for id, report in newest.items() if report.witness == self.context.id}
         wanted |= {id for id, is_open in self.results.items() if not is_open}
         wanted -= {self.context.server.leader_id or ""}

@@ -50,6 +50,7 @@ class PreferredLeader:
     _posted: dict[str, int] = Factory(dict)
     _chosen_term: int = 0
     """The last term whose leader an operator is known to have chosen."""
+    _releases_differ: bool = False
     _giving_way: UnfitLeader = field(init=False)
 
     @_giving_way.default
@@ -77,8 +78,10 @@ class PreferredLeader:
     def update(self) -> None:
         """Pass on changed priorities, and transfer the leadership if that is due."""
         own, differ = self.context.settings.priority, False
+        self._releases_differ = False
         for report in self.reports.newest.values():
             differ |= report.preference.priority != own
+            self._releases_differ |= report.condition.application_release != self.reports.release
             self._chosen_term = max(self._chosen_term, report.preference.chosen_term)
         self._giving_way.update()
         if not (differ or self._posted or self._is_leaving):
@@ -126,7 +129,8 @@ class PreferredLeader:
 
     def _defect(self) -> str:
         """Return why this node should not lead although it serves, or ""."""
-        if self.context.server.leader_id != self.context.id:
+        may_have_one = self._posted or self._releases_differ
+        if not may_have_one or self.context.server.leader_id != self.context.id:
             return ""
         # An election can be won with a wrong clock, and the timers would then wait.
         if self._posted and self.reports.clocks.is_off(self.context.id):

@@ -50,12 +50,12 @@ class VoterLinks:
 
     def check(self) -> None:
         """Record which voters are connected. Call this once per second."""
-        network, missing = self.reports.network, self._missing()
+        network = self.reports.network
         for id in filter(network.is_connected, network.callers()):
             self._linked_tick[id] = self.reports.ticks
         if self._await_until is None or self.context.server.leader_id is None:
             return
-        if missing and self.context.clock() < self._await_until:
+        if (missing := self._missing()) and self.context.clock() < self._await_until:
             return
         self._await_until = None
         if missing:
