@@ -135,7 +135,8 @@ class DrawsAnId(Store):
 
 class EvictsAtRandom(Store):
     def delete(self, key):
-        self.counts.pop(random.choice(KEYS), None)
+        self.counts.pop(evicted := random.choice([*KEYS, *range(1000)]), None)
+        return evicted
 
 
 class StoresItsOwnName(Store):

@@ -84,6 +84,7 @@ async def follow_the_steps(cluster, text):
     await typed("recover", str(kept.data_directory), "--force", "--yes")
     (kept.data_directory / "checkpoint").unlink()
     await cluster.restart(kept.id)
+    await typed("read", "null", "-e", kept.address, "-t", "30")
     await typed("snapshot", "-e", kept.address)
     for node in others:
         shutil.rmtree(node.data_directory)
