@@ -238,7 +238,8 @@ def _change(
                 consent.ask(cluster, given.pop("yes"), given.pop("name"), asks.format(**given))
             newcomer = given["id"] if name not in ("remove", "move", "demote") else ""
             changed(cluster, function(**given), wait_seconds, newcomer)
-            print_result(as_json, success.format(**given), change=name, id=given["id"])
+            text = "{id} has joined again." if given.get("old") == given["id"] else success
+            print_result(as_json, text.format(**given), change=name, id=given["id"])
             if name == "move":
                 _check_move(cluster, given["id"], given["clients"])
 
@@ -313,9 +314,28 @@ def replace(old: str, id: str, peers: str, clients: str) -> Change:
     """Replace a member with a running node.
 
     The node ID, with the peer address PEERS and the client address CLIENTS, is added, and OLD is
-    removed in the same membership change.
+    removed in the same membership change. If ID is OLD, a member that has lost its data and runs
+    with an empty directory is removed, and then added again.
     """
-    return lambda client, seconds: client.replace(old, fields(id, peers, clients), seconds)
+    return lambda client, seconds: _replace(client, old, fields(id, peers, clients), seconds)
+
+
+async def _replace(client: RaftClient, old: str, new: dict[str, object], seconds: float) -> None:
+    """Replace the member `old`. Under the same id, that takes two changes [RULES M7]."""
+    if new["id"] != old:
+        return await client.replace(old, new, seconds)
+    status: Any = await client.leader_status()
+    # There is no row if an earlier attempt has ended between the two changes.
+    row = next((each for each in status["members"] if each["id"] == old), None)
+    if row is not None:
+        if row.get("stale_node") != old:
+            state = "has its data" if row["connected"] else "is not connected with the leader"
+            raise BadConfiguration(
+                f"{old} {state}, so nothing was done. A member can replace itself only while it "
+                "runs with an empty data directory; see `raft status`"
+            )
+        await client.remove(old, seconds)
+    return await (client.add if row is None or row["voter"] else client.add_learner)(new, seconds)
 
 
 @_change(
@@ -433,7 +453,7 @@ def join(
         if learner:
             await client.add_learner(newcomer, seconds)
         elif old:
-            await client.replace(old, newcomer, seconds)
+            await _replace(client, old, newcomer, seconds)
         else:
             await client.add(newcomer, seconds)
 

@@ -438,6 +438,13 @@ def _must_join(status: Facts, id: str, member: Facts, others: str) -> Problem:
             f"(see {_LOST_MAJORITY}). Ask a node that has it:"
         )
         steps = [(say, f"raft status --endpoint {_address({'members': [member]})}")]
+    elif id == member["id"] and member["client_address"]:
+        say = (
+            "If it already runs like that, as a pod with a new volume does, use this one command "
+            "instead:"
+        )
+        addresses = (readable(member[key]) for key in ("peer_address", "client_address"))
+        steps.append((say, shlex.join(["raft", "member", "replace", id, id, *addresses])))
     return _problem("refused", id, _refusal_text(reason, others), *steps)
 
 

@@ -52,6 +52,7 @@ KEYS: Final[Mapping[str, str]] = {
     "last_applied": "The last entry that the state machine has applied.",
     "checkpoint_index": "The last entry that the node is known to have applied before its start.",
     "last_index": "The last entry of the log.",
+    "last_term": "The term of that entry.",
     "first_index": "The first entry of the log.",
     "snapshot_index": "The last entry that the newest snapshot covers.",
     "saved_index": "The last entry on this node's disk.",

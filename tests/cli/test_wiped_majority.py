@@ -5,11 +5,13 @@ from contextlib import contextmanager
 from itertools import permutations
 
 import pytest
+from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs
 
+from raft.cli import member
 from raft.cli.all_nodes import Row
 from raft.cli.status import problems_in
-from raft.errors import Timeout
+from raft.errors import BadConfiguration, Timeout
 from raft.machines.echo import Echo
 from raft.storage.memory import MemoryStorage
 from raft.testing import InProcessCluster
@@ -85,3 +87,29 @@ def test_a_client_of_a_wiped_node_is_not_told_of_an_election():
         written = cluster.client().write("x", timeout=1)
         with pytest.raises(Timeout, match="n1 belongs to no cluster, because it is new or has"):
             cluster.run(written)
+
+
+def replace_itself(cluster, id):
+    (row,) = [each for each in cluster.nodes["n3"].status()["members"] if each["id"] == id]
+    new = member.fields(id, row["peer_address"], row["client_address"])
+    change = member._replace(cluster.client(), id, new, 30)
+    return cluster.run(Deferred.fromCoroutine(change))
+
+
+def test_a_wiped_node_joins_again_with_the_one_command_of_the_status():
+    with after_wiping(1, 3, has_members=False) as cluster:
+        statuses = [node.status() for node in cluster.nodes.values()]
+        for order in permutations(statuses):
+            assert advice(order)[-1].startswith("raft member replace n1 n1 ")
+        replace_itself(cluster, "n1")
+        cluster.advance(3)
+        status = cluster.nodes["n1"].status()
+        assert (status["problems"], status["voters_up"]) == ([], 3)
+        assert status["last_term"] == status["term"] > 1
+
+
+def test_a_member_that_has_its_data_does_not_replace_itself():
+    with after_wiping(1, 3, has_members=False) as cluster:
+        with pytest.raises(BadConfiguration, match="n2 has its data, so nothing was done"):
+            replace_itself(cluster, "n2")
+        assert cluster.nodes["n3"].status()["voters"] == 3
