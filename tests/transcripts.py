@@ -20,6 +20,7 @@ has to type:
     <!-- transcript: plain -->             the next block is not executed
     <!-- transcript: runbook install -->   the next block needs real hosts, and is executed under
                                            this name by tests/integration/test_runbooks.py
+    <!-- transcript: kubernetes install -->  likewise, by tests/kubernetes/test_guide.py
 
 `twistd ... raft --config FILE &` starts a node that runs until the document ends, and `kill -9 %1`
 kills the first of these. `export NAME=VALUE` holds for all that follows. Documents use the ports of
@@ -106,7 +107,7 @@ def steps(document: str) -> list[Step]:
             if verb not in Session.VERBS:
                 raise ValueError(f"line {number}: {verb!r} is none of {', '.join(Session.VERBS)}")
             found.append(Directive(number, verb, tuple(words)))
-            waiting = found[-1] if verb in ("file", "plain", "runbook") else None
+            waiting = found[-1] if verb in ("file", "plain", "runbook", "kubernetes") else None
         elif language is not None:
             if waiting is not None:
                 text = "".join(f"{line}\n" for line in lines)
@@ -181,7 +182,7 @@ class Running:
 class Session:
     """One document's commands, nodes and ports; nothing of it outlives `close`."""
 
-    VERBS = tuple("cluster lead kill stop start run file example plain runbook".split())
+    VERBS = tuple("cluster lead kill stop start run file example plain runbook kubernetes".split())
 
     directory: Path
     base_port: int = Factory(lambda: free_base_port(NODES_MOST, PORTS_ABOVE))
@@ -331,7 +332,7 @@ class Session:
                 assert code == 0, f"line {directive.line}: {text}\n{printed}"
             case (("kill" | "stop" | "start"), (id,)):
                 await self.signal(directive.verb, id)
-            case ("plain", ()) | ("runbook", (_,)):
+            case ("plain", ()) | ("runbook" | "kubernetes", (_,)):
                 pass
             case _:
                 raise ValueError(f"line {directive.line}: {directive.verb} {directive.words}")

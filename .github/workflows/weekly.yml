@@ -33,3 +33,18 @@ jobs:
         env:
           # With this variable the runbooks fail where they would be skipped.
           RAFT_NEEDS_NAMESPACES: "1"
+
+  kubernetes:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: mamba-org/setup-micromamba@v2
+      - run: python -m pip install tox
+      - run: sudo env "PATH=$PATH" .ci/kubernetes

@@ -1,11 +1,56 @@
-# A daily backup of the cluster of kubernetes.yaml, in the same namespace. It needs the Secret
-# raft-backup-tls; docs/howto/backup.md has the steps.
+# Generated from the Helm chart, for any namespace. Put your image into each `image` of your copy,
+# and make the Secret raft-tls as docs/howto/kubernetes.md shows.
+---
 apiVersion: v1
 kind: PersistentVolumeClaim
-metadata: {name: raft-backups}
+metadata:
+  name: raft-backups
+  annotations: {helm.sh/resource-policy: keep}
 spec:
   accessModes: [ReadWriteOnce]
   resources: {requests: {storage: 20Gi}}
+---
+# An idle pod, in which `kubectl exec` lists, copies and restores backups. It also makes Kubernetes
+# bind the volume before the first backup, for which `helm --wait` waits.
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: raft-backups}
+spec:
+  strategy: {type: Recreate}
+  selector: {matchLabels: {app: raft-backups}}
+  template:
+    metadata: {labels: {app: raft-backups}}
+    spec:
+      terminationGracePeriodSeconds: 1
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        seccompProfile: {type: RuntimeDefault}
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+      volumes:
+        - {name: backups, persistentVolumeClaim: {claimName: raft-backups}}
+        - {name: tls, secret: {secretName: "raft-tls", defaultMode: 0440}}
+        - {name: tmp, emptyDir: {}}
+      containers:
+        - name: backup
+          workingDir: /backups
+          image: "registry.example/txraft:0.6.0"
+          securityContext:
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+          env:
+            - {name: RAFT_ENDPOINTS, value: "raft-0.raft:8001,raft-1.raft:8001,raft-2.raft:8001"}
+            - {name: RAFT_CERTIFICATE, value: /etc/raft-tls/admin.pem}
+            - {name: RAFT_CONFIG, value: ""}
+            - {name: KEEP, value: "14"}
+          resources: {requests: {cpu: 10m, memory: 64Mi}, limits: {"memory":"2Gi"}}
+          volumeMounts:
+            - {name: backups, mountPath: /backups}
+            - {name: tls, mountPath: /etc/raft-tls}
+            - {name: tmp, mountPath: /tmp}
+          command: [sleep, infinity]
 ---
 apiVersion: batch/v1
 kind: CronJob
@@ -20,42 +65,49 @@ spec:
       template:
         spec:
           restartPolicy: Never
+          # The volume is attached to one host at a time.
+          affinity:
+            podAffinity:
+              requiredDuringSchedulingIgnoredDuringExecution:
+                - labelSelector: {matchLabels: {app: raft-backups}}
+                  topologyKey: kubernetes.io/hostname
           automountServiceAccountToken: false
           securityContext:
             runAsNonRoot: true
             seccompProfile: {type: RuntimeDefault}
             fsGroup: 10001
             fsGroupChangePolicy: OnRootMismatch
+          volumes:
+            - {name: backups, persistentVolumeClaim: {claimName: raft-backups}}
+            - {name: tls, secret: {secretName: "raft-tls", defaultMode: 0440}}
+            - {name: tmp, emptyDir: {}}
           containers:
             - name: backup
-              image: registry.example/txraft:0.6.0
               workingDir: /backups
+              image: "registry.example/txraft:0.6.0"
+              securityContext:
+                readOnlyRootFilesystem: true
+                allowPrivilegeEscalation: false
+                capabilities: {drop: [ALL]}
+              env:
+                - {name: RAFT_ENDPOINTS, value: "raft-0.raft:8001,raft-1.raft:8001,raft-2.raft:8001"}
+                - {name: RAFT_CERTIFICATE, value: /etc/raft-tls/admin.pem}
+                - {name: RAFT_CONFIG, value: ""}
+                - {name: KEEP, value: "14"}
+              resources: {requests: {cpu: 10m, memory: 64Mi}, limits: {"memory":"2Gi"}}
+              volumeMounts:
+                - {name: backups, mountPath: /backups}
+                - {name: tls, mountPath: /etc/raft-tls}
+                - {name: tmp, mountPath: /tmp}
               # Old backups are removed only after a new one has passed its check, and by count, so
-              # that the last ones stay however long backups fail.
+              # that the last ones stay however long backups fail. Files with other names stay too.
               command:
                 - sh
                 - -ec
                 - |
-                  unset RAFT_CONFIG
                   new=$(date -u +%Y%m%dT%H%M%SZ).backup
                   rm -f *.new *.partial
                   raft backup $new.new
                   raft backup --verify $new.new
                   mv $new.new $new
-                  ls -r *.backup | tail -n +$((KEEP + 1)) | xargs rm -f
-              env:
-                - {name: KEEP, value: "14"}
-                - {name: RAFT_ENDPOINTS, value: "raft-0.raft:8001,raft-1.raft:8001,raft-2.raft:8001"}
-                - {name: RAFT_CERTIFICATE, value: /etc/raft-tls/backup.pem}
-              securityContext:
-                readOnlyRootFilesystem: true
-                allowPrivilegeEscalation: false
-                capabilities: {drop: [ALL]}
-              volumeMounts:
-                - {name: backups, mountPath: /backups}
-                - {name: tls, mountPath: /etc/raft-tls}
-                - {name: tmp, mountPath: /tmp}
-          volumes:
-            - {name: backups, persistentVolumeClaim: {claimName: raft-backups}}
-            - {name: tls, secret: {secretName: raft-backup-tls, defaultMode: 0440}}
-            - {name: tmp, emptyDir: {}}
+                  ls -r [0-9]*Z.backup | tail -n +$((KEEP + 1)) | xargs rm -f

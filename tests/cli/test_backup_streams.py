@@ -206,7 +206,7 @@ def test_a_subclass_with_its_own_format_passes_the_check(tmp_path, capsys):
 def script_of(example):
     text = (DEPLOY / example).read_text()
     if example.endswith(".yaml"):
-        _, job = yaml.safe_load_all(text)
+        *_, job = yaml.safe_load_all(text)
         return job["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"][0]["command"][2]
     (line,) = re.findall(r"(?m)^ExecStart=(.*)", text.replace("\\\n", " "))
     return shlex.split(line.replace("$$", "$").replace("%%", "%"))[2].replace("/opt/raft/bin/", "")
@@ -216,14 +216,14 @@ def script_of(example):
 @pytest.mark.parametrize("example", ["raft_backup.service", "kubernetes_backup.yaml"])
 @pytest_twisted.ensureDeferred
 async def test_a_scheduled_job_removes_old_backups_only_after_a_success(node, tmp_path, example):
-    old = ["1999.backup", "2000.backup", "2001.backup"]
+    old = ["1999Z.backup", "2000Z.backup", "2001Z.backup", "by-hand.backup"]
     await shell(node, f"touch {' '.join(old)}")
     failed = await shell(node, script_of(example), KEEP="2", RAFT_ENCRYPTION_KEYS="missing")
     assert (failed.returncode, sorted(os.listdir(tmp_path / "work"))) == (1, old)
     done = await shell(node, script_of(example), KEEP="2")
     assert done.returncode == 0, done.stderr
-    kept, new = sorted(os.listdir(tmp_path / "work"))
-    assert kept == old[-1]
+    kept, new, other = sorted(os.listdir(tmp_path / "work"))
+    assert [kept, other] == old[-2:]
     assert re.fullmatch(r"\d{8}T\d{6}Z\.backup", new)
 
 

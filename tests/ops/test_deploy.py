@@ -13,11 +13,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from raft.config import read_config
 from raft.node.components import CLOSE_SECONDS
 from raft.node.service import STOP_SECONDS
 from raft.ops.application_metrics import DURATIONS, LISTS
-from raft.ops.http_pages import ROUTES
 from raft.ops.metrics import COUNTERS, DERIVED, GAUGES, HISTOGRAMS
 
 DEPLOY = Path(__file__).parents[2] / "examples" / "deploy"
@@ -137,48 +135,6 @@ def test_the_boot_does_not_wait_for_the_unit_and_the_shutdown_does(tmp_path: Pat
     assert "Wants: raft@node1.service" in done.stdout
     assert "After: raft@node1.service" not in done.stdout
     assert "Before: shutdown.target" in done.stdout.partition("Unit raft@node1.service")[2]
-
-
-def test_each_pod_makes_its_own_file_and_is_probed_at_real_routes(tmp_path: Path) -> None:
-    files, _, _, pods = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
-    (container,) = pods["spec"]["template"]["spec"]["containers"]
-    for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
-        assert container[probe]["httpGet"]["path"] in ROUTES
-    (tmp_path / "model").write_text(files["data"]["node.toml"])
-    *shell, script = container["command"]
-    script = script.replace("/etc/raft/node.toml", "model").partition("exec ")[0]
-    for number in range(pods["spec"]["replicas"]):
-        environment = {**os.environ, "POD": f"raft-{number}", "RAFT_CONFIG": "made"}
-        environment["NAMESPACE"] = "shop"
-        subprocess.run([*shell, script], env=environment, cwd=tmp_path, check=True)
-        config = read_config(tmp_path / "made")
-        assert (config.node.id, config.warnings) == (f"node{number + 1}", ())
-        # A client in another namespace must be able to resolve it.
-        assert config.advertise.clients == f"tcp:raft-{number}.raft.shop.svc:8001"
-        assert "raft.shop.svc" in config.listen.http_hosts
-    namespace = {
-        "name": "NAMESPACE",
-        "valueFrom": {"fieldRef": {"fieldPath": "metadata.namespace"}},
-    }
-    assert namespace in container["env"]
-
-
-def test_the_pods_meet_the_restricted_security_standard() -> None:
-    documents = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
-    (pod,) = [
-        each["spec"]["template"]["spec"] for each in documents if each["kind"] == "StatefulSet"
-    ]
-    for container in (*pod.get("initContainers", ()), *pod["containers"]):
-        context = pod["securityContext"] | container["securityContext"]
-        assert context["seccompProfile"] == {"type": "RuntimeDefault"}
-        assert (context["runAsNonRoot"], context["allowPrivilegeEscalation"]) == (True, False)
-        assert context["capabilities"] == {"drop": ["ALL"]}
-
-
-def test_a_pod_has_a_memory_limit_and_reserves_all_of_it() -> None:
-    *_, pods = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
-    resources = pods["spec"]["template"]["spec"]["containers"][0]["resources"]
-    assert resources["limits"]["memory"] == resources["requests"]["memory"]
 
 
 def test_the_image_gets_every_source_that_the_package_is_built_from() -> None:
