@@ -60,7 +60,8 @@ class SingletonService(Service):
         Args:
             child: a service, or a function that makes one for each `Hold`. A `TimerService`, as the
                 child or within a `MultiService`, goes on after a failed call. It uses the clock of
-                `coordination` unless it has another.
+                `coordination` unless it has another. A timer in an attribute of the started child
+                goes on too, unless it is a `LoopingCall` whose Deferred has callbacks.
             coordination: the `Coordination` that provides the lock.
             name: the lock's name, which must be the same in all processes.
             lease_seconds: the time after which another process replaces a dead one. It must be at

@@ -15,6 +15,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raft.errors import BadConfiguration, RaftError
+from raft.runtime.twisted_internals import unwatched_loop
 
 _log = Logger()
 
@@ -73,7 +74,7 @@ class ChildRun:
     def start(self, child: Any, argument: object) -> None:
         """Start `child`, or the service that it makes of `argument`. A failure is logged."""
         started: Deferred[Any] = maybeDeferred(self._start, child, argument)
-        self.starting = started.addCallbacks(lambda _: None, self._start_failed)
+        self.starting = started.addCallbacks(self._started, self._start_failed)
 
     def _start(self, child: Any, argument: object) -> Any:
         service = child if IService.providedBy(child) else child(argument)
@@ -83,6 +84,9 @@ class ChildRun:
         _bind_to_reactor(service, self.reactor, self._call_failed)
         service.privilegedStartService()
         return _as_deferred(self.reactor, service.startService())
+
+    def _started(self, _: object) -> None:
+        _keep_own_timers_going(self.service, self._call_failed)
 
     def _start_failed(self, failure: Failure) -> None:
         if not (self._is_stopping and failure.check(CancelledError)):
@@ -147,6 +151,21 @@ def _bind_to_reactor(service: Any, reactor: Any, log: Callable[[Failure], None])
     elif type(service).__module__ == internet.__name__ and getattr(service, "reactor", 0) is None:
         # The clock of a `Coordination` may be no more than that.
         service.reactor = reactor if hasattr(reactor, "connectTCP") else None
+
+
+def _keep_own_timers_going(service: Any, log: Callable[[Failure], None]) -> None:
+    """Let the running timers in the attributes of `service` go on after a failed call.
+
+    Otherwise one timeout would end the work in all processes, because this one keeps its turn. A
+    timer whose end the service waits for or handles is left alone.
+    """
+    for each in service if IServiceCollection.providedBy(service) else ():
+        _keep_own_timers_going(each, log)
+    for value in list(getattr(service, "__dict__", {}).values()):
+        for timer in value if type(value) in (list, tuple) else [value]:
+            loop = unwatched_loop(timer)
+            if loop is not None and not isinstance(loop.f, _LoggedCall):
+                loop.f = _LoggedCall(loop.f, None, log)
 
 
 def _add_bound(

@@ -81,6 +81,20 @@ def is_aborting(transport: object) -> bool:
     return bool(getattr(transport, "_aborting", False))
 
 
+def unwatched_loop(timer: object) -> Any:
+    """Return the running `LoopingCall` of a timer whose end no program observes, or else None."""
+    from twisted.application.internet import TimerService
+    from twisted.internet.task import LoopingCall
+
+    # Unlike `isinstance`, this does not evaluate a lazy proxy.
+    if issubclass(type(timer), TimerService):
+        return getattr(timer, "_loop", None)
+    ended = getattr(timer, "_deferred", None) if issubclass(type(timer), LoopingCall) else None
+    # Twisted 25.5 has renamed the attribute.
+    state = getattr(ended, "__dict__", {})
+    return timer if state.get("_callbacks", state.get("callbacks")) == [] else None
+
+
 def limit_accepts(port: Any, count: int) -> None:
     """Let a TCP port accept at most `count` connections in a turn, if Twisted allows that."""
     if not hasattr(port, "numberAccepts"):

@@ -9,6 +9,7 @@ import pytest
 from twisted.application.internet import TimerService
 from twisted.application.service import MultiService, Service
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, gatherResults
+from twisted.internet.task import LoopingCall
 
 from raft import errors
 from raft.coordination import GONE, Coordination, SingletonService, watches
@@ -408,6 +409,31 @@ def test_a_singleton_s_timer_goes_on_after_a_failed_call(
     cluster.advance(4.5)
     assert (len(calls), service.hold) == (5, hold)
     assert len(logged_errors.flush(KeyError)) == 1
+
+
+@pytest.mark.parametrize(("kind", "count"), [("loop", 5), ("service", 5), ("handled", 2)])
+def test_a_timer_that_the_child_starts_goes_on_unless_the_child_handles_its_end(
+    cluster: Any, kind: str, count: int
+) -> None:
+    calls, failures, coordination = [], [], cluster.coordination()
+
+    def job() -> None:
+        calls.append(1)
+        if len(calls) == 2:
+            raise errors.Overloaded
+
+    class Child(Service):
+        def startService(self) -> None:
+            self.timer = TimerService(1, job) if kind == "service" else LoopingCall(job)
+            self.timer.clock = coordination.clock
+            ended = self.timer.startService() if kind == "service" else self.timer.start(1)
+            if kind == "handled":
+                ended.addErrback(failures.append)
+
+    SingletonService(Child(), coordination, "s").startService()
+    cluster.until(lambda: calls)
+    cluster.advance(4.5)
+    assert (len(calls), len(failures)) == (count, kind == "handled")
 
 
 def test_a_singleton_whose_start_fails_halfway_is_undone(cluster: Any, logged_errors: Any) -> None:
