@@ -7,11 +7,12 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from contextvars import Context, copy_context
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred
 
 from raft.aio import AsyncItem
+from raft.blocking import BlockingCoordination
 from raft.bridge.recipes import RemoteCoordination
 from raft.coordination import Item
 from raft.worker.attempts import Attempt, error_text, settle, take
@@ -19,11 +20,16 @@ from raft.worker.contexts import job_context
 from raft.worker.dispatch import Dispatcher
 from raft.worker.shared_session import SharedSession
 
-if TYPE_CHECKING:
-    from raft.testing import InProcessCluster
+
+class SimulatedCluster(Protocol):
+    """What a worker needs of an `InProcessCluster`."""
+
+    def blocking_coordination(self) -> BlockingCoordination:
+        """Return a new client, whose calls advance the simulated time."""
+        ...
 
 
-def drain(cluster: InProcessCluster, dispatchers: list[Dispatcher]) -> int:
+def drain(cluster: SimulatedCluster, dispatchers: list[Dispatcher]) -> int:
     """See `Worker.drain`."""
     attempts: set[tuple[int, int]] = set()
     with cluster.blocking_coordination() as c, _event_loop() as run_async:

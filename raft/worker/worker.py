@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from twisted.application.service import Service
 
@@ -14,12 +14,9 @@ from raft.errors import BadConfiguration, CommandError
 from raft.machines.coordination.checks import LONGEST_SECONDS
 from raft.objects.coordination import checked_name
 from raft.worker.dispatch import Dispatcher
-from raft.worker.draining import drain
+from raft.worker.draining import SimulatedCluster, drain
 from raft.worker.handlers import Handler
 from raft.worker.service import Settings, WorkerService
-
-if TYPE_CHECKING:
-    from raft.testing import InProcessCluster
 
 F = TypeVar("F", bound=Callable[..., object])
 
@@ -93,10 +90,11 @@ class Worker:
             raise BadConfiguration("client: give a RaftClient with sessions, as it has by default")
         return WorkerService(client, self._dispatchers(), self._settings)
 
-    def drain(self, cluster: InProcessCluster) -> int:
+    def drain(self, cluster: SimulatedCluster) -> int:
         """In a test, run one job after another until none is ready, and return their number.
 
-        If a handler raises an exception, its job has used an attempt, and this raises it too.
+        `cluster` is an `InProcessCluster`, such as the fixture `raft_cluster`. If a handler raises
+        an exception, its job has used an attempt, and this raises it too.
         """
         if not hasattr(cluster, "blocking_coordination"):
             raise BadConfiguration(
