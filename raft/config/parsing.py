@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import stat
 import tomllib
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from pathlib import Path
 from typing import Any, cast
 
@@ -30,6 +30,17 @@ from raft.config.toml_faults import explain
 from raft.errors import BadConfiguration
 
 FILE_BYTES = 1 << 20
+
+_KEYS = {
+    "node": attrs.fields_dict(NodeTable),
+    "listen": attrs.fields_dict(ListenTable),
+    "advertise": attrs.fields_dict(AdvertiseTable),
+    "members": attrs.fields_dict(MemberTable),
+    "timings": attrs.fields_dict(TimingsTable),
+    "limits": attrs.fields_dict(LimitsTable),
+    "tls": attrs.fields_dict(TlsTable),
+    "encryption": attrs.fields_dict(EncryptionTable),
+}
 
 
 def read_config(path: str | os.PathLike[str]) -> NodeConfig:
@@ -99,12 +110,26 @@ def _toml(text: str) -> dict[str, object]:
         raise ValueError(explain(text, error)) from error
 
 
+def _refuse_misplaced(toml: dict[str, object]) -> None:
+    """Name the table of a key that stands elsewhere, as one that was appended to the file does."""
+    places: list[tuple[str, object, Container[str]]] = [("", toml, _KEYS)]
+    places += [(f"{name}.", toml.get(name), keys) for name, keys in _KEYS.items()]
+    if isinstance(members := toml.get("members"), list):
+        places += [(f"members[{at}].", it, _KEYS["members"]) for at, it in enumerate(members, 1)]
+    for prefix, table, allowed in places:
+        for key in table if isinstance(table, dict) else ():
+            homes = [name for name, keys in _KEYS.items() if key in keys]
+            if key not in allowed and len(homes) == 1:
+                raise ValueError(
+                    f"{prefix}{key}: there is no such key here; it belongs under [{homes[0]}]"
+                )
+
+
 def _config(toml: dict[str, object], path: Path) -> NodeConfig:
-    refuse_unknown(
-        toml,
-        ("node", "listen", "advertise", "members", "timings", "limits", "tls", "encryption"),
-        "",
-    )
+    # If the heading of a required table is missing, its keys are not at fault.
+    if "node" in toml and "listen" in toml:
+        _refuse_misplaced(toml)
+    refuse_unknown(toml, _KEYS, "")
     node = read_section(NodeTable, toml, "node")
     for key in ("data_directory", "machine_path"):
         absolute: Any = Path(os.path.abspath(path.parent / os.path.expanduser(getattr(node, key))))

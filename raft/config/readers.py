@@ -119,13 +119,13 @@ def as_whole(low: int, high: int) -> Reader:
     """Return the reader of an integer from `low` to `high`, inclusive."""
 
     def read(value: object) -> int:
-        if isinstance(value, int) and not isinstance(value, bool) and low <= value <= high:
-            return value
-        raise bad_number(
-            value,
-            f"an integer from {low} to {high}",
-            f"write it without quotes or a unit, such as {min(max(low, 100), high):_}",
-        )
+        if isinstance(value, int) and not isinstance(value, bool):
+            if low <= value <= high:
+                return value
+            advice = f"write at least {low:_}" if value < low else f"write at most {high:_}"
+        else:
+            advice = f"write it without quotes or a unit, such as {min(max(low, 100), high):_}"
+        raise bad_number(value, f"an integer from {low} to {high}", advice)
 
     return read
 

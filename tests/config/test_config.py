@@ -668,3 +668,25 @@ def test_every_number_and_flag_in_quotes_is_told_to_lose_them(
         for text in texts:
             with pytest.raises(ValueError, match=f'got "{text}"{remedy}$'):
                 key.metadata["read"](text)
+
+
+@pytest.mark.parametrize(("priority", "advice"), [(101, "at most 100"), (-1, "at least 0")])
+def test_an_integer_out_of_range_is_told_the_bound(priority: int, advice: str) -> None:
+    text = GOOD.replace("[node]", f"[node]\npriority = {priority}")
+    with pytest.raises(BadConfiguration, match=f"got {priority}; write {advice}$"):
+        parse_config(text, Path("node.toml"))
+
+
+@pytest.mark.parametrize(
+    ("text", "key"),
+    [
+        (f"priority = 7\n{GOOD}", "priority"),
+        (f"{GOOD}priority = 7", "members[3].priority"),
+        (f"{GOOD}[timings]\npriority = 7", "timings.priority"),
+    ],
+    ids=["top", "member", "table"],
+)
+def test_a_key_in_the_wrong_table_is_told_its_own(text: str, key: str) -> None:
+    message = f" {key}: there is no such key here; it belongs under [node]"
+    with pytest.raises(BadConfiguration, match=re.escape(message)):
+        parse_config(text, Path("node.toml"))
