@@ -9,16 +9,18 @@ from __future__ import annotations
 import gc
 import importlib
 import io
+import json
 import os
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 
 import click
 from click.shell_completion import CompletionItem
 
 from raft.cli.examples import add_examples
 from raft.cli.tables import printable
-from raft.errors import InvariantViolated, RaftError
+from raft.errors import CommandError, InvariantViolated, RaftError
 from raft.release import VERSION
 
 DONE, FAILED, INTERRUPTED = 0, 1, 130
@@ -166,7 +168,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return FAILED
     except (RaftError, OSError) as error:
-        return _report_error(str(error), FAILED)
+        return _report_error(_error_text(error), FAILED)
     except (click.Abort, KeyboardInterrupt):
         return _report_error("interrupted", INTERRUPTED)
     except Exception as error:
@@ -176,6 +178,16 @@ def run(arguments: Sequence[str] | None = None) -> int:
             f"unexpected error: {error!r}; set RAFT_TRACEBACK=1 to see the traceback", FAILED
         )
     return code if isinstance(code, int) else DONE
+
+
+def _error_text(error: Exception) -> str:
+    """Return an error's message. The detail of a `Duplicate` is JSON that is meant for proxies."""
+    if isinstance(error, CommandError) and getattr(error, "reason", "") == "$duplicate":
+        with suppress(ValueError, LookupError, TypeError):
+            index = json.loads(error.detail)["args"][0]
+            detail = f"two rows would have the same value in the unique index {index}"
+            return str(CommandError("Duplicate", detail))
+    return str(error)
 
 
 def _usage_text(error: click.UsageError) -> str:

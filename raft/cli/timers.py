@@ -61,9 +61,9 @@ def _connect(cluster: Cluster, mentions_hold: bool = True) -> Iterator[BlockingC
 @click.option("--after", metavar="NAME", help="Begin after this timer.")
 @cluster_options
 def list_(cluster: Cluster, as_json: bool, failing: bool, limit: int, after: str | None) -> None:
-    """List the timers by name, with the seconds until each is due.
+    """List the timers by name, with the time until each is due.
 
-    The seconds count from the last log entry, which is up to 10 s old. Long commands are shortened;
+    That time counts from the last log entry, which is up to 10 s old. Long commands are shortened;
     --json shows them whole. A pass shows how far it is, and a schedule is named $schedule:COMMAND.
     """
     rows: list[list[Any]] = []
@@ -81,12 +81,24 @@ def list_(cluster: Cluster, as_json: bool, failing: bool, limit: int, after: str
         click.echo(to_json([dict(zip(HEADS, row, strict=True)) for row in rows], indent=2))
     else:
         shown = [
-            [name, "paused" if left is None else left, _shortened(command), count or "", error]
+            [name, _time_left(left), _shortened(command), count or "", error]
             for name, left, command, count, error in rows
         ]
-        print_table(HEADS, shown)
+        print_table(("name", "due in", *HEADS[2:]), shown)
     if len(rows) == limit:
         click.echo("There may be more: give --after or --limit.", err=True)
+
+
+def _time_left(seconds: float | None) -> str:
+    """Format the time until a timer is due, in the units of the status page."""
+    if seconds is None:
+        return "paused"
+    if seconds < 60:
+        return f"{seconds:g} s"
+    hours, minutes = divmod(int(seconds) // 60, 60)
+    days, hours = divmod(hours, 24)
+    parts = ((days, "d"), (hours, "h")) if days else ((hours, "h"), (minutes, "min"))
+    return " ".join(f"{count} {unit}" for count, unit in parts if count)
 
 
 def _shortened(command: Any) -> str:

@@ -78,6 +78,7 @@ async def test_an_operator_handles_timers_locks_and_queues(cluster):
         raft("write", ["later", {"name": name, "seconds": seconds}])
     failing, waiting = json.loads(raft("timers", "list", "--json"))
     assert (failing["error"], 500 < waiting["seconds"] <= 600) == ("ZeroDivisionError", True)
+    assert " min " in raft("timers", "list")
     assert "waiting" not in raft("timers", "list", "--failing")
     assert "There may be more" in raft("timers", "list", "--json", "--limit", "1")
     assert "raft timers list --failing" in raft("status")
