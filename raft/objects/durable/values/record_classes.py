@@ -141,6 +141,8 @@ def _of_model(cls: Any) -> RecordClass:
         model = Model(cls)
     except NameError as error:
         raise unresolved(error) from error
+    if None in model.fields.values():
+        raise Misfit("the installed pydantic is too old", "install pydantic 2.11 or later")
     found = {name: Attribute(**each._asdict()) for name, each in model.fields.items()}
     return RecordClass("model", found, model.restore, model.construct, model.is_frozen, model=model)
 
