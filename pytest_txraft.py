@@ -15,7 +15,7 @@ import pytest
 if TYPE_CHECKING:
     from raft.testing.cluster.in_process import InProcessCluster
 
-_SHRUNK = "txraft_shrunk_table"
+_RESIZED = "txraft_shrunk_table"
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -26,16 +26,16 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:
-    """List the tables that migrations have made smaller. A warning could fail a correct test."""
+    """List the tables that migrations have resized. A warning could fail a correct test."""
     lines = {
         f"{report.nodeid}: {text}": None
         for reports in terminalreporter.stats.values()
         for report in reports
         for name, text in getattr(report, "user_properties", ())
-        if name == _SHRUNK
+        if name == _RESIZED
     }
     if lines:
-        terminalreporter.section("txraft: migrations that removed rows", yellow=True)
+        terminalreporter.section("txraft: migrations that changed the number of rows", yellow=True)
         terminalreporter.line("\n".join(lines))
 
 
@@ -54,7 +54,7 @@ def raft_cluster(request: pytest.FixtureRequest) -> Iterator[InProcessCluster]:
         if is_own and event["log_level"] >= LogLevel.warn:
             warnings[formatEvent(event)] = None
             if "row_count" in event:
-                request.node.user_properties.append((_SHRUNK, formatEvent(event)))
+                request.node.user_properties.append((_RESIZED, formatEvent(event)))
 
     mark = request.node.get_closest_marker("raft_cluster") or pytest.mark.raft_cluster.mark
     with InProcessCluster(*mark.args, **mark.kwargs) as cluster:

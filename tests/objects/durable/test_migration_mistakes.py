@@ -208,7 +208,8 @@ def test_the_fixture_lists_the_tables_that_have_shrunk(pytester):
     """)
     result = pytester.runpytest_subprocess("-p", "no:schemathesis")
     result.assert_outcomes(passed=1)
-    result.stdout.fnmatch_lines(["*test_it: *the table rows shrinks from 2 to 1 rows"])
+    heading = "*migrations that changed the number of rows*"
+    result.stdout.fnmatch_lines([heading, "*test_it: *the table rows shrinks from 2 to 1 rows"])
 
 
 def test_a_value_keeps_its_zone_until_the_migration_ends(few_rows):
