@@ -237,7 +237,7 @@ def _append_next_step(server: Server, leader: Leader, configuration: Configurati
     """Append the next `configuration` of the change in progress, and return its index.
 
     Uncommitted entries may already have a majority in the new configuration, so the commit index is
-    recomputed (sc-C7).
+    recomputed.
     """
     leader.catching_up.clear()
     leader.blocked_since = math.inf

@@ -60,7 +60,7 @@ def ask(server: Server, read: Read) -> None:
     elif server.leader_id is None:
         server.pending.rejected.append(Rejected(read.request, Refusal.NO_LEADER))
     else:
-        # The request number is never one that was used before, even before a restart (sc-D3).
+        # The request number is never one that was used before, even before a restart.
         server.next_request += 1
         server.asked_leader[server.next_request] = ForwardedRead(read.request, server.now)
         server.send(server.leader_id, ReadIndex(server.current_term, server.next_request))

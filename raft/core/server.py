@@ -210,7 +210,7 @@ class Server:
         server.lost = lost if lost > (log.last_term, log.last_index) else (0, 0)
         server._check_recovered(snapshot[1] if snapshot else 0)
         server._resume_after(*applied)
-        # Start at a random number, so that no request from before the restart has it (sc-D3).
+        # Start at a random number, so that no request from before the restart has it.
         server.next_request = rng.getrandbits(62)
         elections.reset_timer(server)
         return server

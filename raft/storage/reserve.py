@@ -2,7 +2,7 @@
 
 At that limit a process can neither create a segment nor fsync a directory, although the disk is
 healthy. Connections use descriptors too, so a client that opens enough of them can push any node to
-the limit (sc-P8). A reserved descriptor is released for the call that needs it, and reacquired as
+the limit. A reserved descriptor is released for the call that needs it, and reacquired as
 soon as a file is closed.
 """
 

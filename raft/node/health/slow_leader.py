@@ -1,7 +1,7 @@
 """Transfers leadership away from a leader that is slow, but too fast to lose an election.
 
 It does so only if the slowness persists and another voter is healthy. In case the load itself makes
-every leader slow, each node doubles its wait before it transfers again [sc-E18, sc-E19].
+every leader slow, each node doubles its wait before it transfers again.
 """
 
 from __future__ import annotations

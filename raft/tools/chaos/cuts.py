@@ -55,7 +55,7 @@ async def one_way(stage: Stage, rng: random.Random) -> None:
 
 
 async def deaf(stage: Stage, rng: random.Random) -> None:
-    """Cut all links from the other nodes to one node, which can still send (sc-E2, sc-E3)."""
+    """Cut all links from the other nodes to one node, which can still send."""
     units, (one, others) = stage.units(rng), _one(stage, rng)
     stage.record("deaf", f"{one} receives nothing from other nodes for {units:.1f} T")
     await _during(stage, [stage.mesh.link(id, one) for id in others], Mode.CUT, units)
@@ -155,7 +155,7 @@ async def garbage(stage: Stage, rng: random.Random) -> None:
 
 
 async def sleeper(stage: Stage, rng: random.Random) -> None:
-    """Pause and isolate a leader, and resume it while it still believes that it leads (sc-P2).
+    """Pause and isolate a leader, and resume it while it still believes that it leads.
 
     Meanwhile the other nodes elect a new leader. When the old one resumes, client requests are
     waiting in its sockets, and no peer can inform it of the new term.
