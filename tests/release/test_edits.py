@@ -401,8 +401,11 @@ def use(module, proxy, is_free):
 
 
 def test_each_row_of_the_guide_has_a_case():
-    table = GUIDE.read_text().partition("| Edit | What to do |")[2].partition("\n\n")[0]
-    assert [line.split(" | ")[0][2:] for line in table.splitlines()[2:]] == [*ROWS]
+    section = GUIDE.read_text().partition("## What each edit needs")[2].partition("\n## ")[0]
+    simple, _, table = section.partition("| --- | --- |\n")
+    edits = [line[2:].partition(".")[0] for line in simple.splitlines() if line.startswith("- ")]
+    edits += [line[2:].partition(" | ")[0] for line in table.splitlines()]
+    assert sorted(edits) == sorted(ROWS)
 
 
 @pytest.mark.slow
