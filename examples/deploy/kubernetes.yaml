@@ -41,7 +41,6 @@ data:
     import json
     import os
     import re
-    import signal
     import socket
     import subprocess
     import sys
@@ -313,9 +312,8 @@ data:
             sys.exit("Nothing was done; add --yes.")
         print("Its node restarts now. To add the other pods, repeat `helm upgrade`.", flush=True)
         RECOVERY_REQUEST.touch()
-        os.kill(int((DATA / "lock").read_text()), signal.SIGTERM)
-        # The container ends with the node, and would kill this process during an orderly exit.
-        os._exit(0)
+        # The container ends with the node, and would kill Python during its slow exit.
+        os.execlp("sh", "sh", "-c", f"kill {int((DATA / 'lock').read_text())}")
 
 
     if __name__ == "__main__":
