@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
@@ -86,7 +86,14 @@ class ChildRun:
         return _as_deferred(self.reactor, service.startService())
 
     def _started(self, _: object) -> None:
-        _keep_own_timers_going(self.service, self._call_failed)
+        for attribute in _unwatched_timers(self.service):
+            _log.warn(
+                "{attribute} of {name} is a timer that ends at its first failed call, and no other "
+                "process would take over. Make it a TimerService within a MultiService, which goes "
+                "on, or handle the failure of LoopingCall.start",
+                attribute=attribute,
+                name=self.name,
+            )
 
     def _start_failed(self, failure: Failure) -> None:
         if not (self._is_stopping and failure.check(CancelledError)):
@@ -153,19 +160,13 @@ def _bind_to_reactor(service: Any, reactor: Any, log: Callable[[Failure], None])
         service.reactor = reactor if hasattr(reactor, "connectTCP") else None
 
 
-def _keep_own_timers_going(service: Any, log: Callable[[Failure], None]) -> None:
-    """Let the running timers in the attributes of `service` go on after a failed call.
-
-    Otherwise one timeout would end the work in all processes, because this one keeps its turn. A
-    timer whose end the service waits for or handles is left alone.
-    """
+def _unwatched_timers(service: Any) -> Iterator[str]:
+    """Yield the attributes with a running timer whose end neither we nor the service would see."""
     for each in service if IServiceCollection.providedBy(service) else ():
-        _keep_own_timers_going(each, log)
-    for value in list(getattr(service, "__dict__", {}).values()):
-        for timer in value if type(value) in (list, tuple) else [value]:
-            loop = unwatched_loop(timer)
-            if loop is not None and not isinstance(loop.f, _LoggedCall):
-                loop.f = _LoggedCall(loop.f, None, log)
+        yield from _unwatched_timers(each)
+    for name, value in list(getattr(service, "__dict__", {}).items()):
+        if (loop := unwatched_loop(value)) and not isinstance(loop.f, _LoggedCall):
+            yield f"{type(service).__name__}.{name}"
 
 
 def _add_bound(

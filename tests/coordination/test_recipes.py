@@ -10,6 +10,7 @@ from twisted.application.internet import TimerService
 from twisted.application.service import MultiService, Service
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, gatherResults
 from twisted.internet.task import LoopingCall
+from twisted.logger import capturedLogs
 
 from raft import errors
 from raft.coordination import GONE, Coordination, SingletonService, watches
@@ -411,29 +412,61 @@ def test_a_singleton_s_timer_goes_on_after_a_failed_call(
     assert len(logged_errors.flush(KeyError)) == 1
 
 
-@pytest.mark.parametrize(("kind", "count"), [("loop", 5), ("service", 5), ("handled", 2)])
-def test_a_timer_that_the_child_starts_goes_on_unless_the_child_handles_its_end(
-    cluster: Any, kind: str, count: int
+class Looping(Service):
+    def __init__(self, clock: Any, kind: str) -> None:
+        self.kind = kind
+        self.timer = TimerService(1, list) if kind == "service" else LoopingCall(list)
+        self.timer.clock = clock
+
+    def startService(self) -> Any:
+        ended = self.timer.startService() if self.kind == "service" else self.timer.start(1)
+        if self.kind == "handled":
+            ended.addErrback(print)
+        return ended if self.kind == "returned" else None
+
+    def stopService(self) -> Any:
+        return self.timer.stopService() if self.kind == "service" else self.timer.stop()
+
+
+@pytest.mark.parametrize("kind", ["loop", "service", "handled", "returned"])
+def test_a_child_is_warned_of_a_timer_whose_failure_nobody_would_see(
+    cluster: Any, kind: str
 ) -> None:
-    calls, failures, coordination = [], [], cluster.coordination()
+    coordination = cluster.coordination()
+    child = Looping(coordination.clock, kind)
+    service = SingletonService(child, coordination, "s")
+    with capturedLogs() as events:
+        service.startService()
+        cluster.until(lambda: child.timer.running)
+        stopped = service.stopService()
+        cluster.advance(11 if kind == "returned" else 0.1)
+    assert (stopped.called, child.timer.running) == (True, False)
+    named = [each["attribute"] for each in events if "attribute" in each]
+    assert named == ["Looping.timer"] * (kind in ("loop", "service"))
 
-    def job() -> None:
-        calls.append(1)
-        if len(calls) == 2:
-            raise errors.Overloaded
 
-    class Child(Service):
-        def startService(self) -> None:
-            self.timer = TimerService(1, job) if kind == "service" else LoopingCall(job)
-            self.timer.clock = coordination.clock
-            ended = self.timer.startService() if kind == "service" else self.timer.start(1)
-            if kind == "handled":
-                ended.addErrback(failures.append)
+def test_a_child_whose_start_never_ends_is_stopped_within_its_lease(cluster: Any) -> None:
+    coordination, late = cluster.coordination(), []
+    child = Looping(coordination.clock, "returned")
+    SingletonService(child, coordination, "s", overdue=lambda: late.append(1)).startService()
+    cluster.until(lambda: child.timer.running)
+    for id in list(cluster.nodes):
+        cluster.crash(id)
+    cluster.advance(12)
+    assert (child.timer.running, late) == (False, [])
 
-    SingletonService(Child(), coordination, "s").startService()
-    cluster.until(lambda: calls)
-    cluster.advance(4.5)
-    assert (len(calls), len(failures)) == (count, kind == "handled")
+
+def test_a_slow_start_ends_before_the_stop(cluster: Any) -> None:
+    child, starting, stops = Service(), Deferred(), []
+    child.startService, child.stopService = lambda: starting, lambda: stops.append(1)
+    service = SingletonService(child, cluster.coordination(), "s")
+    service.startService()
+    cluster.until(lambda: service.hold)
+    service.stopService()
+    cluster.advance(3)
+    assert not stops
+    starting.callback(None)
+    assert stops
 
 
 def test_a_singleton_whose_start_fails_halfway_is_undone(cluster: Any, logged_errors: Any) -> None:
