@@ -10,9 +10,13 @@ _CONNECTION_ERRORS: Final = frozenset({"InterfaceError", "OperationalError"})
 _BROKEN_STATES: Final = ("08", "25P02", "25P03", "25P04", "57P")
 """The SQLSTATEs of a lost connection, an aborted transaction and a terminated session."""
 _BROKEN_MYSQL_CODES: Final = frozenset({0, 1053, 1927, 2006, 2013, 2014, 2055, 4031})
+_TASKS: Final = (
+    "A task that outlasts its job keeps the connection: await it in the handler, or let it "
+    "`await sync_to_async(django.db.connections.close_all)()` before it waits"
+)
 _TOO_MANY: Final = (
     "Each running job has a connection of its own; lower Worker(concurrency=), or on PostgreSQL "
-    'set "pool" in the OPTIONS of the database'
+    f'set "pool" in the OPTIONS of the database. {_TASKS}'
 )
 _REMEDIES: Final = {
     "database is locked": (
@@ -24,7 +28,8 @@ _REMEDIES: Final = {
     "remaining connection slots": _TOO_MANY,
     "max_user_connections": _TOO_MANY,
     "couldn't get a connection after": (
-        'If the database is up, raise "max_size" of its "pool", or lower Worker(concurrency=)'
+        'If the database is up, raise "max_size" of its "pool", or lower Worker(concurrency=). '
+        + _TASKS
     ),
 }
 """By a part of the error's text, because PostgreSQL's drivers give no code for a failed login."""

@@ -17,12 +17,7 @@ from typing import Any, TypeVar
 from weakref import WeakSet
 
 from raft.worker.database_errors import shows_broken_connection
-from raft.worker.django_connections import (
-    close_connections,
-    close_idle_connections,
-    end_job,
-    uses_django,
-)
+from raft.worker.django_connections import close_connections, end_job, uses_django
 
 T = TypeVar("T")
 
@@ -86,7 +81,6 @@ class _LazyThread(Executor):
     """Takes a thread at a call, and keeps it until the job and the tasks that called have ended.
 
     A task may outlast its job, as after an error in `gather`, and still be within a transaction.
-    Nothing limits the number of such tasks, so they keep no idle connection between their calls.
     """
 
     def __init__(self, take: Callable[[], Executor], release: Callable[[Executor], None]) -> None:
@@ -121,18 +115,13 @@ class _LazyThread(Executor):
             if self._thread is not None and not self._users:
                 self._release(self._thread)
                 self._thread = None
-            elif self._thread is not None and user is self:
-                with suppress(RuntimeError):
-                    self._thread.submit(close_idle_connections)
 
 
 def _renewing(call: Callable[[], T]) -> T:
-    """Close a broken or idle connection, because a task that outlasts its job may never end."""
+    """Close a broken connection, because a task that has outlasted its job may never end."""
     try:
         return call()
     except Exception as error:
         if shows_broken_connection(error):
             close_connections()
         raise
-    finally:
-        close_idle_connections()

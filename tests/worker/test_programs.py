@@ -368,7 +368,7 @@ async def outlasting(job: AsyncItem[str]):
 """
 
 
-def test_a_task_that_outlasts_its_job_keeps_its_transaction(postgres, program):
+def test_a_task_that_outlasts_its_job_keeps_its_connection_until_it_ends(postgres, program):
     import psycopg
 
     home, restart = postgres
@@ -385,48 +385,35 @@ def test_a_task_that_outlasts_its_job_keeps_its_transaction(postgres, program):
 
     assert program.run("outlasting", "serve", "request") == 0
     restart()
-    assert program.run("outlasting", "request", "request") == 0
+    assert program.run("outlasting", "request", "request") == 1
 
 
-LINGERING = """
+RELEASING = """
 from asgiref.sync import sync_to_async
 TASKS = []
 
-async def linger(statement, begun):
-    await sync_to_async(lambda: connection.cursor().execute(statement))()
+async def linger(begun):
+    await Row.objects.acreate()
+    await sync_to_async(django.db.connections.close_all)()
     begun.set()
-    await asyncio.sleep(0.1)
-    if statement != "select 0":
-        await Row.objects.acreate()
-    print("lingers")
     await asyncio.sleep(600)
 
-@worker.handler("lingering")
-async def lingering(job: AsyncItem[str]):
-    TASKS.append(asyncio.create_task(linger(job.value, begun := asyncio.Event())))
+@worker.handler("releasing")
+async def releasing(job: AsyncItem[str]):
+    TASKS.append(asyncio.create_task(linger(begun := asyncio.Event())))
     await begun.wait()
 """
 
 
-def test_tasks_that_outlast_their_jobs_keep_only_connections_with_state(postgres, program):
+def test_a_waiting_task_gives_up_its_connection_as_the_log_advises(postgres, program):
     import psycopg
 
     home, _ = postgres
-    with_state = [
-        "begin",
-        "listen news",
-        "select pg_advisory_lock(1)",
-        "set search_path to tenant, public",
-        "create temporary table scratch (a int)",
-        "declare rows cursor with hold for select 1",
-    ]
-    program.start(ONE_SLOT + DJANGO % (home, 0) + LINGERING)
-    assert program.run("lingering", *["select 0", "select 1"] * 4, *with_state) == 0
-    assert until(lambda: program.output().count("lingers") == 14, 60)
+    program.start(ONE_SLOT + DJANGO % (home, 0) + RELEASING)
+    assert program.run("releasing", *"abcd") == 0
     with psycopg.connect(host=home, user="test", dbname="postgres", autocommit=True) as database:
         clients = "select count(*) from pg_stat_activity where backend_type = 'client backend'"
-        # The other two are this one, and that of the import.
-        assert until(lambda: database.execute(clients).fetchone()[0] == len(with_state) + 2, 10)
+        assert until(lambda: database.execute(clients).fetchone()[0] <= 2, 10)
 
 
 CLOSED_LOOP = """
