@@ -365,7 +365,7 @@ spec:
         - name: raft
           command: [python, /etc/raft/cluster.py, start]
           workingDir: /tmp
-          image: "registry.example/txraft:0.6.0"
+          image: "registry.example/txraft:0.7.0"
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
@@ -431,7 +431,7 @@ spec:
           command: [python, /etc/raft/cluster.py]
           args: ["grow","3","--bootstrap"]
           workingDir: /tmp
-          image: "registry.example/txraft:0.6.0"
+          image: "registry.example/txraft:0.7.0"
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false

@@ -35,7 +35,7 @@ spec:
       containers:
         - name: backup
           workingDir: /backups
-          image: "registry.example/txraft:0.6.0"
+          image: "registry.example/txraft:0.7.0"
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
@@ -84,7 +84,7 @@ spec:
           containers:
             - name: backup
               workingDir: /backups
-              image: "registry.example/txraft:0.6.0"
+              image: "registry.example/txraft:0.7.0"
               securityContext:
                 readOnlyRootFilesystem: true
                 allowPrivilegeEscalation: false

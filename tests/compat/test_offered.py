@@ -22,7 +22,7 @@ def offered_now() -> Any:
 
 
 @pytest.fixture(
-    params=["297b231", "f571513", "3c1410d", "928899e", "d983034", "0.4.0", "0.5.0", "0.6.0"]
+    params="297b231 f571513 3c1410d 928899e d983034 0.4.0 0.5.0 0.6.0 0.7.0".split()
 )
 def offered(request: pytest.FixtureRequest, offered_now: Any) -> tuple[Any, Any]:
     """Return what the release of a commit offered, and what this one does."""

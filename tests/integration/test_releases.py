@@ -38,15 +38,16 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(12
 
 COORDINATION_COMMIT = "f571513"
 """The release with version 1 of the coordination machine."""
+RELEASES = [LAST_COMMIT, COMMIT_0_5, COMMIT_0_4, COMMIT_0_3, FROZEN_COMMIT, COMMIT]
 COMPARED_SECONDS = 2.5
 """In that time all servers that can have compared their digests."""
 
 
 @pytest.mark.parametrize("machine", MACHINES)
 @pytest.mark.parametrize(
-    "release",
-    ci_and_deep([LAST_COMMIT, COMMIT_0_4, COMMIT_0_3, FROZEN_COMMIT, COMMIT], 1),
-    indirect=True,
+    ("release", "goes_back"),
+    ci_and_deep([*((each, False) for each in RELEASES), (LAST_COMMIT, True)], 1, unpack=True),
+    indirect=["release"],
 )
 @pytest_twisted.ensureDeferred
 async def test_a_released_cluster_is_upgraded_under_writes(
@@ -54,6 +55,7 @@ async def test_a_released_cluster_is_upgraded_under_writes(
     make_cluster: Callable[..., ProcessCluster],
     connect: Callable[..., RaftClient],
     machine: str,
+    goes_back: bool,
 ) -> None:
     """sc-U1: each command takes effect once, and no server is taken for diverged."""
     first, command, query, numbers = MACHINES[machine]
@@ -73,10 +75,11 @@ async def test_a_released_cluster_is_upgraded_under_writes(
             await pause()
 
     loading = Deferred.fromCoroutine(load())
-    for node in cluster.nodes.values():
-        await restarted(cluster, node, twistd())
-        await deferLater(cluster._reactor, COMPARED_SECONDS)
-        assert not loading.called
+    for program in [twistd(), release] if goes_back else [twistd()]:
+        for node in cluster.nodes.values():
+            await restarted(cluster, node, program)
+            await deferLater(cluster._reactor, COMPARED_SECONDS)
+            assert not loading.called
     while written <= 100:
         assert not loading.called
         await pause()
