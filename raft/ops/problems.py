@@ -785,10 +785,11 @@ def _to_regain_majority(
 ) -> list[dict[str, str]]:
     """Return the remedy for a missing majority, given the other problems and the running nodes."""
     damaged = sorted(each["node"] for each in found if each["kind"] == "damaged-database")
+    empty = {each["node"] for each in found if each["kind"] == "no-cluster"}
     missing, remedy = set(problem.get("missing") or "?"), list(problem["remedy"])
     if missing <= set(damaged):
         remedy = []
-    elif missing <= set(answered):
+    elif missing <= set(answered) - empty:
         remedy = [{"say": f"These nodes are running. {PEER_PORT_REMEDY}", "run": ""}]
     if damaged:
         say = f"First repair the damaged database of {_names(damaged)}, which loses no write."

@@ -110,3 +110,12 @@ def test_five_hosts_get_five_files_unless_the_count_is_given(tmp_path, capsys):
     assert "--nodes" in capsys.readouterr().err
     assert run(words) == 0
     assert len(list(tmp_path.glob("node?.toml"))) == 5
+
+
+def test_empty_nodes_that_the_survivor_has_not_met_yet_are_not_blamed_on_the_network():
+    survivor = status_with("no-majority")
+    rows = [Row("a:1", "a", survivor | {"problems": problems(survivor)})]
+    for id in "bc":
+        empty = survivor | {"id": id, "members": []}
+        rows.append(Row(f"{id}:1", id, empty | {"problems": problems(empty)}))
+    assert "raft recover --dry-run /data" in commands(problems_in(rows))
