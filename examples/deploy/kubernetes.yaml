@@ -59,8 +59,8 @@ data:
     RELEASE, NAMESPACE = os.environ["RAFT_RELEASE"], os.environ["NAMESPACE"]
     ADMIN = Path(os.environ["RAFT_CERTIFICATE"])
     DATA = Path("/var/lib/raft/data")
-    RECOVERY_REQUEST = Path("recover")
-    """The working directory outlives the container, but not the pod."""
+    OFFLINE_COMMAND = Path("offline-command")
+    """It is in the working directory, which outlives the container, but not the pod."""
     PODS = {f"node{number + 1}": f"{RELEASE}-{number}" for number in range(7)}
     IDS = list(PODS)
 
@@ -161,9 +161,10 @@ data:
         """Run this pod's node."""
         config = os.environ["RAFT_CONFIG"]
         Path(config).write_text(write_config(own_id()).read_text())
-        if RECOVERY_REQUEST.exists():
-            RECOVERY_REQUEST.unlink()
-            subprocess.call(["raft", "recover", DATA, "--yes"])
+        if OFFLINE_COMMAND.exists():
+            words = json.loads(OFFLINE_COMMAND.read_text())
+            OFFLINE_COMMAND.unlink()
+            subprocess.call(["raft", *words])
         os.execvp("twistd", ["twistd", "-n", "--pidfile=", "raft", "-c", config, *["--hold"] * hold])
 
 
@@ -281,6 +282,17 @@ data:
 
 
     @main.command()
+    def verify() -> None:
+        """Wait for the switch to a new version. A migration can fail although all pods are ready."""
+        while (leader := leader_among(survey())).get("upgrade") == "ready":
+            if leader["upgrades"] == "manual":
+                return
+            if leader["migration_error"]:
+                sys.exit(f"image: {leader['migration_error']}. Deploy the former image again.")
+            time.sleep(1)
+
+
+    @main.command()
     @click.argument("lost", nargs=-1)
     @click.option("--yes", is_flag=True, help="Recover, and do not only check.")
     def recover(lost: tuple[str, ...], yes: bool) -> None:
@@ -310,8 +322,20 @@ data:
             print(f"Once it serves, discard the older data of {PODS[other]}: {deletion(other)}")
         if not yes:
             sys.exit("Nothing was done; add --yes.")
-        print("Its node restarts now. To add the other pods, repeat `helm upgrade`.", flush=True)
-        RECOVERY_REQUEST.touch()
+        print("To add the other pods, repeat `helm upgrade`.")
+        restart_with("recover", str(DATA), "--yes")
+
+
+    @main.command(context_settings={"ignore_unknown_options": True})
+    @click.argument("words", nargs=-1, required=True)
+    def offline(words: tuple[str, ...]) -> None:
+        """Stop this pod's node, run `raft WORDS`, and start it again."""
+        restart_with(*words)
+
+
+    def restart_with(*words: str) -> None:
+        print(f"The node restarts now. `kubectl logs {PODS[own_id()]}` has the result.", flush=True)
+        OFFLINE_COMMAND.write_text(json.dumps(words))
         # The container ends with the node, and would kill Python during its slow exit.
         os.execlp("sh", "sh", "-c", f"kill {int((DATA / 'lock').read_text())}")
 
@@ -392,7 +416,7 @@ spec:
           readinessProbe:
             httpGet: {path: /health/ready, port: https, scheme: HTTPS}
             periodSeconds: 2
-          resources: {"limits":{"memory":"2Gi"},"requests":{"cpu":"1","memory":"2Gi"}}
+          resources: {"limits":{"memory":"2Gi"},"requests":{"cpu":"1"}}
           volumeMounts:
             - {name: data, mountPath: /var/lib/raft}
             - {name: config, mountPath: /etc/raft}

@@ -21,9 +21,7 @@ def offered_now() -> Any:
     return json.loads(done.stdout)
 
 
-@pytest.fixture(
-    params="297b231 f571513 3c1410d 928899e d983034 0.4.0 0.5.0 0.6.0 0.7.0".split()
-)
+@pytest.fixture(params="297b231 f571513 3c1410d 928899e d983034 0.4.0 0.5.0 0.6.0 0.7.0".split())
 def offered(request: pytest.FixtureRequest, offered_now: Any) -> tuple[Any, Any]:
     """Return what the release of a commit offered, and what this one does."""
     return json.loads((HERE / f"offered-{request.param}.json").read_text()), offered_now

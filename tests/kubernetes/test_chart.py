@@ -108,7 +108,7 @@ def test_further_keys_reach_the_node_with_their_types(tmp_path):
 
 def test_all_pods_are_restricted_and_only_nodes_are_behind_the_service():
     found = pods(EVERYTHING)
-    assert len(found) == 7
+    assert len(found) == 8
     for name, pod in found.items():
         (container,) = pod["spec"]["containers"]
         context = pod["spec"]["securityContext"] | container["securityContext"]
@@ -125,7 +125,12 @@ def test_a_node_is_probed_at_real_routes_and_reserves_all_of_its_memory():
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
         assert container[probe]["httpGet"]["path"] in ROUTES
     resources = container["resources"]
-    assert resources["limits"]["memory"] == resources["requests"]["memory"]
+    assert "memory" in resources["limits"].keys() - resources["requests"].keys()
+
+
+def test_a_key_whose_entries_are_commented_out_counts_as_empty(tmp_path):
+    (tmp_path / "values.yaml").write_text("priorities:\nenv:\npod:\nconfig:\nbackup:\nworkers:\n")
+    assert objects(f"--values={tmp_path}/values.yaml") == objects()
 
 
 @pytest.mark.parametrize(

@@ -142,6 +142,10 @@ class Operator:
         nodes = json.loads(self.run(f"{BLOCKS['status']} --json"))["nodes"]
         return next(node for node in nodes if node.get("role") == "leader")
 
+    def tags(self):
+        images = self.run("kubectl get pods -l app=raft -o jsonpath={..spec.containers[0].image}")
+        return re.findall(r":(\w+)", images)
+
     def read(self, name):
         return json.loads(self.run(f"""kubectl exec raft-0 -- raft read '["{name}"]' -t 30"""))
 
@@ -208,14 +212,33 @@ def test_a_bad_migration_stops_at_one_pod_and_a_good_one_takes_effect(operator):
     assert "add nodes only while" in operator.refusal(f"{bad} --set replicas=5")
     operator.refusal(f"{bad} --timeout 40s")
     assert "rehears" in operator.follow("status")
-    images = operator.run("kubectl get pods -l app=raft -o jsonpath={..spec.containers[0].image}")
-    assert re.findall(r":(\w+)", images) == ["1", "1", "bad"]
+    assert operator.tags() == ["1", "1", "bad"]
     operator.sees_all_writes()
-    operator.follow("rollback")
+    # This pod comes back with the new image, which must not let the rollout go on.
+    operator.run("kubectl delete pod raft-0")
+    operator.refusal(f"{bad} --timeout 30s")
+    assert operator.tags() == ["bad", "1", "bad"]
+    operator.sees_all_writes()
+    operator.follow("apply")
+    assert operator.tags() == ["1"] * 3
     operator.sees_all_writes()
     operator.apply(image="registry.example/shop:2")
-    until(lambda: operator.leader()["class_version"] == 2)
+    assert operator.leader()["class_version"] == 2
     operator.sees_all_writes()
+
+
+def test_a_single_pod_reports_a_bad_migration_and_encrypts_its_files(operator):
+    operator.install(replicas=1, workers={})
+    assert "the migration failed" in operator.refusal("--set image=registry.example/shop:bad")
+    assert "storage: Kubernetes cannot" in operator.refusal("--set storage.size=20Gi")
+    operator.run("raft keys new keys; " + BLOCKS["renew"].replace("$(", "--from-file=keys $("))
+    operator.follow("renew")
+    operator.run("kubectl scale statefulset raft --replicas=0")
+    encryption = {"key_file": "/etc/raft-tls/keys"}
+    operator.apply(image="registry.example/shop:2", config={"encryption": encryption})
+    operator.run(BLOCKS["recover"].replace("recover --yes", "offline keys rewrite -c node.toml"))
+    until(lambda: "Rewrote" in operator.attempt("kubectl logs raft-0").stdout)
+    operator.sees_all_writes(1, may_have_failed=True)
 
 
 def test_a_cluster_grows_and_shrinks_even_after_a_failure(operator):
@@ -233,7 +256,7 @@ def test_a_cluster_grows_and_shrinks_even_after_a_failure(operator):
     # The two pods come back with the volumes of removed members.
     operator.apply(replicas=5)
     operator.sees_all_writes(5)
-    operator.follow("rollback")
+    operator.run("helm rollback raft --wait")
     operator.sees_all_writes(3)
 
 
@@ -317,7 +340,7 @@ def test_the_chart_takes_over_a_cluster_of_the_former_manifest(operator, former_
         return leader["cluster_id"], [row[key] for row in leader["members"] for key in keys]
 
     before = identity()
-    operator.follow("secret", "take-over")
+    operator.follow("renew", "take-over")
     assert (identity(), operator.leader()["upgrades"]) == (before, "automatic")
     operator.sees_all_writes()
     operator.apply(replicas=5)

@@ -10,9 +10,10 @@ replicas: 3
 secret: ""
 # Each node's volume. Without a class, it has the default one.
 storage: {size: 10Gi, className: ""}
-# A node derives its quota from the memory limit: 2Gi allow about 900 MiB of state.
+# A node derives its quota from the memory limit: 2Gi allow about 900 MiB of state. Without a
+# request, Kubernetes reserves all of it.
 resources:
-  requests: {cpu: "1", memory: 2Gi}
+  requests: {cpu: "1"}
   limits: {memory: 2Gi}
 # Which node should lead, from 0 to 100, such as {node1: 100, node3: 0}. The others have 50.
 priorities: {}

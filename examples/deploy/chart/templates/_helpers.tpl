@@ -17,7 +17,7 @@
   "listen" (dict "peers" "tcp:7001" "clients" "tcp:8001" "http" "tcp:9001")
   "advertise" (dict "peers" (print "@POD@." $name ":7001") "clients" (print "@POD@." $service ".svc:8001"))
   "tls" (dict "certificate" "/etc/raft-tls/@ID@.pem")
-) (deepCopy .Values.config) }}
+) (deepCopy (.Values.config | default dict)) }}
 {{- $_ := set $tables.listen "http_hosts" (concat $hosts ($tables.listen.http_hosts | default list)) }}
 {{- range $table, $keys := $tables }}
 [{{ $table }}]
@@ -51,7 +51,7 @@ securityContext:
   seccompProfile: {type: RuntimeDefault}
   fsGroup: 10001
   fsGroupChangePolicy: OnRootMismatch
-{{- with omit .Values.pod "affinity" "topologySpreadConstraints" }}
+{{- with omit (.Values.pod | default dict) "affinity" "topologySpreadConstraints" }}
 {{ toYaml . }}
 {{- end }}
 {{- end }}
@@ -70,10 +70,10 @@ image: {{ quote .Values.image }}
 env:
   - {name: RAFT_ENDPOINTS, value: {{ include "txraft.endpoints" . | quote }}}
   - {name: RAFT_CERTIFICATE, value: /etc/raft-tls/admin.pem}
-  {{- with dig "encryption" "key_file" "" .Values.config }}
+  {{- with dig "encryption" "key_file" "" (.Values.config | default dict) }}
   - {name: RAFT_ENCRYPTION_KEYS, value: {{ quote . }}}
   {{- end }}
-  {{- with dig "encryption" "key_command" list .Values.config }}
+  {{- with dig "encryption" "key_command" list (.Values.config | default dict) }}
   {{- $words := list }}
   {{- range . }}{{ $words = append $words (replace "'" "'\\''" . | squote) }}{{ end }}
   - {name: RAFT_ENCRYPTION_COMMAND, value: {{ join " " $words | quote }}}

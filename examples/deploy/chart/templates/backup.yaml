@@ -1,4 +1,4 @@
-{{- if .Values.backup.schedule }}
+{{- if (.Values.backup).schedule }}
 {{- $name := print .Release.Name "-backups" -}}
 apiVersion: v1
 kind: PersistentVolumeClaim

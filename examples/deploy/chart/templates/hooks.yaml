@@ -1,4 +1,5 @@
-{{- /* What happens before Helm changes any pod: refusals, a check in the new image, and removals. */}}
+{{- /* What happens before Helm changes any pod: refusals, a check in the new image, and removals.
+       The last hook reports a migration that has failed after the rollout. */}}
 {{- $name := .Release.Name }}
 {{- $replicas := int .Values.replicas }}
 {{- if not (regexMatch "^[a-z][-a-z0-9]{0,39}$" $name) }}
@@ -19,7 +20,12 @@
 {{- if and (gt $running 0) (gt $replicas $running) (or $hasNewImage $isRolling) }}
 {{- fail "replicas: add nodes only while all pods have the same image, because several pods with new code would not rehearse its migration; finish or roll back the upgrade first" }}
 {{- end }}
-{{- if ne (dig "annotations" "checksum/pods" "" .metadata) (include "txraft.checksum" $) }}
+{{- $storage := include "txraft.claim" $.Values.storage | adler32sum }}
+{{- if ne (dig "annotations" "checksum/storage" $storage .metadata) $storage }}
+{{- fail (printf "storage: Kubernetes cannot change it in a StatefulSet. Enlarge the claims, run `kubectl delete statefulset %s --cascade=orphan`, which keeps the pods, and repeat this command" $name) }}
+{{- end }}
+{{- /* An unfinished rollout may be why a pod is down, and its repair must not be refused. */}}
+{{- if and (not $isRolling) (ne (dig "annotations" "checksum/pods" "" .metadata) (include "txraft.checksum" $)) }}
 {{- $check = append $check "--restarts" }}
 {{- end }}
 {{- end -}}
@@ -29,25 +35,26 @@ kind: ConfigMap
 metadata:
   name: {{ $name }}-hooks
   annotations:
-    helm.sh/hook: pre-install,pre-upgrade,pre-rollback
+    helm.sh/hook: pre-install,pre-upgrade,pre-rollback,post-upgrade
     helm.sh/hook-weight: "-1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 data:
   {{- include "txraft.files" . | nindent 2 }}
-{{- range $weight, $words := list $check (list "shrink" $replicas) }}
+{{- $events := dict "check" "pre-install,pre-upgrade" "shrink" "pre-upgrade,pre-rollback" "verify" "post-upgrade" }}
+{{- range $weight, $words := list $check (list "shrink" $replicas) (list "verify") }}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $name }}-{{ first $words }}
   annotations:
-    helm.sh/hook: pre-upgrade,{{ eq (first $words) "check" | ternary "pre-install" "pre-rollback" }}
+    helm.sh/hook: {{ get $events (first $words) }}
     helm.sh/hook-weight: {{ quote $weight }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
 spec:
   backoffLimit: 0
-  activeDeadlineSeconds: 600
+  activeDeadlineSeconds: {{ eq (first $words) "verify" | ternary 3600 600 }}
   ttlSecondsAfterFinished: 86400
   template:
     spec:

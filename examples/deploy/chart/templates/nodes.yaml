@@ -29,7 +29,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
-  annotations: {checksum/pods: {{ include "txraft.checksum" . | quote }}}
+  annotations: {checksum/pods: {{ include "txraft.checksum" . | quote }}, checksum/storage: {{ include "txraft.claim" .Values.storage | adler32sum | quote }}}
 spec:
   serviceName: {{ $name }}
   replicas: {{ .Values.replicas }}
@@ -50,10 +50,10 @@ metadata:
 spec:
   terminationGracePeriodSeconds: 20
   {{- include "txraft.pod" . | nindent 2 }}
-  {{- with pick .Values.pod "affinity" "topologySpreadConstraints" }}
+  {{- with pick (.Values.pod | default dict) "affinity" "topologySpreadConstraints" }}
   {{- toYaml . | nindent 2 }}
   {{- end }}
-  {{- if not (hasKey .Values.pod "affinity") }}
+  {{- if not (hasKey (.Values.pod | default dict) "affinity") }}
   affinity:
     podAntiAffinity:
       requiredDuringSchedulingIgnoredDuringExecution:
@@ -66,7 +66,7 @@ spec:
       {{- include "txraft.script" . | nindent 6 }}
         - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         - {name: RAFT_CONFIG, value: /tmp/node.toml}
-        - {name: RAFT_PRIORITIES, value: {{ toJson .Values.priorities | quote }}}
+        - {name: RAFT_PRIORITIES, value: {{ .Values.priorities | default dict | toJson | quote }}}
       ports:
         - {name: https, containerPort: 9001}
       # A node answers after it has read its log and its snapshot.

@@ -22,7 +22,7 @@ spec:
             - {name: RAFT_ENDPOINTS, value: {{ include "txraft.endpoints" $ | quote }}}
             - {name: RAFT_CERTIFICATE, value: /etc/raft-tls/worker.pem}
             - {name: RAFT_CONFIG, value: ""}
-            {{- range concat $.Values.env (.env | default list) }}
+            {{- range concat ($.Values.env | default list) (.env | default list) }}
             - {{ toJson . }}
             {{- end }}
           resources: {{ .resources | default dict | toJson }}
