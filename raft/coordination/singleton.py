@@ -60,8 +60,8 @@ class SingletonService(Service):
         Args:
             child: a service, or a function that makes one for each `Hold`. A `TimerService`, as the
                 child or within a `MultiService`, goes on after a failed call. It uses the clock of
-                `coordination` unless it has another. A start that is still in progress delays
-                the stop for one lease at most, and is cancelled after it.
+                `coordination` unless it has another. The stop waits for the Deferred of the start,
+                unless that is the one of a `LoopingCall` in an attribute of the child.
             coordination: the `Coordination` that provides the lock.
             name: the lock's name, which must be the same in all processes.
             lease_seconds: the time after which another process replaces a dead one. It must be at
@@ -177,12 +177,14 @@ class SingletonService(Service):
         uncertain = unheard(hold.lease.when_uncertain(self._stop_seconds))
         run = ChildRun(self._coordination.clock, self._name)
         run.start(self._child, hold)
+        # A start that ended after the stop would leave the child running without the lock.
+        if not run.has_returned_loop:
+            await run.starting
         run.failed.addCallback(lambda _: uncertain.cancel())
         await self._unless_stopped(uncertain)
         if self.running and not run.has_failed:
             why = "is lost" if hold.lease.is_lost else "could not be renewed"
             _log.warn("{name} stops here: its lease {why}", name=self._name, why=why)
-        await self._let_start_end(run, hold.lease)
         may_run = not run.has_failed or getattr(run.service, "running", False)
         has_stopped = await run.stop(has_limit=not may_run)
         if may_run and not has_stopped:
@@ -190,12 +192,6 @@ class SingletonService(Service):
             if self._overdue is not None:
                 self._overdue()
         return has_stopped and not run.has_failed
-
-    async def _let_start_end(self, run: ChildRun, lease: Lease) -> None:
-        """Wait for a slow start, but not for ever: the Deferred may be that of a `LoopingCall`."""
-        waiting = unheard(lease.when_uncertain(self._stop_seconds / 2))
-        run.starting.addCallback(lambda _: waiting.cancel())
-        await waiting.addTimeout(self._lease_seconds, self._coordination.clock)
 
     def _is_late(self, seconds: float) -> None:
         _log.critical(

@@ -15,7 +15,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raft.errors import BadConfiguration, RaftError
-from raft.runtime.twisted_internals import unwatched_loop
+from raft.runtime.twisted_internals import end_of_loop, unwatched_loop
 
 _log = Logger()
 
@@ -75,6 +75,12 @@ class ChildRun:
         """Start `child`, or the service that it makes of `argument`. A failure is logged."""
         started: Deferred[Any] = maybeDeferred(self._start, child, argument)
         self.starting = started.addCallbacks(self._started, self._start_failed)
+
+    @property
+    def has_returned_loop(self) -> bool:
+        """Whether `starting` is the Deferred of the child's loop, which only its stop fires."""
+        values = getattr(self.service, "__dict__", {}).values()
+        return any(end_of_loop(each) is self.starting for each in values)
 
     def _start(self, child: Any, argument: object) -> Any:
         service = child if IService.providedBy(child) else child(argument)

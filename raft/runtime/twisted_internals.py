@@ -81,17 +81,22 @@ def is_aborting(transport: object) -> bool:
     return bool(getattr(transport, "_aborting", False))
 
 
-def unwatched_loop(timer: object) -> Any:
-    """Return the running `LoopingCall` of a timer whose end no program observes, or else None."""
-    from twisted.application.internet import TimerService
+def end_of_loop(loop: object) -> object:
+    """Return the Deferred of `start` if `loop` is a running `LoopingCall`, or else None."""
     from twisted.internet.task import LoopingCall
 
     # Unlike `isinstance`, this does not evaluate a lazy proxy.
+    return getattr(loop, "_deferred", None) if issubclass(type(loop), LoopingCall) else None
+
+
+def unwatched_loop(timer: object) -> Any:
+    """Return the running `LoopingCall` of a timer whose end no program observes, or else None."""
+    from twisted.application.internet import TimerService
+
     if issubclass(type(timer), TimerService):
         return getattr(timer, "_loop", None)
-    ended = getattr(timer, "_deferred", None) if issubclass(type(timer), LoopingCall) else None
     # Twisted 25.5 has renamed the attribute.
-    state = getattr(ended, "__dict__", {})
+    state = getattr(end_of_loop(timer), "__dict__", {})
     return timer if state.get("_callbacks", state.get("callbacks")) == [] else None
 
 

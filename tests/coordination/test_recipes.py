@@ -439,13 +439,13 @@ def test_a_child_is_warned_of_a_timer_whose_failure_nobody_would_see(
         service.startService()
         cluster.until(lambda: child.timer.running)
         stopped = service.stopService()
-        cluster.advance(11 if kind == "returned" else 0.1)
+        cluster.advance(0.1)
     assert (stopped.called, child.timer.running) == (True, False)
     named = [each["attribute"] for each in events if "attribute" in each]
     assert named == ["Looping.timer"] * (kind in ("loop", "service"))
 
 
-def test_a_child_whose_start_never_ends_is_stopped_within_its_lease(cluster: Any) -> None:
+def test_a_child_that_returns_the_end_of_its_loop_is_stopped_within_its_lease(cluster: Any) -> None:
     coordination, late = cluster.coordination(), []
     child = Looping(coordination.clock, "returned")
     SingletonService(child, coordination, "s", overdue=lambda: late.append(1)).startService()
@@ -463,7 +463,7 @@ def test_a_slow_start_ends_before_the_stop(cluster: Any) -> None:
     service.startService()
     cluster.until(lambda: service.hold)
     service.stopService()
-    cluster.advance(3)
+    cluster.advance(30)
     assert not stops
     starting.callback(None)
     assert stops
