@@ -38,7 +38,7 @@ from raft.errors import (
     Timeout,
 )
 from raft.ops.problems import GONE
-from raft.transport.endpoints import parse_dial, readable
+from raft.transport.endpoints import is_same, parse_dial, readable
 
 if TYPE_CHECKING:
     from raft.client import RaftClient
@@ -325,6 +325,10 @@ async def _replace(client: RaftClient, old: str, new: dict[str, object], seconds
     if new["id"] != old:
         return await client.replace(old, new, seconds)
     status: Any = await client.leader_status()
+    for each in status["members"]:
+        for key in ("peer_address", "client_address"):
+            if each["id"] != old and each[key] and is_same(each[key], str(new[key])):
+                raise BadConfiguration(f"{new[key]} belongs to {each['id']}; give that of {old}")
     # There is no row if an earlier attempt has ended between the two changes.
     row = next((each for each in status["members"] if each["id"] == old), None)
     if row is not None:

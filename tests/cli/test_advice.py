@@ -118,4 +118,4 @@ def test_empty_nodes_that_the_survivor_has_not_met_yet_are_not_blamed_on_the_net
     for id in "bc":
         empty = survivor | {"id": id, "members": []}
         rows.append(Row(f"{id}:1", id, empty | {"problems": problems(empty)}))
-    assert "raft recover --dry-run /data" in commands(problems_in(rows))
+    assert "raft recover --survey /data" in commands(problems_in(rows))

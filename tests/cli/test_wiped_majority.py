@@ -89,8 +89,8 @@ def test_a_client_of_a_wiped_node_is_not_told_of_an_election():
             cluster.run(written)
 
 
-def replace_itself(cluster, id):
-    (row,) = [each for each in cluster.nodes["n3"].status()["members"] if each["id"] == id]
+def replace_itself(cluster, id, at=""):
+    (row,) = [each for each in cluster.nodes["n3"].status()["members"] if each["id"] == (at or id)]
     new = member.fields(id, row["peer_address"], row["client_address"])
     change = member._replace(cluster.client(), id, new, 30)
     return cluster.run(Deferred.fromCoroutine(change))
@@ -112,4 +112,6 @@ def test_a_member_that_has_its_data_does_not_replace_itself():
     with after_wiping(1, 3, has_members=False) as cluster:
         with pytest.raises(BadConfiguration, match="n2 has its data, so nothing was done"):
             replace_itself(cluster, "n2")
+        with pytest.raises(BadConfiguration, match="belongs to n2; give that of n1"):
+            replace_itself(cluster, "n1", at="n2")
         assert cluster.nodes["n3"].status()["voters"] == 3

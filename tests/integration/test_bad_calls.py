@@ -193,10 +193,11 @@ def test_a_wrong_migration_halts_the_deploy_until_its_row_is_corrected(start):
     assert "ValueError" in shop.problem(others[0], "rehearsal")
     assert not is_ready(first)
     assert "at the row prices['water']" in first.log
-    shop.deploy(migrating(), others.pop())
-    assert not until(lambda: is_ready(first), 2)
+    for each in (second := others.pop(), first):
+        shop.deploy(migrating(), each)
+        assert not until(lambda: is_ready(first) or is_ready(second), 2)
     shop.do("self.prices['water'] = '0'")
-    assert until(lambda: is_ready(first), 30)
+    assert until(lambda: is_ready(first) and is_ready(second), 30)
     assert "the table prices shrinks from 3 to 2" in shop.problem(first, "shrinking")
     assert shop.see("dict(self.prices)") == {"tea": "3", "gone": "0", "water": "0"}
     for each in others:

@@ -18,7 +18,7 @@
 {{- $hasNewImage := ne (first .spec.template.spec.containers).image $.Values.image }}
 {{- $isRolling := ne (toString .status.currentRevision) (toString .status.updateRevision) }}
 {{- if and (gt $running 0) (gt $replicas $running) (or $hasNewImage $isRolling) }}
-{{- fail "replicas: add nodes only while all pods have the same image, because several pods with new code would not rehearse its migration; finish or roll back the upgrade first" }}
+{{- fail "replicas: add nodes only while all pods have the same image, so that a bad release cannot become a majority; finish or roll back the upgrade first" }}
 {{- end }}
 {{- $storage := include "txraft.claim" $.Values.storage | adler32sum }}
 {{- if ne (dig "annotations" "checksum/storage" $storage .metadata) $storage }}
@@ -41,7 +41,9 @@ metadata:
 data:
   {{- include "txraft.files" . | nindent 2 }}
 {{- $events := dict "check" "pre-install,pre-upgrade" "shrink" "pre-upgrade,pre-rollback" "verify" "post-upgrade" }}
-{{- range $weight, $words := list $check (list "shrink" $replicas) (list "verify") }}
+{{- $jobs := list $check (list "shrink" $replicas) }}
+{{- /* Held nodes never switch. */}}
+{{- range $weight, $words := .Values.hold | default false | ternary $jobs (append $jobs (list "verify")) }}
 ---
 apiVersion: batch/v1
 kind: Job
