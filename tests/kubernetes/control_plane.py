@@ -21,11 +21,12 @@ SERVER = "https://127.0.0.1:6443"
 TOKEN = "admin"
 UNVERIFIED = ssl._create_unverified_context()
 
+# With etcd 3.4.16, a watch of the cache may wait for ever for a progress notification.
 API_SERVER = f"""kube-apiserver --etcd-servers=http://127.0.0.1:2379 --cert-dir=.
     --bind-address=127.0.0.1 --advertise-address={GATEWAY} --endpoint-reconciler-type=none
     --service-cluster-ip-range=10.96.0.0/16 --service-account-issuer={SERVER}
     --service-account-key-file=accounts.key --service-account-signing-key-file=accounts.key
-    --token-auth-file=tokens.csv --authorization-mode=RBAC
+    --token-auth-file=tokens.csv --authorization-mode=RBAC --watch-cache=false
     --disable-admission-plugins=TaintNodesByCondition"""
 CLIENT_OPTIONS = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0"
 # The workers send no heartbeats, so the lifecycle controller would evict their pods.

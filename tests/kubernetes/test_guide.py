@@ -214,9 +214,10 @@ def test_a_bad_migration_stops_at_one_pod_and_a_good_one_takes_effect(operator):
     assert "rehears" in operator.follow("status")
     assert operator.tags() == ["1", "1", "bad"]
     operator.sees_all_writes()
-    # This pod comes back with the new image, which must not let the rollout go on.
-    operator.run("kubectl delete pod raft-0")
-    operator.refusal(f"{bad} --timeout 30s")
+    # A deleted pod comes back with the new image, which must not let the rollout go on.
+    for pod in "raft-0", "raft-2":
+        operator.run(f"kubectl delete pod {pod}")
+        operator.refusal(f"{bad} --timeout 30s")
     assert operator.tags() == ["bad", "1", "bad"]
     operator.sees_all_writes()
     operator.follow("apply")
