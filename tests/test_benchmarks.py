@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
@@ -54,7 +55,7 @@ VERBS = {
 }
 
 
-def output_of(arguments: list[str], directory: Path) -> str:
+def output_of(arguments: list[str], directory: Path, timeout_seconds: float = 120) -> str:
     environment = {**os.environ, "TMPDIR": str(directory)}
     environment["PYTHONPATH"] = os.pathsep.join([str(ROOT), *sys.path])
     ran = subprocess.run(
@@ -63,7 +64,7 @@ def output_of(arguments: list[str], directory: Path) -> str:
         env=environment,
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=timeout_seconds,
         check=False,
     )
     assert ran.returncode == 0, ran.stdout + ran.stderr
@@ -114,6 +115,20 @@ def test_the_comparison_of_restarts_measures_this_library(tmp_path: Path) -> Non
     installed = Path(raft.__file__).parents[1]
     output = output_of([script, "--writes=10", "--starts=1", f"--against={installed}"], tmp_path)
     assert re.search(r'"cpu_seconds": .*"ratio": ', output)
+
+
+@pytest.mark.deep
+@pytest.mark.slow
+@pytest.mark.integration
+@pytest.mark.skipif(sys.platform != "linux" or not shutil.which("valgrind"), reason="no valgrind")
+def test_the_instructions_and_system_calls_of_a_write_are_counted(tmp_path: Path) -> None:
+    script = str(ROOT / "benchmarks/peers/instructions.py")
+    output = output_of([script, "W3n", "--scale=0.04"], tmp_path, timeout_seconds=280)
+    rows = {row["process"]: row["ours"] for row in map(json.loads, output.splitlines())}
+    assert rows.keys() == {"leader", "follower", "client", "all"}
+    assert rows["leader"]["instructions"] > rows["follower"]["instructions"] > 0
+    # The client sends, polls and receives. The benchmark's own calls are not counted.
+    assert rows["client"]["calls"] == pytest.approx(3, abs=0.5)
 
 
 @pytest.mark.slow
