@@ -167,7 +167,12 @@ class BoxParser:
 
 def pair(key: bytes, value: bytes) -> bytes:
     """Encode one key-value pair of a box. `value` may have at most 65,535 bytes."""
-    return b"%c%c%b%c%c%b" % (0, len(key), key, len(value) >> 8, len(value) & 255, value)
+    return b"".join((len(key).to_bytes(2), key, len(value).to_bytes(2), value))
+
+
+def pair_heads(key: bytes) -> tuple[bytes, ...]:
+    """Return the bytes that precede a short value of `key`, indexed by the value's length."""
+    return tuple(pair(key, b"")[:-2] + size.to_bytes(2) for size in range(64))
 
 
 def encode_box(pairs: Iterable[tuple[bytes, bytes]]) -> bytes:
@@ -238,8 +243,7 @@ def cut_box(head: bytes, key: bytes, value: Buffer) -> list[Buffer]:
     """
     size = len(value)
     if size <= CHUNK_BYTES:
-        tail = (len(key), key, size >> 8, size & 255, bytes(value))
-        return [b"%b\0%c%b%c%c%b\0\0" % (head, *tail)]
+        return [b"".join((head, len(key).to_bytes(2), key, size.to_bytes(2), value, b"\0\0"))]
     chunks: list[Buffer] = [head]
     view = memoryview(value)
     for offset in range(0, size, CHUNK_BYTES):

@@ -256,8 +256,9 @@ class BoxConnection(Protocol):
 
     def post_chunks(self, chunks: list[Buffer]) -> None:
         """Queue a box as a list of chunks, as `cut_box` returns it."""
-        self._queue += chunks
-        self.queued_bytes += sum(map(len, chunks))
+        for chunk in chunks:
+            self._queue.append(chunk)
+            self.queued_bytes += len(chunk)
 
     def flush(self) -> None:
         """Write the queue in few writes, and then bulk data, until the transport pauses."""

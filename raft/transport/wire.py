@@ -41,6 +41,7 @@ from raft.transport.boxes import (
     encode_box,
     gather,
     pair,
+    pair_heads,
     spread,
 )
 
@@ -149,10 +150,14 @@ def cut_append(message: AppendEntries, records: Buffer, fragment_bytes: int = 0)
     term, index = b"%d" % message.term, b"%d" % message.prev_log_index
     prev_term, commit = b"%d" % message.prev_log_term, b"%d" % message.leader_commit
     sequence = b"%d" % message.sequence
-    head = _APPEND % (
-        *(len(term), term, len(index), index, len(prev_term), prev_term),
-        *(len(commit), commit, len(sequence), sequence),
-    )
+    head = b"".join((
+        _APPEND,
+        _TERM[len(term)], term,
+        _PREV_LOG_INDEX[len(index)], index,
+        _PREV_LOG_TERM[len(prev_term)], prev_term,
+        _LEADER_COMMIT[len(commit)], commit,
+        _SEQUENCE[len(sequence)], sequence,
+    ))  # fmt: skip
     if fragment_bytes:
         head += pair(b"fragment_bytes", b"%d" % fragment_bytes)
     return cut_box(head, b"records", records)
@@ -189,31 +194,30 @@ def encode_keepalive(message: KeepAlive, sequence: int = 0, offset_bytes: int = 
     return box[:-2] + _KEEPALIVE + box[-2:]
 
 
-def _format(*keys: bytes) -> bytes:
-    """Return a `%` format for the AMP pairs of `keys`; it takes each value's length and digits."""
-    return b"".join(b"\0%c%b\0%%c%%b" % (len(key), key) for key in keys)
-
-
-_APPEND: Final = pair(b"_command", b"AppendEntries") + _format(
-    b"term", b"prev_log_index", b"prev_log_term", b"leader_commit", b"sequence"
-)
+_APPEND: Final = pair(b"_command", b"AppendEntries")
+_APPEND_RESULT: Final = pair(b"_command", b"AppendEntriesResult")
 _REPAIRING: Final = pair(b"repairing", b"True")
-_APPEND_RESULT: Final = (
-    pair(b"_command", b"AppendEntriesResult")
-    + _format(b"term")
-    + b"%b"
-    + _format(b"match_index", b"sequence", b"last_log_index")
-)
+_TERM: Final = pair_heads(b"term")
+_PREV_LOG_INDEX: Final = pair_heads(b"prev_log_index")
+_PREV_LOG_TERM: Final = pair_heads(b"prev_log_term")
+_LEADER_COMMIT: Final = pair_heads(b"leader_commit")
+_SEQUENCE: Final = pair_heads(b"sequence")
+_MATCH_INDEX: Final = pair_heads(b"match_index")
+_LAST_LOG_INDEX: Final = pair_heads(b"last_log_index")
 
 
 def encode_append_result(message: AppendEntriesResult) -> bytes:
     """Return the box of an AppendEntriesResult."""
     term, match = b"%d" % message.term, b"%d" % message.match_index
     sequence, last = b"%d" % message.sequence, b"%d" % message.last_log_index
-    box = _APPEND_RESULT % (
-        *(len(term), term, _TRUE if message.success else _FALSE),
-        *(len(match), match, len(sequence), sequence, len(last), last),
-    )
+    box = b"".join((
+        _APPEND_RESULT,
+        _TERM[len(term)], term,
+        _TRUE if message.success else _FALSE,
+        _MATCH_INDEX[len(match)], match,
+        _SEQUENCE[len(sequence)], sequence,
+        _LAST_LOG_INDEX[len(last)], last,
+    ))  # fmt: skip
     # Hints only matter in a refusal: an acknowledgement leaves them out when they are 0.
     if message.hint_index or message.hint_term:
         box += pair(b"hint_index", b"%d" % message.hint_index)

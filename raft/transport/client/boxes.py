@@ -27,6 +27,7 @@ from raft.transport.boxes import (
     encode_box,
     gather,
     pair,
+    pair_heads,
     spread,
 )
 
@@ -139,13 +140,19 @@ def read_pairs(terms: ReadTerms) -> bytes:
     return pairs
 
 
+_SESSION: Final = pair_heads(b"session")
+_FIRST_SEQUENCE: Final = pair_heads(b"first_sequence")
+_LOW_MARK: Final = pair_heads(b"low_mark")
+
+
 def session_pairs(session: SessionCall) -> bytes:
     """Encode the session id and sequence numbers of a `Write` as key-value pairs."""
-    return b"%b%b%b" % (
-        pair(b"session", session.id),
-        pair(b"first_sequence", b"%d" % session.sequence),
-        pair(b"low_mark", b"%d" % session.low_mark),
-    )
+    sequence, low_mark = b"%d" % session.sequence, b"%d" % session.low_mark
+    return b"".join((
+        _SESSION[len(session.id)], session.id,
+        _FIRST_SEQUENCE[len(sequence)], sequence,
+        _LOW_MARK[len(low_mark)], low_mark,
+    ))  # fmt: skip
 
 
 def opened_session(answer: dict[str, Any]) -> OpenedSession:

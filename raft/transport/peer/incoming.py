@@ -139,8 +139,9 @@ class Incoming(BoxConnection):
         """Deliver a single steady-state message on the fast path; parse anything else normally."""
         is_plain = self.has_handshake and self.parser.is_between_boxes and not self._reads_much
         if is_plain and (parsed := lone_message(data)):
-            self.has_answered |= type(parsed[0]) in ANSWERS
-            self._receive_alone(self.speaker, *parsed, None)
+            message, records = parsed
+            self.has_answered |= type(message) in ANSWERS
+            self._receive_alone(self.speaker, message, records, None)
         else:
             super().dataReceived(data)
 
