@@ -141,10 +141,10 @@ class Log:
         at = bisect_right(self._ends, index)
         below = self._totals[at - 1] if at else self._base_bytes
         run_start = self._ends[at - 1] if at else self.first_index
-        if at == len(self._ends):
+        if index <= run_start or at == len(self._ends):
             return below
         run_bytes, count = self._totals[at] - below, self._ends[at] - run_start
-        return below + run_bytes * max(0, index - run_start) // count
+        return below + run_bytes * (index - run_start) // count
 
     def start_within(self, end: int, size_bytes: int) -> int:
         """Return the start of the longest tail of entries below `end` within `size_bytes`.

@@ -21,6 +21,8 @@ and the event goes to `Server.step`.
       one local read arrives with no round in flight   reads wait, or a lease decides (R4, R9)
       the heartbeat is due, and a quorum is heard      it steps down (E7)
 
+Comparisons take the place of `min` and `max` here, whose calls cost several times as much.
+
 This module enforces these rules:
 
 O1  The fast path produces the same state and the same outputs as the general path.
@@ -36,7 +38,7 @@ from raft.core.events import Event, Propose, Read, Received, Saved
 from raft.core.log import RUN_BYTES
 from raft.core.messages import AppendEntries, AppendEntriesResult, Entries, Run
 from raft.core.outputs import Accepted, Outputs, Proposed, ReadConfirmed, Replicated, Save, Send
-from raft.core.progress import Pace
+from raft.core.progress import REPLICATE
 from raft.core.roles import Follower, Leader, ReadOrigin
 
 if TYPE_CHECKING:
@@ -46,7 +48,6 @@ Effects = tuple[Save | None, tuple[Send, ...], tuple[Accepted, ...], tuple[ReadC
 """The fields of `Outputs` that the fast path can fill."""
 
 _NOTHING: Final[Effects] = (None, (), (), ())
-_REPLICATE: Final = Pace.REPLICATE
 
 
 def step(server: Server, event: Event | None, now: float) -> Outputs | None:
@@ -71,8 +72,9 @@ def step(server: Server, event: Event | None, now: float) -> Outputs | None:
         server.now = before
         return None
     save, send, accepted, confirmed = effects
-    commit = server.commit_index
-    end = server.apply_end = max(server.apply_end, min(commit, log.saved_index) + 1)
+    commit, end = server.commit_index, server.apply_end
+    if end <= commit and end <= log.saved_index:
+        end = server.apply_end = (commit if commit < log.saved_index else log.saved_index) + 1
     return Outputs(None, save, send, accepted, (), (), confirmed, end, commit, (), (), deadline)
 
 
@@ -114,9 +116,12 @@ def _step_follower(server: Server, follower: Follower, event: Event | None) -> E
             return None
         server.heard_at = now
         server.election_deadline = now + server.election_wait_seconds
-        follower.sequence = max(follower.sequence, sequence)
+        if sequence > follower.sequence:
+            follower.sequence = sequence
         last = follower.verified_index = entries.runs[0].end - 1 if entries.runs else log.last_index
-        server.commit_index = max(server.commit_index, min(request.leader_commit, last))
+        commit = request.leader_commit if request.leader_commit < last else last
+        if commit > server.commit_index:
+            server.commit_index = commit
         if entries.runs:
             follower.owes_acknowledgement = True
             run, entry = entries.runs[0], Replicated(entries.start, last + 1, entries.arrival)
@@ -124,14 +129,15 @@ def _step_follower(server: Server, follower: Follower, event: Event | None) -> E
     else:
         return None
     verified, promise = follower.verified_index, server.options.promise_seconds
-    match = min(verified, log.saved_index)
+    match = verified if verified < log.saved_index else log.saved_index
     yes = AppendEntriesResult(server.current_term, True, match, sequence, verified, 0, 0, promise)
     return None, (Send(leader, yes),), (), ()
 
 
 def _append(server: Server, entry: Proposed | Replicated, term: int, size_bytes: int) -> Save:
     ticket = server.last_ticket = server.last_ticket + 1
-    server.unsaved_since = min(server.unsaved_since, server.now)
+    if server.now < server.unsaved_since:
+        server.unsaved_since = server.now
     server.log.append(entry.end, term, size_bytes)
     server.log.await_save(ticket)
     return Save(ticket, None, None, (entry,))
@@ -213,7 +219,7 @@ def _take_result(
     progress, last, reading = leader.progress.get(sender), server.log.last_index, leader.round
     if (
         progress is None
-        or progress.pace is not _REPLICATE
+        or progress.pace is not REPLICATE
         or progress.next_index <= last
         or not result.success
         or result.term != server.current_term
@@ -241,7 +247,8 @@ def _take_result(
 def _commit(server: Server, leader: Leader) -> None:
     """Commit what a majority has saved. All uncommitted entries are of this term [RULES L4]."""
     agreed = _agreed(server, leader, "match_index", server.log.saved_index)
-    server.commit_index = max(server.commit_index, int(agreed))
+    if agreed > server.commit_index:
+        server.commit_index = int(agreed)
 
 
 def _agreed(server: Server, leader: Leader, field: str, own: float) -> float:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from enum import Enum
+from typing import Final
 
 from attrs import Factory, define
 
@@ -24,6 +25,13 @@ class Pace(Enum):
     QUARANTINED = "quarantined"
 
 
+# Every message needs these, and CPython 3.11 is slow to look up a member in its enum.
+PROBE: Final = Pace.PROBE
+REPLICATE: Final = Pace.REPLICATE
+SNAPSHOT: Final = Pace.SNAPSHOT
+QUARANTINED: Final = Pace.QUARANTINED
+
+
 @define
 class Progress:
     """One follower, as the leader of one term sees it.
@@ -34,7 +42,7 @@ class Progress:
     next_index: int
     heard_at: float
     match_index: int = 0
-    pace: Pace = Pace.PROBE
+    pace: Pace = PROBE
     paused: bool = False
     """In PROBE: whether the one allowed message is in flight."""
     acked_sequence: int = 0
@@ -73,8 +81,10 @@ class Progress:
 
     def heard(self, now: float, sequence: int) -> None:
         """Record an answer of the current term, including a refusal."""
-        self.heard_at = max(self.heard_at, now)
-        self.acked_sequence = max(self.acked_sequence, sequence)
+        if now > self.heard_at:
+            self.heard_at = now
+        if sequence > self.acked_sequence:
+            self.acked_sequence = sequence
 
     def sent(self, end: int, size_bytes: int, sequence: int) -> None:
         """Record that message number `sequence` was sent, with the entries below index `end`.
@@ -83,7 +93,7 @@ class Progress:
         message counts against the window.
         """
         self.append_sequence = sequence
-        if self.pace is Pace.PROBE:
+        if self.pace is PROBE:
             self.paused = True
             return
         self.next_index = end
@@ -101,14 +111,15 @@ class Progress:
         if index > self.match_index:
             self.match_index = index
             self.match_sequence = sequence
-            self.next_index = max(self.next_index, index + 1)
+            if index >= self.next_index:
+                self.next_index = index + 1
 
     def probe(self, next_index: int) -> None:
         """Start probing for the follower's position at `next_index`, but above the match index.
 
         The messages in flight are forgotten.
         """
-        self._change(Pace.PROBE)
+        self._change(PROBE)
         self.next_index = max(next_index, self.match_index + 1)
 
     def replicate(self, received_index: int) -> None:
@@ -116,19 +127,19 @@ class Progress:
 
         The follower need not have saved those entries yet.
         """
-        self._change(Pace.REPLICATE)
+        self._change(REPLICATE)
         self.next_index = max(self.match_index, received_index) + 1
 
     def send_snapshot(self) -> None:
         """Record that the follower is sent a snapshot, because the log lacks what it needs."""
-        self._change(Pace.SNAPSHOT)
+        self._change(SNAPSHOT)
 
     def quarantine(self) -> None:
         """Ignore the follower from now on, because it has lost acknowledged entries [RULES L5].
 
         Its match index is reset to 0.
         """
-        self._change(Pace.QUARANTINED)
+        self._change(QUARANTINED)
         self.match_index = 0
 
     def _change(self, pace: Pace) -> None:

@@ -641,7 +641,7 @@ class Server:
         The node sends it once the save with ticket `after`, and the current term and vote, are
         durable [RULES E1].
         """
-        ticket = max(after, self.hard_state_ticket)
+        ticket = after if after > self.hard_state_ticket else self.hard_state_ticket
         if ticket <= self.saved_ticket:
             ticket = 0
         self.pending.send.append(out.Send(receiver, message, ticket))

@@ -18,12 +18,9 @@ pytestmark = pytest.mark.slow
 
 DIFFERENCES = {
     "an unsaved term is shown": ("server.hard_state_ticket > server.saved_ticket", "False"),
-    "unsaved entries are acknowledged": ("min(verified, log.saved_index)", "verified"),
-    "unsaved entries are applied": ("min(commit, log.saved_index)", "commit"),
-    "a follower commits what it lacks": (
-        "min(request.leader_commit, last)",
-        "request.leader_commit",
-    ),
+    "unsaved entries are acknowledged": ("verified < log.saved_index", "True"),
+    "unsaved entries are applied": ("commit < log.saved_index", "True"),
+    "a follower commits what it lacks": ("request.leader_commit < last", "True"),
     "a gap is no obstacle": ("request.prev_log_index != log.last_index", "False"),
     "a configuration is an entry like others": ("or entries.configurations", ""),
     "a leader counts itself unsaved": ("server.log.saved_index)", "server.log.last_index)"),
