@@ -265,14 +265,15 @@ def test_a_mark_that_discards_the_log_hides_it_at_once(node):
     assert node.hand.take() == []
 
 
-def test_a_save_behind_a_mark_is_not_waited_for(node):
+def test_a_save_behind_a_mark_is_not_waited_for(node, monkeypatch):
     """D1: only one before which all others are durable is, and the mark is on its way."""
     node.open()
-    waits = node.hand.wait = BriefWait(0.0)
+    node.hand.wait, awaited = BriefWait(0.0), []
+    monkeypatch.setattr(BriefWait, "begin", lambda _, ticket: awaited.append(ticket))
     snapshot(node.store, META, marked=False)
     node.store.mark_snapshot(11, 4, 1, True, 1)
     node.store.save(12, HardState(9, None), None, 0, 0, b"", waits=True)
-    assert waits._ticket == 0
+    assert awaited == []
 
 
 @pytest.mark.parametrize("ends", ["stop", "failure"])

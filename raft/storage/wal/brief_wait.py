@@ -6,17 +6,17 @@ itself. If no other save is in flight, the reactor thread may as well block. A d
 delays it by `MOST_SECONDS`, and a disk that is slow twice in a row is not waited for until a save
 is fast again. A single slow save changes nothing, because those are common on a busy host.
 
-    WAITING -- the writer is done --> DONE   the waiting thread reports the save, in its turn
-       |
-       +------ time has run out ---> LEFT    the writer reports it, through the reactor
+A wait ends in one of two ways:
 
-Both transitions hold a lock, so a save is reported exactly once, whichever thread comes first.
+    the writer is done    the waiting thread reports the save, in its turn
+    time has run out      the writer reports it, through the reactor
+
+Both hold a lock, so a save is reported exactly once, whichever thread comes first.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from enum import Enum, auto
 from threading import Lock
 from typing import Final
 
@@ -26,14 +26,6 @@ MOST_SECONDS: Final = 0.002
 """The longest wait for a save, about a hundredth of an election timeout."""
 SLOW_SAVES: Final = 2
 """After this many consecutive saves that took longer than that, the reactor stops waiting."""
-
-
-class Wait(Enum):
-    """The state of a wait."""
-
-    WAITING = auto()
-    DONE = auto()
-    LEFT = auto()
 
 
 def _locked_lock() -> Lock:
@@ -48,7 +40,7 @@ class BriefWait:
 
     The reactor thread calls `begin`, queues the save, and calls `end`. The writer calls `is_taken`
     when the save is durable. `_done_signal` is a lock that serves as a signal: it is unlocked only
-    between the transition to DONE and the return of `end`.
+    from when the writer ends the wait until `end` returns.
 
     Attributes:
         most_seconds: the longest wait for a save.
@@ -57,8 +49,8 @@ class BriefWait:
     most_seconds: float = MOST_SECONDS
     durations: deque[float] = field(factory=lambda: deque(maxlen=1 << 15))
     """The duration of each recent save in seconds, for metrics."""
-    _state: Wait = Wait.LEFT
-    _ticket: int = 0
+    _awaited: int | None = None
+    """The ticket of the save that the reactor thread waits for, until the wait has ended."""
     _slow_saves: int = 0
     """How many of the latest saves in a row took longer than `most_seconds`."""
     _lock: Lock = field(factory=Lock)
@@ -72,8 +64,7 @@ class BriefWait:
         """
         if self._slow_saves >= SLOW_SAVES:
             return False
-        self._ticket = ticket
-        self._state = Wait.WAITING
+        self._awaited = ticket
         return True
 
     def end(self) -> bool:
@@ -83,17 +74,16 @@ class BriefWait:
         """
         if not self.pause(self.most_seconds):
             with self._lock:
-                if self._state is Wait.WAITING:
-                    self._state = Wait.LEFT
+                if self._awaited is not None:
+                    self._awaited = None
                     return False
             # The writer finished after the timeout, but before this thread took the lock.
             self._done_signal.acquire()
-        self._state = Wait.LEFT
         return True
 
     def pause(self, seconds: float) -> bool:
         """Block for at most `seconds`; return whether the writer signalled completion."""
-        return self._done_signal.acquire(timeout=seconds)
+        return self._done_signal.acquire(True, seconds)
 
     def is_taken(self, ticket: int, took_seconds: float) -> bool:
         """Record that save `ticket` is durable, and wake the reactor thread if it waits for it.
@@ -104,8 +94,8 @@ class BriefWait:
         self.durations.append(took_seconds)
         self._slow_saves = self._slow_saves + 1 if took_seconds > self.most_seconds else 0
         with self._lock:
-            if self._state is not Wait.WAITING or ticket != self._ticket:
+            if ticket != self._awaited:
                 return False
-            self._state = Wait.DONE
+            self._awaited = None
             self._done_signal.release()
         return True

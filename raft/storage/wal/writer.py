@@ -371,7 +371,7 @@ class LogWriter:
         if len(body) != 1 or self.files.pwrite_synced(fd, chunks, offset) != size_bytes:
             write_all(self.files, fd, chunks, offset)
             sync(self.files, fd)
-        if size_bytes >= max(LARGE_FRAME_BYTES, entry_count * LARGE_ENTRY_BYTES):
+        if size_bytes >= LARGE_FRAME_BYTES and size_bytes >= entry_count * LARGE_ENTRY_BYTES:
             # The next frame can then reuse these pages, which costs far less than new ones. The
             # node has recent entries in its own cache.
             drop_cached(self.files, fd, offset, size_bytes)
