@@ -148,6 +148,10 @@ class Session:
 
     def _drop_below(self, kept_from: int) -> None:
         results = self.results
+        if self.is_above_all(kept_from):
+            results.clear()
+            self.size_bytes, self.kept_from = 0, kept_from
+            return
         if kept_from - self.kept_from <= len(results):
             dropped: Iterable[int] = range(self.kept_from, kept_from)
         else:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from itertools import repeat
 
 from attrs import define, field
 
@@ -178,9 +177,10 @@ class ClientRequests:
             notify = (
                 partial(self._withheld.answer, session, notify) if len(commands) > 1 else notify
             )
-        parts = list(parts_of(accepted))
+        parts = parts_of(accepted)
         # Register all parts before queueing any, because a part may be answered immediately.
-        batches += map(Batch, parts, repeat(deadline), gathered(notify, refused, parts))
+        for at, answered in enumerate(gathered(notify, refused, parts)):
+            batches.append(Batch(parts[at], deadline, answered))
         if caller is not None:
             for batch in batches:
                 batch.caller = caller.name
@@ -288,18 +288,18 @@ def _sorted_out(
     return [each for at, each in enumerate(payloads) if at not in refused], refused
 
 
-def parts_of(payloads: list[bytes]) -> Iterator[list[bytes]]:
+def parts_of(payloads: list[bytes]) -> list[list[bytes]]:
     """Cut `payloads` into parts of at most `PART_BYTES`, at least one payload each."""
-    if sum(map(len, payloads)) <= PART_BYTES:
-        yield payloads
-        return
+    if len(payloads) == 1 or sum(map(len, payloads)) <= PART_BYTES:
+        return [payloads]
+    parts = []
     begin = size_bytes = 0
     for at, payload in enumerate(payloads):
         size_bytes += len(payload)
         if size_bytes > PART_BYTES and at > begin:
-            yield payloads[begin:at]
+            parts.append(payloads[begin:at])
             begin, size_bytes = at, len(payload)
-    yield payloads[begin:]
+    return [*parts, payloads[begin:]]
 
 
 def gathered(

@@ -104,21 +104,25 @@ class RecordCache:
         if start >= self.end:
             raise KeyError(start)
         at = bisect_right(self._starts, start) - 1
-        chunk, borders = self._chunks[at], [*self._starts[at : at + 2], self.end]
-        if borders[:2] == [start, end] and len(chunk) <= limit_bytes:
+        chunk = self._chunks[at]
+        if self._starts[at] == start and self._end_of(at) == end and len(chunk) <= limit_bytes:
             return end, chunk
         taken: list[bytes] = []
         left, reached = limit_bytes, start
         while reached < end and at < len(self._starts):
-            stop = min(end, self._end_of(at))
-            upto, chunk = self._cut(at, reached, stop, left, at_least_one=not taken)
+            chunk, chunk_end = self._chunks[at], self._end_of(at)
+            if reached == self._starts[at] and chunk_end <= end and len(chunk) <= left:
+                reached = chunk_end
+            else:
+                stop = min(end, chunk_end)
+                reached, chunk = self._cut(at, reached, stop, left, at_least_one=not taken)
             if chunk:
                 taken.append(chunk)
-            left -= len(chunk)
-            reached, at = upto, at + 1
-            if upto < stop:
+            if reached < chunk_end:
                 break
-        return reached, taken[0] if len(taken) == 1 else b"".join(taken)
+            left -= len(chunk)
+            at += 1
+        return reached, b"".join(taken)
 
     def _end_of(self, at: int) -> int:
         return self._starts[at + 1] if at + 1 < len(self._starts) else self.end
@@ -129,8 +133,6 @@ class RecordCache:
         """Return (end, records) of the entries [start, stop) in chunk `at` that fit the limit."""
         chunk, chunk_start = self._chunks[at], self._starts[at]
         whole = stop == self._end_of(at)
-        if whole and start == chunk_start and len(chunk) <= limit_bytes:
-            return stop, chunk
         known_chunk, known_index, known_offset = self._known
         if known_chunk != chunk_start or known_index > start:
             known_index, known_offset = chunk_start, 0

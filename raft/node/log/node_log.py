@@ -114,7 +114,8 @@ class NodeLog:
             else:
                 start, end = start or entry.index, entry.index + 1
             if type(entry) is out.Proposed:
-                chunks.append(self.encoding.records_of(entry, *commands(entry.request)))
+                payloads, kind = commands(entry.request)
+                chunks.append(self.encoding.records_of(entry, payloads, kind))
             else:
                 chunks.append(self.encoding.records_of(entry, []))
         records = b"".join(chunks)

@@ -178,5 +178,6 @@ class RecordEncoding:
         if self._led_since is not None:
             base_us, since = self._led_since
             now_us = base_us + int((self.clock() - since) * 1_000_000)
-            self.log_time_us = max(self.log_time_us, now_us)
+            if now_us > self.log_time_us:
+                self.log_time_us = now_us
         return self.log_time_us

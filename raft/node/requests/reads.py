@@ -128,11 +128,13 @@ class Reads:
 
         The confirmation expires at `valid_until`, in monotonic seconds.
         """
-        waiting = self.asked.pop(request, None) or []
-        for batch in waiting:
+        plain = []
+        for batch in self.asked.pop(request, ()):
             if batch.terms.min_index > index:
                 self.confirmed.append((batch.terms.min_index, valid_until, [batch]))
-        if plain := [batch for batch in waiting if batch.terms.min_index <= index]:
+            else:
+                plain.append(batch)
+        if plain:
             self.confirmed.append((index, valid_until, plain))
 
     def fail(self, request: int, error: RaftError) -> None:
@@ -154,18 +156,18 @@ class Reads:
         `clock` here.
         """
         found = self._ready_locally(last_applied, age_seconds) if self.local else []
-        due = [each for each in self.confirmed if each[0] <= last_applied]
-        if due:
-            self.confirmed = [each for each in self.confirmed if each[0] > last_applied]
-        for _, valid_until, waiting in due:
-            batches = [batch for batch in waiting if not batch.answered]
-            if valid_until == math.inf or clock() < valid_until:
-                found += batches
-                for batch in batches:
-                    batch.valid_until = valid_until
+        confirmed, self.confirmed = self.confirmed, []
+        for index, valid_until, waiting in confirmed:
+            if index > last_applied:
+                self.confirmed.append((index, valid_until, waiting))
+            elif valid_until == math.inf or clock() < valid_until:
+                for batch in waiting:
+                    if not batch.answered:
+                        batch.valid_until = valid_until
+                        found.append(batch)
             else:
                 # The lease has expired, so a quorum must confirm these reads [RULES R9].
-                self.queued += batches
+                self.queued += [batch for batch in waiting if not batch.answered]
         for batch in found:
             batch.index = last_applied
         return found

@@ -151,7 +151,8 @@ class SessionOrder:
             return
         sequence_range.pending_session = pending_session
         pending_session.pending[sequence_range] = batch
-        pending_session.end = max(pending_session.end, sequence_range.end)
+        if sequence_range.end > pending_session.end:
+            pending_session.end = sequence_range.end
         self.writes.queue(batch)
         if pending_session.early:
             self._release(pending_session)
@@ -241,7 +242,8 @@ class SessionOrder:
                 batch, NotAppended("an earlier command of the same session was refused")
             )
             return False
-        pending_session.end = max(pending_session.end, sequence_range.end)
+        if sequence_range.end > pending_session.end:
+            pending_session.end = sequence_range.end
         return True
 
     def leave(self, pending_session: PendingSession) -> None:

@@ -85,7 +85,8 @@ class Staleness:
         announcements = self._announcements
         applied, term = replica.last_applied, replica.last_applied_term
         while announcements and applied >= announcements[0][0] and term >= announcements[0][1]:
-            self.known_at = max(self.known_at, announcements.popleft()[2])
+            if (at := announcements.popleft()[2]) > self.known_at:
+                self.known_at = at
 
     def _record(self, commit_index: int, term: int, at: float) -> None:
         announcements = self._announcements
