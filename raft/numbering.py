@@ -39,6 +39,12 @@ def checked_session(session: object) -> bytes:
     return session
 
 
+def _check_number(name: str, number: object) -> None:
+    # `isinstance` would also accept a bool.
+    if type(number) is not int or not 0 <= number < SEQUENCE_END:
+        raise BadCommand(f"{name} is {number!r}; give an integer, 0 or more")
+
+
 @frozen
 class SessionCall:
     """The position of commands in a session: its id, their first number, and the low mark.
@@ -62,10 +68,8 @@ class SessionCall:
     def __attrs_post_init__(self) -> None:
         """Validate the fields."""
         checked_session(self.id)
-        for name, number in (("sequence", self.sequence), ("low_mark", self.low_mark)):
-            # `isinstance` would also accept a bool.
-            if type(number) is not int or not 0 <= number < SEQUENCE_END:
-                raise BadCommand(f"{name} is {number!r}; give an integer, 0 or more")
+        _check_number("sequence", self.sequence)
+        _check_number("low_mark", self.low_mark)
 
 
 @frozen
@@ -180,7 +184,8 @@ class Numbering:
         It never exceeds the number of results that the cluster caches, so that the cache does not
         evict the result of a command that may still be retried.
         """
-        return max(0, self.low_mark + self.opened.results - self.next_sequence)
+        room = self.low_mark + self.opened.results - self.next_sequence
+        return room if room > 0 else 0
 
     def next(self, count: int = 1) -> SessionCall:
         """Allocate the next `count` sequence numbers, and return the `SessionCall` of the first.
@@ -211,8 +216,8 @@ class Numbering:
         if end <= self.low_mark:
             return
         runs = self._answered
-        runs[sequence] = max(end, runs.get(sequence, 0))
         if sequence > self.low_mark:
+            runs[sequence] = max(end, runs.get(sequence, 0))
             return
         self.low_mark = end
         # Ranges are nearly always answered just as they were allocated, so that one begins where

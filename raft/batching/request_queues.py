@@ -258,7 +258,7 @@ class RequestQueue:
             # acknowledged without having been sent.
             self.open = None
         seconds = min((batch.deadline - now) * self.answer_share, LONGEST_SECONDS)
-        milliseconds = max(1, int(seconds * 1000))
+        milliseconds = int(seconds * 1000) if seconds > 0.001 else 1
         self.sent[batch.number] = batch
         batch.passage = self.window.sent(batch.size_bytes, now)
         link.asked(now)
@@ -463,8 +463,9 @@ class RequestQueue:
 
     def _settle(self) -> None:
         """Move the batches that must be retried to the front of the queue, in their order."""
-        for number in sorted(self.returned, reverse=True):
-            self.waiting.appendleft(self.returned.pop(number))
+        if self.returned:
+            for number in sorted(self.returned, reverse=True):
+                self.waiting.appendleft(self.returned.pop(number))
 
     # The differences between reads and writes.
 

@@ -164,7 +164,7 @@ class SessionWriteQueue(WriteQueue):
             if link is not self._used:
                 self._recall(link)
                 self._used = link
-            if self._send_again(link, client_session):
+            if not self.returned or self._send_again(link, client_session):
                 self._send_new(link, client_session)
 
     def _recall(self, link: BatchLink) -> None:

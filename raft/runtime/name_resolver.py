@@ -96,6 +96,8 @@ class RotatingNames:
         self._reactor = reactor
         self._rotation = AddressRotation()
         self.nameResolver = self
+        # Each request reads the clock, and `__getattr__` is slow.
+        self.seconds = reactor.seconds
         directlyProvides(self, providedBy(reactor))
 
     def __getattr__(self, name: str) -> Any:
