@@ -138,7 +138,7 @@ def test_a_frame_is_what_the_reference_says():
     assert struct.unpack("<IIIQQ", header[4:]) == (checksum, 0xABCD, 5, SEGMENT_ID, 7)
     assert checksum == crc32(header[8:] + b"body!")
     found = frames.find(memoryview(header + b"body!"), 0, SEGMENT_ID)
-    assert found == (7, 0xABCD, checksum, 32, 37)
+    assert found == frames.Frame(7, 0xABCD, checksum, 32, 37)
 
 
 @pytest.mark.parametrize(
@@ -163,7 +163,7 @@ def test_a_payload_cannot_pass_for_a_frame():
 def test_a_frame_ends_within_the_content():
     """D1: an empty one may end it; one that claims more is none, whatever its checksum says."""
     header, checksum = frames.encode_header(SEGMENT_ID, 7, 0, [])
-    assert frames.find(memoryview(header), 0, SEGMENT_ID) == (7, 0, checksum, 32, 32)
+    assert frames.find(memoryview(header), 0, SEGMENT_ID) == frames.Frame(7, 0, checksum, 32, 32)
     covered = struct.pack("<IIQQ", 0, 100, SEGMENT_ID, 7) + b"less"
     claims = frames.MAGIC + crc32(covered).to_bytes(4, "little") + covered
     assert frames.find(memoryview(claims), 0, SEGMENT_ID) is None

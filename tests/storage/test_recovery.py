@@ -127,15 +127,29 @@ def test_runs_are_cut_like_those_that_arrive():
     assert recovered(log_of([opening()])).entries.runs(9) == ()
 
 
+@pytest.mark.parametrize("count", range(8))
+@pytest.mark.parametrize("added_count", [0, 2])
+def test_a_truncation_within_a_batch_keeps_the_terms_times_and_sizes_before_it(count, added_count):
+    stamps = [(1, 10), (1, 10), (1, 10), (1, 20), (2, 20), (2, 20), (2, 30)]
+    kept = stamps[:count] + [(3, 40)] * added_count
+    old, new = (
+        [record(at, term, 9000 * at, time_us=time) for at, (term, time) in enumerate(each, 1)]
+        for each in (stamps, kept)
+    )
+    truncation = encode_truncate(count + 1, stamps[count - 1][0] if count else 0)
+    bodies = [opening(), b"".join(old[:2]), b"".join(old[2:]), truncation + b"".join(new[count:])]
+    entries = recovered(log_of(bodies, size_bytes=1 << 19)).entries
+    assert entries.runs(1) == summarise(b"".join(new)).runs
+    assert [entries.term_at(at) for at in range(len(kept))] == [term for term, _ in kept]
+    assert list(entries.times[-1:]) == [time for _, time in kept[-1:]]
+
+
 def test_marks_are_replayed_for_what_they_do():
     """N6, N7: one keeps the log, one begins it anew, one only says again what was."""
     two = record(1) + record(2)
     kept = recovered(log_of([opening(), two, encode_mark(Mark(2, 1, 1, 0), How.KEEP_LOG)]))
-    assert (kept.segment_index.first, kept.segment_index.next_index, len(kept.entries.terms)) == (
-        1,
-        3,
-        2,
-    )
+    assert (kept.segment_index.first, kept.segment_index.next_index) == (1, 3)
+    assert kept.entries.runs(1) == summarise(two).runs
     anew = [opening(), two, encode_mark(Mark(9, 2, 10, 9), How.DISCARD_LOG)]
     log = recovered(log_of(anew))
     assert (log.segment_index.first, log.segment_index.prev_term, log.segment_index.next_index) == (
@@ -173,6 +187,8 @@ FIRST = [opening(), record(1)]
         (record(1), "entry 1 of term 1 follows entry 1 of term 1"),
         (record(2, 0), "entry 2 of term 0 follows entry 1 of term 1"),
         (record(2, 2) + record(3, 1), "entry 3 of term 1 follows entry 2 of term 2"),
+        (record(2) + record(4), "entry 4 of term 1 follows entry 2 of term 1"),
+        (record(2) + record(3)[:-1] + b"!", "wrong length or checksum"),
         (record(2, 4), "before that term was saved"),
         (record(2)[:-1] + b"!", "wrong length or checksum"),
         (record(2)[:-1], "wrong length or checksum"),

@@ -21,10 +21,10 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from typing import NamedTuple
 
 from zlib_ng.zlib_ng import crc32
 
+from raft.core.values import value
 from raft.formats.encryption import FileCipher
 from raft.formats.records import LARGE_BYTES, continued_checksum
 
@@ -34,7 +34,8 @@ HEADER_BYTES = HEADER.size
 _COVERED = struct.Struct("<IIQQ")
 
 
-class Frame(NamedTuple):
+@value
+class Frame:
     """A valid frame found in a segment; offsets are in the segment's bytes."""
 
     sequence: int

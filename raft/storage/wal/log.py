@@ -353,7 +353,7 @@ class WriteAheadLog:
         if meta.index == segment_index.first - 1:
             term = segment_index.prev_term
         elif meta.index < segment_index.next_index:
-            term = recovery.entries.terms[meta.index - segment_index.first]
+            term = recovery.entries.term_at(meta.index - segment_index.first)
         else:
             raise StorageDamaged(path, 0, f"the log ends before this snapshot; {REMEDY}")
         if term != meta.term:

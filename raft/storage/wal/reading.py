@@ -5,10 +5,11 @@ from __future__ import annotations
 import struct
 
 from attrs import define, field
+from zlib_ng.zlib_ng import crc32
 
 from raft.errors import InvariantViolated, StorageDamaged
 from raft.formats.encryption import ADDED_BYTES, NotAuthentic
-from raft.formats.records import HEADER, HEADER_BYTES, is_intact
+from raft.formats.records import HEADER, HEADER_BYTES, VIEWED_BYTES
 from raft.storage.files import Files, read_all
 from raft.storage.remedy import REPLACE_NODE
 from raft.storage.wal import frames
@@ -18,7 +19,8 @@ from raft.storage.wal.segments import Segment, close_fd, open_fd
 WINDOW_BYTES = 65536
 MOST_CURSORS = 16
 MOST_OPEN = 16
-_LENGTH_INDEX = struct.Struct("<IQ")
+_unpack_header = struct.Struct("<IIQ16xB").unpack_from
+"""Returns a record's checksum, length, index and kind."""
 
 
 @define(eq=False)
@@ -46,14 +48,14 @@ class _Window:
         `offset` must never decrease from one call to the next.
         """
         begin = offset - self.start
-        if begin + size_bytes > len(self.content):
-            wanted = max(size_bytes, min(WINDOW_BYTES, self.stop - offset))
-            self.content = read_all(self.files, self.fd, wanted, offset)
-            self.start = offset
-            begin = 0
+        if begin + size_bytes <= len(self.content):
+            return begin
+        wanted = max(size_bytes, min(WINDOW_BYTES, self.stop - offset))
+        self.content = read_all(self.files, self.fd, wanted, offset)
+        self.start = offset
         if size_bytes > len(self.content):
             raise EOFError(offset)
-        return begin
+        return 0
 
 
 @define(eq=False)
@@ -188,18 +190,21 @@ class EntryReader:
                 offset, frame_end = self._enter_frame(window, cursor.segment, offset)
                 continue
             at = window.need(offset, HEADER_BYTES)
-            length, found = _LENGTH_INDEX.unpack_from(window.content, at + 4)
+            checksum, length, found, kind = _unpack_header(window.content, at)
             size = HEADER_BYTES + length
             # Skip local records, and entries before the wanted one, without reading them.
-            if window.content[at + HEADER_BYTES - 1] < 128 and found >= index:
+            if kind < 128 and found >= index:
                 if found != index:
                     raise self._damaged(cursor.segment, offset)
                 if chunks and size_bytes + size > limit_bytes:
                     break
-                at = window.need(offset, size)
-                chunks.append(window.content[at : at + size])
-                if not is_intact(chunks[-1]):
+                if at + size > len(window.content):
+                    at = window.need(offset, size)
+                record = window.content[at : at + size]
+                # For a small record, a copy is faster than a memory view.
+                if crc32((record if size < VIEWED_BYTES else memoryview(record))[4:]) != checksum:
                     raise self._damaged(cursor.segment, offset)
+                chunks.append(record)
                 size_bytes += size
                 index += 1
             offset += size

@@ -15,6 +15,7 @@ from __future__ import annotations
 import contextlib
 import os
 from array import array
+from bisect import bisect_left, bisect_right
 from itertools import pairwise
 from struct import Struct
 
@@ -44,44 +45,59 @@ from raft.storage.wal.marks import How, decode_hard_state, decode_mark
 from raft.storage.wal.segments import HEADER_BLOCK_BYTES, Segment
 from raft.storage.wal.writer import LogWriter
 
-_HEADER = Struct("<IIQQQB")
+_unpack_header = Struct("<IIQ17s").unpack_from
+"""Returns a record's checksum, length and index, and the bytes that its batch shares."""
+_unpack_shared = Struct("<QQB").unpack
+"""Returns the term, the time and the kind in those bytes."""
 REMEDY = f"an acknowledged part of the log may be lost: {REPLACE_NODE}"
 
 
 @define(eq=False)
 class ReplayedEntries:
-    """Per-entry metadata that is collected while the log is replayed, and freed afterwards."""
+    """Metadata of the entries that is collected while the log is replayed, and freed afterwards.
 
+    A *batch* is a range of entries with the same term, time and kind.
+
+    Attributes:
+        totals: at position n, the size in bytes of the first n entries.
+        starts: for each batch, the number of entries before it.
+        terms: the term of each batch. They never decrease.
+        times: the time of each batch.
+    """
+
+    totals: array[int] = field(factory=lambda: array("Q", [0]))
+    starts: array[int] = field(factory=lambda: array("Q"))
     terms: array[int] = field(factory=lambda: array("Q"))
-    sizes: array[int] = field(factory=lambda: array("I"))
     times: array[int] = field(factory=lambda: array("Q"))
     configurations: list[tuple[int, Configuration]] = field(factory=list)
     skips: dict[int, int] = field(factory=dict)
 
     def keep(self, count: int, end: int) -> None:
         """Keep the first `count` entries, which end before index `end`."""
-        for column in (self.terms, self.sizes, self.times):
-            del column[count:]
+        del self.totals[count + 1 :]
+        batch_count = bisect_left(self.starts, count)
+        for column in (self.starts, self.terms, self.times):
+            del column[batch_count:]
         while self.configurations and self.configurations[-1][0] >= end:
             self.configurations.pop()
         if self.skips:
             self.skips = {at: named for at, named in self.skips.items() if at < end}
 
+    def term_at(self, position: int) -> int:
+        """Return the term of the entry that has `position` entries before it."""
+        return self.terms[bisect_right(self.starts, position) - 1]
+
     def runs(self, first: int) -> tuple[Run, ...]:
         """Group the entries into runs of one term, split at `RUN_BYTES` as received entries are."""
         runs: list[Run] = []
-        term = size_bytes = 0
-        index = first
-        for index, (entry_term, entry_bytes) in enumerate(
-            zip(self.terms, self.sizes, strict=True), first
-        ):
-            if size_bytes and (entry_term != term or size_bytes >= RUN_BYTES):
-                runs.append(Run(index, term, size_bytes))
-                size_bytes = 0
-            term = entry_term
-            size_bytes += entry_bytes
-        if size_bytes:
-            runs.append(Run(index + 1, term, size_bytes))
+        totals, start, count = self.totals, 0, len(self.totals) - 1
+        while start < count:
+            term = self.term_at(start)
+            later = bisect_right(self.terms, term)
+            term_end = self.starts[later] if later < len(self.starts) else count
+            end = bisect_left(totals, totals[start] + RUN_BYTES, start, term_end)
+            runs.append(Run(first + end, term, totals[end] - totals[start]))
+            start = end
         return tuple(runs)
 
 
@@ -265,7 +281,7 @@ class Recovery:
         try:
             if segment.cipher is not None:
                 content = frames.plain_body(content, frame, segment.cipher)
-                frame = frame._replace(body=0, end=len(content))
+                frame = Frame(frame.sequence, frame.previous, frame.checksum, 0, len(content))
             position = frame.body
             while position < frame.end and content[position + HEADER_BYTES - 1] >= 128:
                 length = int.from_bytes(content[position + 4 : position + 8], "little")
@@ -326,33 +342,34 @@ class Recovery:
 
     def _replay_entries(self, content: bytes, position: int, end: int) -> int:
         """Replay the entries at [position, end); return the next index. This is the hot loop."""
-        index = self.segment_index.next_index
-        terms, sizes, times = self.entries.terms, self.entries.sizes, self.entries.times
-        last_term = terms[-1] if terms else self.segment_index.prev_term
-        unpack = _HEADER.unpack_from
-        while position < end:
-            if end - position < HEADER_BYTES:
-                raise BadRecord(position, "truncated header")
-            checksum, length, found, term, time_us, kind = unpack(content, position)
+        index, entries, totals = self.segment_index.next_index, self.entries, self.entries.totals
+        last_term = entries.terms[-1] if entries.terms else self.segment_index.prev_term
+        last_header, before_bytes = end - HEADER_BYTES, totals[-1] - position
+        batch, kind = b"", 0
+        while position <= last_header:
+            checksum, length, found, shared = _unpack_header(content, position)
             stop = position + HEADER_BYTES + length
             if stop > end or crc32(content[position + 4 : stop]) != checksum:
                 raise BadRecord(position, "wrong length or checksum")
-            if found != index or term < last_term or kind >= 128:
-                raise BadRecord(
-                    position,
-                    (f"entry {found} of term {term} follows entry {index - 1} of term {last_term}"),
-                )
+            if shared != batch or found != index:
+                term, time_us, kind = _unpack_shared(shared)
+                if found != index or term < last_term or kind >= 128:
+                    before = f"entry {index - 1} of term {last_term}"
+                    raise BadRecord(position, f"entry {found} of term {term} follows {before}")
+                entries.starts.append(len(totals) - 1)
+                entries.terms.append(term)
+                entries.times.append(time_us)
+                batch, last_term = shared, term
             if kind == 2:
                 payload = content[position + HEADER_BYTES : stop]
-                self.entries.configurations.append((index, decode_configuration(payload)))
+                entries.configurations.append((index, decode_configuration(payload)))
             elif kind == 10:
-                note_skip(self.entries.skips, index, content[position + HEADER_BYTES : stop])
-            terms.append(term)
-            sizes.append(stop - position)
-            times.append(time_us)
-            last_term = term
+                note_skip(entries.skips, index, content[position + HEADER_BYTES : stop])
+            totals.append(before_bytes + stop)
             index += 1
             position = stop
+        if position < end:
+            raise BadRecord(position, "truncated header")
         if last_term > self.segment_index.hard_state.current_term:
             raise BadRecord(
                 position, f"an entry of term {last_term} before that term was saved [RULES E1]"
