@@ -102,7 +102,9 @@ data:
 
 
     def connect(id: str) -> BlockingClient:
-        return BlockingClient([addresses(id)[1]], tls=Credentials(ADMIN), sessions=False)
+        return BlockingClient(
+            [addresses(id)[1]], tls=Credentials(ADMIN), sessions=False, connect_timeout_seconds=5
+        )
 
 
     def survey() -> dict[str, Status]:
@@ -408,6 +410,7 @@ spec:
           startupProbe:
             httpGet: {path: /health/live, port: https, scheme: HTTPS}
             periodSeconds: 2
+            timeoutSeconds: 5
             failureThreshold: 300
           livenessProbe:
             httpGet: {path: /health/live, port: https, scheme: HTTPS}
@@ -416,6 +419,7 @@ spec:
           readinessProbe:
             httpGet: {path: /health/ready, port: https, scheme: HTTPS}
             periodSeconds: 2
+            timeoutSeconds: 5
           resources: {"limits":{"memory":"2Gi"},"requests":{"cpu":"1"}}
           volumeMounts:
             - {name: data, mountPath: /var/lib/raft}

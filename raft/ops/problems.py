@@ -440,11 +440,12 @@ def _must_join(status: Facts, id: str, member: Facts, others: str) -> Problem:
         steps = [(say, f"raft status --endpoint {_address({'members': [member]})}")]
     elif id == member["id"] and member["client_address"]:
         say = (
-            "If it already runs like that, as a pod with a new volume does, use this one command "
-            "instead:"
+            "If it runs with an empty data directory and without [[members]], as a pod with a new "
+            "volume does, one command lets it join again:"
         )
         addresses = (readable(member[key]) for key in ("peer_address", "client_address"))
-        steps.append((say, shlex.join(["raft", "member", "replace", id, id, *addresses])))
+        replace = shlex.join(["raft", "member", "replace", id, id, *addresses])
+        steps[:1] = [(say, replace), ("Otherwise remove it from the cluster:", steps[0][1])]
     return _problem("refused", id, _refusal_text(reason, others), *steps)
 
 

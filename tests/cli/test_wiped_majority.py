@@ -100,7 +100,7 @@ def test_a_wiped_node_joins_again_with_the_one_command_of_the_status():
     with after_wiping(1, 3, has_members=False) as cluster:
         statuses = [node.status() for node in cluster.nodes.values()]
         for order in permutations(statuses):
-            assert advice(order)[-1].startswith("raft member replace n1 n1 ")
+            assert advice(order)[0].startswith("raft member replace n1 n1 ")
         replace_itself(cluster, "n1")
         cluster.advance(3)
         status = cluster.nodes["n1"].status()

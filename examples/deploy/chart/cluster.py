@@ -67,7 +67,9 @@ def write_config(id: str) -> Path:
 
 
 def connect(id: str) -> BlockingClient:
-    return BlockingClient([addresses(id)[1]], tls=Credentials(ADMIN), sessions=False)
+    return BlockingClient(
+        [addresses(id)[1]], tls=Credentials(ADMIN), sessions=False, connect_timeout_seconds=5
+    )
 
 
 def survey() -> dict[str, Status]:

@@ -73,6 +73,7 @@ spec:
       startupProbe:
         httpGet: {path: /health/live, port: https, scheme: HTTPS}
         periodSeconds: 2
+        timeoutSeconds: 5
         failureThreshold: 300
       livenessProbe:
         httpGet: {path: /health/live, port: https, scheme: HTTPS}
@@ -81,6 +82,7 @@ spec:
       readinessProbe:
         httpGet: {path: /health/ready, port: https, scheme: HTTPS}
         periodSeconds: 2
+        timeoutSeconds: 5
       resources: {{ toJson .Values.resources }}
       volumeMounts:
         - {name: data, mountPath: /var/lib/raft}
