@@ -442,7 +442,8 @@ def join(
     if node.credentials and not (cluster.tls or cluster.allow_plaintext):
         raise click.UsageError(
             f"{path} uses TLS, and only an admin can add a node: give --certificate with an "
-            "admin's certificate, such as admin.pem"
+            "admin's certificate, such as admin.pem. Or run `raft member add` on a member's host "
+            "or pod, with that member's --config"
         )
     if not (is_typed("endpoints") or is_typed("context")):
         # Only the file was given on the command line, so the cluster from the environment or the
