@@ -404,6 +404,9 @@ def interrupted_at(number: int):
 
     def profile(frame: Any, event: str, _: object) -> None:
         name = frame.f_globals.get("__name__", "")
+        # The finalizer of an unfinished generator counts as a call, and would swallow the error.
+        if event == "call" and frame.f_code.co_name == "<genexpr>":
+            return
         if event in ("call", "c_return") and name.startswith("raft."):
             left[0] -= 1
             if not left[0]:
