@@ -60,6 +60,16 @@ def remove_scratch(path: str) -> None:
     os.close(fd)
 
 
+@contextlib.contextmanager
+def scratch_directory(prefix: str) -> Iterator[str]:
+    """Yield the path of `make_scratch`, and remove the directory at the end of the block."""
+    path = make_scratch(prefix)
+    try:
+        yield path
+    finally:
+        remove_scratch(path)
+
+
 def _remove_abandoned(prefix: str) -> None:
     for path in Path(tempfile.gettempdir()).glob(f"{prefix}*"):
         with contextlib.suppress(OSError):

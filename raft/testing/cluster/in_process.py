@@ -40,6 +40,7 @@ from raft.testing.cluster.proxy_clients import BlockingCalls
 from raft.testing.cluster.rolling_upgrade import check_releases
 from raft.testing.cluster.threads import STEP_SECONDS, WAIT_SECONDS, SimulatedThread
 from raft.testing.cluster.world import NeverHappened
+from raft.testing.on_disk import check_notes
 
 T = TypeVar("T")
 
@@ -423,3 +424,6 @@ class InProcessCluster:
                 check_indexes(node)
         finally:
             self.close()
+        if kind is None:
+            # Only now can the further instances of the trial disturb no node.
+            check_notes(self._machine)

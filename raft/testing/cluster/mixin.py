@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from raft.testing.cluster.dates import check_indexes
 from raft.testing.cluster.in_process import InProcessCluster
 from raft.testing.cluster.real_waits import pass_time_during_waits
+from raft.testing.on_disk import check_notes
 
 
 class RaftClusterMixin:
@@ -37,7 +38,7 @@ class RaftClusterMixin:
             self._raft_close = self.raft_cluster.close
         else:
             self.addCleanup(self.raft_cluster.close)
-        self.addCleanup(self._check_raft_indexes)
+        self.addCleanup(self._check_raft_machines)
         self.addCleanup(pass_time_during_waits(self.raft_cluster.advance))
         return super().setUp()  # type: ignore[misc]
 
@@ -55,6 +56,7 @@ class RaftClusterMixin:
         stop = pass_time_during_waits(self.raft_cluster.advance)
         return maybeDeferred(tear_down).addBoth(lambda result: stop() or result)
 
-    def _check_raft_indexes(self) -> None:
+    def _check_raft_machines(self) -> None:
         for node in self.raft_cluster.nodes.values():
             check_indexes(node)
+        check_notes(self.raft_cluster._machine)
