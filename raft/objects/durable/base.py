@@ -143,21 +143,32 @@ class Durable(ClusterObject):
         return rows
 
 
-def convert_rows(table: Table[K, V], function: Callable[[Any], V | Mapping[str, Any]]) -> None:
-    """In a migration, change each row of a table as `function` says.
+def convert_rows(
+    table: Table[K, V],
+    function: Callable[[Any], V | Mapping[str, Any]] | None = None,
+    *,
+    new_key: Callable[[Any, Any], K] | None = None,
+) -> None:
+    """In a migration, change each row of a table as `function` says, and its key as `new_key` does.
 
     The function gets the plain row from before the migration, as `Durable.former` yields it, and
     returns a dict of the fields that change. All others keep their stored values, and no validator
     runs. Within that dict, a further dict changes a nested record in the same way, and a list of
-    dicts the items at the same positions. The keys stay as they are, and no row can be left out.
+    dicts the items at the same positions. No row can be left out.
 
     It may return the whole new row instead, and must do so if the rows are dicts or no records.
     The migration fails if a rebuilt record has another value in a field that it never names.
+
+    `new_key` gets the plain key and row from before the migration, and returns the row's new key.
+    The migration fails if two rows get the same one. Without it, the keys stay as they are.
     """
+    if function is None and new_key is None:
+        raise TypeError("convert_rows() needs a function, new_key, or both")
     found = binding_of(table)
     if found is None:
         raise TypeError("convert_rows() needs a table of a Durable class, such as self.orders")
-    cast("Any", found[0].machine).migration_for("convert_rows()").convert(found[1], function)
+    migration = cast("Any", found[0].machine).migration_for("convert_rows()")
+    migration.convert(found[1], function, new_key)
 
 
 def start_pass(

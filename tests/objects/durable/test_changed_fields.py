@@ -507,7 +507,7 @@ def test_a_logger_or_an_exception_builds_no_record(plain, used):
 
 def test_another_function_must_name_the_keys_that_it_computes(plain):
     body = convert("Order and {at.lower(): '' for at in ['Note']}", "orders")
-    assert "let the migration name that field, as in a string" in failure(plain, [], body)
+    assert """add the line `_ = "note"` to""" in failure(plain, [], body)
     assert migrated(plain, [], body.replace("Note", "note")).changed_fields == [("orders.note", 1)]
 
 
@@ -590,7 +590,7 @@ def test_naming_a_list_does_not_name_the_records_within_its_items():
 
 def test_a_field_that_a_constructor_computes_must_be_named_too(plain):
     pairs = PRICE, ("self.note[:]", "str(self.price)")
-    assert "let the migration name that field" in failure(
+    assert """add the line `_ = "note"` to""" in failure(
         plain, pairs, convert("order_of(row)", "orders")
     )
     body = convert("order_of(row, note='')", "orders")

@@ -113,18 +113,23 @@ class Comparing:
         self._node = node
         self._with_records = {*filter(has_records, nodes_in(node))}
 
+    def columns(self, plain: Any) -> Columns:
+        """Return all columns of a row."""
+        found: Columns = defaultdict(Column)
+        self._add(found, (), self._node, plain)
+        return found
+
     def differences(self, before: Any, after: Any) -> Iterator[Difference]:
         """Yield each column that differs."""
-        one: Columns = defaultdict(Column)
-        other: Columns = defaultdict(Column)
         if isinstance(node := self._node, Record) and before is not RETYPED:
+            one: Columns = defaultdict(Column)
+            other: Columns = defaultdict(Column)
             # Most fields of most rows are equal, which this finds without a walk through them.
             same = {at for at, it in before.items() if it == after.get(at, MISSING)}
             self._add_fields(one, (), node, before, same)
             self._add_fields(other, (), node, after, same)
         else:
-            self._add(one, (), node, before)
-            self._add(other, (), node, after)
+            one, other = self.columns(before), self.columns(after)
         for path in one | other:
             values = one[path].values, other[path].values
             if values[0] != values[1] and not is_rewritten(other[path].node, *values):
@@ -191,10 +196,16 @@ def is_rewritten(node: Node | None, before: Sequence[Any], after: Sequence[Any])
     """Return whether two columns differ only because another release has written the first."""
     if node is None or len(before) != len(after) or RETYPED in before:
         return False
+    return all(pack(_rewritten(node, a)) == pack(b) for a, b in zip(before, after, strict=True))
+
+
+def as_rewritten(node: Node | None, values: list[Any]) -> list[Any]:
+    """Return the values of a column as this release would write them."""
+    return values if node is None else [_rewritten(node, each) for each in values]
+
+
+def _rewritten(node: Node, plain: Any) -> Any:
     try:
-        for one, other in zip(before, after, strict=True):
-            if pack(node.dump(node.load(one, READING), Dumping(), None)) != pack(other):
-                return False
+        return node.dump(node.load(plain, READING), Dumping(), None)
     except Misfit:
-        return False
-    return True
+        return plain

@@ -33,8 +33,9 @@ class MigrationUnit(Unit):
         last_values: what is wrong with the values of that row, for a message.
         former_row: the row that `former` has last yielded, during a loop over it.
         former_place: the table and the key of that row.
-        rebuilt: the keys of the rows that were assigned while their former rows were the last ones,
-            by code that may have built a record.
+        handed_out: the fields whose former rows a migration may store under any key.
+        rebuilt: the keys of the rows that code which may have built a record has assigned in those
+            fields, or has converted.
         with_dicts: the fields in which such code has returned dicts of changes.
         doubtful_names: the names of the records' fields that those dicts have changed.
         write_count: how many rows the migrations have assigned or deleted.
@@ -52,6 +53,7 @@ class MigrationUnit(Unit):
         self.last_values = ""
         self.former_row: object = None
         self.former_place: tuple[str, bytes] | None = None
+        self.handed_out: set[Field] = set()
         self.rebuilt: defaultdict[Field, set[bytes]] = defaultdict(set)
         self.with_dicts: set[Field] = set()
         self.doubtful_names: set[str] = set()
@@ -69,16 +71,16 @@ class MigrationUnit(Unit):
             self.last_row = field.name, key
         return super().read(field, key, content)
 
-    def write(self, field: Field, key: bytes, value: object, may_build: bool = True) -> None:
-        """See `Unit`. `may_build` is false if `value` is known to come from no constructor."""
+    def write(self, field: Field, key: bytes, value: object) -> None:
+        """See `Unit`."""
         if self.rows and len(self.rows) >= self._most_rows:
             self._forget_rows(self.rows)
         self.write_count += 1
         if field.has_models:
             keep_unset(value, self.former_row)
+        if field in self.handed_out and value is not MISSING:
+            self.note_rebuilt(field, key)
         is_converted = (field.table, key) == self.former_place
-        if is_converted and may_build and has_records(field.node):
-            self.rebuilt[field].add(key)
         # A small migration keeps all its rows. Unknown fields need the work of `_forget_rows`.
         if is_converted and self.write_count > KEPT_ROWS and self._unknown is None:
             if len(self._recent) >= RECENT_ROWS:
@@ -87,6 +89,11 @@ class MigrationUnit(Unit):
                 self._recent = []
             self._recent.append((field, key))
         super().write(field, key, value)
+
+    def note_rebuilt(self, field: Field, key: bytes) -> None:
+        """Have a row compared at the end, since it may have passed through a constructor."""
+        if has_records(field.node):
+            self.rebuilt[field].add(key)
 
     def content_of(self, field: Field, key: bytes) -> Any:
         """Return the bytes that a row has by now, or `MISSING`; or raise `Misfit`."""
