@@ -353,6 +353,15 @@ def test_an_index_depends_on_more_than_its_row(function):
         lend_and_find(kind, cluster)
 
 
+def test_an_index_that_is_true_only_on_one_day_is_found_by_the_entries_that_it_holds():
+    kind = indexed_by(lambda _, loan: int(abs(loan.due - datetime.now(UTC)) < timedelta(days=40)))
+    cluster = InProcessCluster(kind, nodes=1)
+    lend_and_find(kind, cluster)
+    cluster.advance(timedelta(days=100))
+    with pytest.raises(MachineFault, match="gives the same row another value"), cluster:
+        pass
+
+
 def test_such_an_index_fails_a_test_case_too():
     kind = indexed_by(lambda _, loan: int(loan.due < datetime.now(UTC)))
 

@@ -92,8 +92,8 @@ def check_indexes(node: RaftService) -> None:
         # A function that only logs reads the clock too, so its results decide.
         rows = machine.new.store[index.field.table].forwards(b"") if index.is_impure else ()
         for key, content in islice(rows, COMPARED_ROWS):
-            found = set()
-            for date in FAR_DATES:
+            found = _held_entries(machine.new.store, index, key)
+            for date in (*FAR_DATES, node.date()):
                 with travel(date, tick=False):
                     found.add(index.stored_entries(key, content))
             if len(found) > 1:
@@ -103,6 +103,16 @@ def check_indexes(node: RaftService) -> None:
                     "another time. It runs only when a row changes, so the index would find the "
                     "wrong rows. Index a stored date, and compare it with range().",
                 )
+
+
+def _held_entries(store: Any, index: Any, key: bytes) -> set[object]:
+    """Return a set with the entries that `index` holds for a row, unless they are out of date."""
+    held = store.indexes.get(index.field.table)
+    if held is None or held.reading != index.field.reading or key in held.changed:
+        return set()
+    content = held.contents[index.name]
+    is_missing = content.is_abandoned or (held.cursor is not None and key >= held.cursor)
+    return set() if is_missing else {content.of(key)}
 
 
 def trust_date(node: RaftService, simulated: Callable[[], float]) -> None:
