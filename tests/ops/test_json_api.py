@@ -204,6 +204,8 @@ async def test_a_repeat_gets_its_result_although_the_node_fills_in_a_random_defa
     assert (await post(node, f"{path}2", {"order": {"item": "a", "id": ""}}))[1] == {"result": 2}
     _, answer = await post(node, f"{path}2", {"order": {"item": "b", "id": ""}})
     assert (answer["code"], "stored" in answer) == ("STALE_SEQUENCE", False)
+    assert "the first command with this number was applied" in answer["message"]
+    assert "a default that changes, such as the present time" in answer["message"]
 
 
 @pytest_twisted.ensureDeferred

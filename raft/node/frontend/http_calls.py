@@ -20,6 +20,7 @@ from raft.node.frontend.write_once import WriteOnce
 from raft.node.requests.answers import Outcome, error_of
 from raft.node.requests.reads import ReadBatch
 from raft.numbering import OpenedSession, SessionCall
+from raft.replica.outcomes import is_refusal
 from raft.replica.session_commands import stored_in
 from raft.security.names import RANKS, Principal
 from raft.transport.tls.node_side import NodeTls
@@ -83,10 +84,12 @@ class HttpCalls:
             try:
                 return _only(outcomes)
             except StaleSequence as error:
+                if encode_again is None or (stored := stored_in(error)) is None:
+                    raise
                 # If the node fills in a default such as a random id, no repeat has the same bytes.
-                if (stored := stored_in(error)) and encode_again and encode_again() != payload:
+                if encode_again() != payload:
                     return _only([stored])
-                raise
+                raise _other_arguments(stored) from None
 
         return self._retried(timeout, lambda left: write(left).addCallback(answer))
 
@@ -127,6 +130,19 @@ class HttpCalls:
             timeout, partial(self.once.sessions.close, [id], caller=caller, anywhere=True)
         )
         return closed.addCallback(lambda found: found[0])
+
+
+def _other_arguments(stored: Outcome) -> StaleSequence:
+    """Return the refusal of a method call whose number has the outcome `stored` of another.
+
+    The session knows only a checksum of the first call with its defaults, and not of its body.
+    """
+    return StaleSequence(
+        f"the first command with this number was {'refused' if is_refusal(stored) else 'applied'}"
+        ", and this one has not run, because its method or arguments differ. If it has the same "
+        "body, the node has filled in a default that changes, such as the present time; send that "
+        "value in the body. Another command needs the next number"
+    )
 
 
 def _only(outcomes: list[Outcome] | RaftError) -> bytes:
