@@ -147,13 +147,19 @@ def read_plainly(
 
 
 async def wait(
-    channels: Channels, payload: bytes, min_index: int, anywhere: bool, remaining: Remaining
+    channels: Channels,
+    payload: bytes,
+    min_index: int,
+    anywhere: bool,
+    remaining: Remaining,
+    failover_seconds: float,
 ) -> Any:
     """Send a waiting query, which the node holds until it has an answer or no time remains.
 
     If the node does not support waiting queries, this sleeps for up to a second and then does a
-    local read.
+    local read. Another node may answer for `failover_seconds` after that time.
     """
+    grace_seconds = max(GRACE_SECONDS, failover_seconds)
 
     async def step(channel: Channel, seconds: float) -> Any:
         if not anywhere and not channel.leads:
@@ -173,7 +179,7 @@ async def wait(
         terms = ReadTerms("local", min_index)
         return (await _read_at(channels, channel, payload, terms, GRACE_SECONDS)).value
 
-    return await channels.search.ask(step, lambda: remaining() + GRACE_SECONDS, anywhere)
+    return await channels.search.ask(step, lambda: remaining() + grace_seconds, anywhere)
 
 
 async def require_serving(channels: Channels, channel: Channel, seconds: float) -> None:

@@ -270,7 +270,8 @@ class BlockingClient:
         """
         payload = self._codec.encode(query)
         with self._time(checked_wait(timeout, min_index)) as remaining:
-            found = run(batches.wait(self._state.channels, payload, min_index, anywhere, remaining))
+            channels, seconds = self._state.channels, self._timeout_seconds
+            found = run(batches.wait(channels, payload, min_index, anywhere, remaining, seconds))
         result: Value = self._codec.read(found)
         return result
 

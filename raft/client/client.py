@@ -398,7 +398,8 @@ class RaftClient:
                 changes first.
 
         Raises:
-            Timeout: no node that is in contact with a leader answered.
+            Timeout: no node that is in contact with a leader answered. A failover gets the client's
+                `timeout_seconds`, also beyond `timeout`.
             Overloaded: too many queries are waiting at the node.
             Refused: the query was refused. See the subclasses, such as `CommandError`.
         """
@@ -408,7 +409,8 @@ class RaftClient:
         except RaftError as error:
             return fail(error)
         if anywhere not in self._query_waiters:
-            find = partial(self._start, FIND_SECONDS, self._node_to_wait_at, anywhere)
+            find_seconds = max(FIND_SECONDS, self._timeout_seconds)
+            find = partial(self._start, find_seconds, self._node_to_wait_at, anywhere)
             self._query_waiters[anywhere] = QueryWaiter(
                 self._reactor,
                 self._links,
@@ -416,6 +418,7 @@ class RaftClient:
                 self._run,
                 lambda: self._closed,
                 self._probes.start,
+                find_seconds,
             )
         query_waiter = self._query_waiters[anywhere]
         if not anywhere:
@@ -528,7 +531,8 @@ class RaftClient:
 
         This and the other changes of one member fail as `set_configuration` does, or with
         `NotFound`. They never overwrite a change that another client makes at the same time, and
-        never bootstrap a cluster.
+        never bootstrap a cluster. Adding a member again whose data directory was wiped fails with
+        `BadConfiguration`.
         """
         return self._edit(timeout, member_changes.adding, member)
 

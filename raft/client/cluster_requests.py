@@ -12,6 +12,7 @@ from raft.client.links import Link, Remaining
 from raft.client.member_changes import Edit, MemberLike, members_of, packed_members
 from raft.client.route import client_address
 from raft.client.search import BALANCER_TRIES, NodeSearch, as_mapping, is_best_at
+from raft.core import member_edits as edits
 from raft.errors import (
     ConfigurationInProgress,
     Diverged,
@@ -27,6 +28,8 @@ RESTORE_SECONDS: Final = 600.0
 SKIP_SECONDS: Final = 10.0
 SNAPSHOT_SECONDS: Final = 600.0
 """The default timeouts. The timeout of a backup covers only the time until a node begins it."""
+
+POLL_SECONDS: Final = 0.2
 
 
 def no_progress(_: int) -> None:
@@ -136,10 +139,9 @@ class ClusterRequests:
             index = status.get("configuration_index")
             if not isinstance(index, int) or not index:
                 raise NotApplied("the node knows no members: it does not belong to a cluster yet")
+            members = edit(before := members_of(status))
             try:
-                return await self.set_configuration(
-                    remaining, edit(members_of(status)), True, index
-                )
+                await self.set_configuration(remaining, members, True, index)
             except ConfigurationInProgress:
                 # Retry, because the leader may just have recorded incarnations, or the status came
                 # from a lagging follower. If the index is unchanged, another change really is in
@@ -147,6 +149,27 @@ class ClusterRequests:
                 if index == seen or status.get("target") or status.get("joint"):
                     raise
                 seen = index
+            else:
+                return await self._check_accepted(remaining, edits.updated_ids(before, members))
+
+    async def _check_accepted(self, remaining: Remaining, ids: list[str]) -> None:
+        """Raise `BadConfiguration` if the leader refuses the data directory of one of `ids`.
+
+        Adding a node that is a member already changes nothing, and so proves nothing.
+        """
+        absent: list[Any] = []
+        end = max(0.0, remaining() - edits.CONNECT_SECONDS)
+        # The change has succeeded, so a status that does not come is no error.
+        with suppress(Timeout):
+            while ids:
+                rows: Any = (await self.leader_status(remaining)).get("members") or ()
+                absent = [it for it in rows if it["id"] in ids and not it.get("connected", True)]
+                if not absent or remaining() <= end + POLL_SECONDS:
+                    break
+                await self.search.links.sleep(POLL_SECONDS)
+        for row in absent:
+            if row.get("stale_node") == row["id"]:
+                raise edits.still_refused(row["id"], row["refusal"])
 
     async def _order(self, remaining: Remaining, name: str, **arguments: Any) -> dict[str, Any]:
         async def step(link: Link, seconds: float) -> dict[str, Any]:

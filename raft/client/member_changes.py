@@ -57,9 +57,13 @@ def _checked(member: MemberLike) -> Member:
 
 
 def members_of(status: dict[str, object]) -> edits.Members:
-    """Return the members in a node's status."""
+    """Return the members in a node's status without their addresses, which then stay as they are.
+
+    A status may show the address at which a member was met instead of that in the log.
+    """
     rows: Any = status.get("members") or ()
-    kept = [{name: row[name] for name in MEMBER_KEYS if name in row} for row in rows]
+    names = MEMBER_KEYS - {"peer_address", "client_address"}
+    kept = [{name: row[name] for name in names if name in row} for row in rows]
     return unpack_members(packed_members(kept))
 
 

@@ -423,10 +423,15 @@ def _was_cut_short(seconds: float, remaining: Remaining) -> bool:
 def _obstacle_at(
     leader: str, unreachable: dict[str, RaftError], refused: dict[str, RaftError]
 ) -> RaftError | None:
-    """Return why the leader is unreachable or held, which explains more than a redirect to it."""
-    held = {each: error for each, error in refused.items() if isinstance(error, MachineHeld)}
-    found = [error for each, error in (held | unreachable).items() if is_same(each, leader)]
+    """Return why the leader is unreachable or refuses, which explains more than a redirect."""
+    unable = {each: error for each, error in refused.items() if _is_unable(error)}
+    found = [error for each, error in (unable | unreachable).items() if is_same(each, leader)]
     return found[-1] if found else None
+
+
+def _is_unable(error: RaftError) -> bool:
+    """Return whether a node has refused for its own condition, perhaps until a timeout."""
+    return any(isinstance(each, (MachineHeld, *OF_ITSELF)) for each in (error, error.__cause__))
 
 
 def is_best_at(address: str, status: dict[str, Any]) -> bool:

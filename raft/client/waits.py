@@ -51,6 +51,7 @@ class QueryWaiter:
         run: runs a coroutine that is cancelled when the client is closed.
         closed: returns the error for new calls if the client is closed, and otherwise None.
         watch: starts the probes that detect a hung node.
+        grace_seconds: how long after its deadline a query may still move to another node.
     """
 
     reactor: Any
@@ -59,6 +60,7 @@ class QueryWaiter:
     run: Callable[[Coroutine[Deferred[Any], Any, Any]], Deferred[Any]]
     closed: Callable[[], RaftError | None]
     watch: Callable[[], None]
+    grace_seconds: float
     _link: NodeLink | None = None
     _searched_at: float = -math.inf
     _seekers: list[Deferred[NodeLink]] = Factory(list)
@@ -66,8 +68,8 @@ class QueryWaiter:
     def wait(self, request: WaitingQuery) -> Deferred[Any]:
         """Send a waiting query, first finding a node if necessary, and fire with its answer.
 
-        If the node fails, the query moves to another until its deadline. This is not a coroutine,
-        because thousands of queries may wait.
+        If the node fails, the query moves to another, which answers at once if the deadline has
+        passed. This is not a coroutine, because thousands of queries may wait.
         """
         link = self._link
         if (closed := self.closed()) is not None:
@@ -90,8 +92,10 @@ class QueryWaiter:
             return self.run(self._poll(link, *request))
         if failure.check(Overloaded) or not failure.check(NotApplied, NodeFailed, Timeout):
             return failure
+        # A node that serves, and has not reached `min_index` in time, is no failover.
+        grace_seconds = 0 if failure.check(Timeout) and link.usable else self.grace_seconds
         self._leave(link)
-        if self.reactor.seconds() >= request[1]:
+        if self.reactor.seconds() >= request[1] + grace_seconds:
             raise Timeout.because(failure.value)
         return self.wait(request)
 

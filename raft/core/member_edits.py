@@ -6,6 +6,7 @@ They are pure, and both nodes and clients use them. Addresses that are not given
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 from attrs import evolve
 
@@ -13,6 +14,9 @@ from raft.core.configuration import Member
 from raft.errors import BadConfiguration, NotFound
 
 Members = tuple[Member, ...]
+
+CONNECT_SECONDS: Final = 3.0
+"""How long a member that is added again gets to connect, before a refusal of it is reported."""
 
 
 def merged(members: Members, given: Iterable[Member]) -> Members:
@@ -79,6 +83,21 @@ def replaced(members: Members, old: str, new: Member) -> Members:
             "remove it and then add it, or give the new node another id"
         )
     return merged(without(members, old), [evolve(new, voter=gone.voter)])
+
+
+def updated_ids(members: Members, edited: Members) -> list[str]:
+    """Return the ids of those `members` that one of these functions was given again."""
+    known = {member.id: member for member in members}
+    # The functions return every other member as the same object.
+    return [each.id for each in edited if known.get(each.id, each) is not each]
+
+
+def still_refused(id: str, refusal: str) -> BadConfiguration:
+    """Return the error for a member that was added again, but runs with another data directory."""
+    return BadConfiguration(
+        f"{id} is listed as a member, but the cluster refuses it ({refusal}). Remove it first, and "
+        "then add it again"
+    )
 
 
 def _updated(known: Member, given: Member) -> Member:

@@ -32,6 +32,7 @@ KINDS: Final = {
     "election": ("warning", "No leader: an election is in progress"),
     "unreachable": ("warning", "{id} is unreachable"),
     "cut-off": ("warning", "{id} is running, but the other nodes cannot reach it"),
+    "moved": ("warning", "{id} is at an address that the log lacks"),
     "ticks-paused": ("warning", "Ticks are paused, because one was skipped"),
     "switch-paused": ("warning", "The version switch is paused, because it was skipped"),
     "migration": ("warning", "A migration has failed or is refused, so the switch did not happen"),

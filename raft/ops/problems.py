@@ -949,6 +949,16 @@ def _of_running(status: Facts, member: Facts) -> Iterator[Problem]:
         yield _problem(
             "held", id, "It serves no writes or reads until it is restarted without --hold.", start
         )
+    if addresses := member.get("unregistered_addresses"):
+        yield _problem(
+            "moved",
+            id,
+            "Clients and the other nodes look for it at its former address, so they may lose it.",
+            (
+                "If it has moved, and is no copy of a host that still runs, register that:",
+                shlex.join(["raft", "member", "move", id, *map(readable, filter(None, addresses))]),
+            ),
+        )
     yield from call_problems(member)
     if own["storage_full"]:
         # Failed snapshots and lag are consequences of the full disk, so they are not reported

@@ -49,6 +49,7 @@ PROBLEMS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "engines": ({}, {"engine": "SQLite 3.54.1"}),
     "other-release": ({}, {"application_release": "6f1c0a52b7de"}),
     "cut-off": ({"voters_up": 2}, {"state": "unreachable"}),
+    "moved": ({}, {"unregistered_addresses": ["tcp:10.0.0.9:7001", "tcp:10.0.0.9:8001"]}),
     "failed": ({"role": "stopped", "failure": "a sync failed"}, {}),
     "diverged": ({"voters_up": 2}, {"state": "set-aside", "diverged_index": 7}),
     "disputed": ({"disputed": [["a"], ["b"]], "disputed_index": 7}, {}),

@@ -91,6 +91,7 @@ class ClientRequests:
             assembly sets it to `Components.read_batch`.
         only_queues: returns whether a command may be delayed until the next one. The assembly takes
             it from the state machine. It is None if no command may be.
+        may_read_locally: the assembly sets it to `LocalState.may_answer`.
     """
 
     context: NodeContext
@@ -100,6 +101,7 @@ class ClientRequests:
     codec: Codec
     take: Callable[[ReadBatch], None]
     only_queues: Callable[[bytes], bool] | None
+    may_read_locally: Callable[[], bool] = lambda: True
     _writes: JoinedWrites = field(init=False)
     _reads: JoinedReads = field(init=False)
     _withheld: WithheldResults = field(init=False)
@@ -245,8 +247,8 @@ class ClientRequests:
             packing(answer)([refused[at] for at in sorted(refused)])
             return
         turns, has_limit = self.context.turns, terms.min_index or terms.max_age_seconds is not None
-        is_simple = terms.consistency == "local" and not (has_limit or refused)
-        if is_simple and turns.may_answer and turns.answer(accepted, answer):
+        is_simple = terms.consistency == "local" and not (has_limit or refused) and turns.may_answer
+        if is_simple and self.may_read_locally() and turns.answer(accepted, answer):
             return
 
         def notify(result: list[Outcome] | RaftError) -> None:

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from attrs import define, evolve
 from twisted.internet.defer import Deferred
 
+from raft.core import member_edits as edits
 from raft.core import membership
 from raft.core import outputs as out
 from raft.core.configuration import Member
@@ -20,12 +23,14 @@ from raft.errors import (
     OutcomeUnknown,
     RaftError,
     Superseded,
+    Timeout,
 )
 from raft.node.context import NodeContext
 from raft.node.members.checks import check_members, check_positions, tidied_members
 from raft.node.requests.core_requests import CoreRequests
 from raft.node.requests.refusals import refusal
 from raft.node.requests.waiters import Waiters
+from raft.transport.peer.network import PeerNetwork
 
 Edit = Callable[[Members], Members]
 """A function from the current members to the desired members."""
@@ -36,6 +41,7 @@ class Changes:
     """Starts membership changes on the leader, and reports their outcome to the callers."""
 
     context: NodeContext
+    network: PeerNetwork
     core: CoreRequests
     waiters: Waiters
     bootstrap: Callable[[Members], None]
@@ -88,6 +94,27 @@ class Changes:
                 return
             accepted = await self._ask(members, log.configuration_index, force, deadline)
         await self._complete(accepted, members, deadline)
+
+    async def change_one(self, edit: Edit, timeout_seconds: float) -> None:
+        """Like `change`, but fail if it adds a member again whose data directory is refused.
+
+        That changes nothing, so the caller would count on a copy that does not exist.
+        """
+        context, deadline = self.context, self.context.clock() + timeout_seconds
+        updated: list[str] = []
+
+        def recording(before: Members) -> Members:
+            updated[:] = edits.updated_ids(before, members := edit(before))
+            return members
+
+        await self.change(recording, timeout_seconds, None, False)
+        for id in set(updated) - {context.id}:
+            until = min(deadline, context.clock() + edits.CONNECT_SECONDS)
+            with suppress(Timeout):
+                await self._wait(partial(self.network.is_connected, id), until, "")
+            found = None if self.network.is_connected(id) else self.network.refusal_of(id)
+            if found is not None and found.stale_node(context.id, id) == id:
+                raise edits.still_refused(id, found.text)
 
     async def _complete(self, begun: out.Accepted, wanted: Members, deadline: float) -> None:
         await self._wait(

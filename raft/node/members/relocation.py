@@ -151,8 +151,19 @@ class Relocation:
             )
 
     def _peer_address(self, member: Member) -> str:
-        own = self._own.peer_address if member.id == self._own.id else ""
-        return own or self.network.address_of(member.id) or member.peer_address
+        """Return the peer address that a member announces, or else the one at which it is."""
+        known = self._own if member.id == self._own.id else self._met.get(member.id, Member(""))
+        return known.peer_address or self.network.address_of(member.id) or member.peer_address
+
+    def unregistered(self) -> list[str] | None:
+        """Return this node's peer and client address if it has moved, and the log lacks that."""
+        own, logged = self._own, self._logged(self._own)
+        if not (self.is_unconfirmed and _is_elsewhere(own, logged)):
+            return None
+        return [
+            own.peer_address or logged.peer_address,
+            own.client_address or logged.client_address,
+        ]
 
     def unready(self) -> str:
         """Return why this node can neither forward nor redirect to its leader, or ""."""

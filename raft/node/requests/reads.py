@@ -22,6 +22,8 @@ from raft.node.requests.outcome_collector import outcome_of
 BATCH_BYTES = 256
 """The approximate memory overhead of a batch, in addition to its queries."""
 
+NO_STATE = "has not had the cluster's state yet, because it is new or has lost its data"
+
 
 @define(eq=False, repr=False)
 class ReadBatch:
@@ -95,6 +97,8 @@ class Reads:
     waiting_bytes: int = 0
     """The total size of all unanswered batches."""
     deadlines: Deadlines[ReadBatch] = Factory(Deadlines)
+    has_had_state: Callable[[], bool] = lambda: True
+    """Whether local reads may be answered. The assembly sets it to that of `LocalState`."""
 
     def queue(self, batch: ReadBatch) -> None:
         """Queue a batch for this turn's step."""
@@ -225,6 +229,9 @@ class Reads:
     def _ready_locally(
         self, last_applied: int, age_seconds: Callable[[], float]
     ) -> list[ReadBatch]:
+        if not self.has_had_state():
+            self.local = [batch for batch in self.local if not batch.answered]
+            return []
         found, waiting, age = [], [], age_seconds()
         for batch in self.local:
             oldest = batch.terms.max_age_seconds
@@ -258,7 +265,9 @@ class Reads:
     def expire(self, now: float) -> tuple[int, ...]:
         """Time out overdue reads, and return the numbers of requests that have no callers left."""
         for batch in self.deadlines.due(now):
-            self.answers.put(batch, Timeout(appended=False, message=_too_late(batch.terms)))
+            is_new = batch.terms.is_local and not self.has_had_state()
+            text = f"this node {NO_STATE}" if is_new else _too_late(batch.terms)
+            self.answers.put(batch, Timeout(appended=False, message=text))
         gone = tuple(n for n, waiting in self.asked.items() if all(b.answered for b in waiting))
         for number in gone:
             del self.asked[number]

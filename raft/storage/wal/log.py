@@ -202,7 +202,7 @@ class WriteAheadLog:
         self._failed = failed
         if isinstance(self.files, RealFiles):
             identity = os.path.join(self.directory, "identity")
-            self._writer.presence.begin(self._writer.segment, [identity])
+            self._writer.watch_files([identity])
         self._thread = self._make_writer(
             self._writer,
             self._snapshots,

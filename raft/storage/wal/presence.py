@@ -23,13 +23,15 @@ class Presence:
 
     is_lost: bool = False
     _others: list[str] | None = None
+    _missing: tuple[str, os.stat_result] | None = None
+    """The path and the file of a lost segment, which is still needed once the log has left it."""
 
     def begin(self, segment: Segment, others: list[str]) -> None:
         """Watch the log, and those of the `others` that exist."""
         self._others = list(filter(os.path.exists, others))
         if self.check(segment):
             # This file system gives an open file another inode number than its path.
-            self._others = None
+            self._others = self._missing = None
             self.is_lost = False
 
     def check(self, segment: Segment) -> bool:
@@ -37,14 +39,21 @@ class Presence:
         if self._others is None:
             return False
         try:
-            for path in self._others:
+            own = None if segment.fd is None else (segment.path, os.fstat(segment.fd))
+            self._missing = next((it for it in (self._missing, own) if it and _is_gone(*it)), None)
+            for path in (*self._others, segment.path):
                 os.stat(path)
-            found = os.stat(segment.path)
-            is_same = segment.fd is None or os.path.samestat(found, os.fstat(segment.fd))
-            self.is_lost = not is_same
+            self.is_lost = self._missing is not None
         except MISSING:
             self.is_lost = True
         except OSError:
             # Any other error says nothing about the files, and fails the next write if it lasts.
             pass
         return self.is_lost
+
+
+def _is_gone(path: str, opened: os.stat_result) -> bool:
+    try:
+        return not os.path.samestat(os.stat(path), opened)
+    except MISSING:
+        return True

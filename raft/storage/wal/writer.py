@@ -127,6 +127,13 @@ class LogWriter:
         """The segment that is being written."""
         return self.segment_index.segments[-1]
 
+    def watch_files(self, others: list[str]) -> None:
+        """Begin to look for the log's files, and for those of the `others` that exist."""
+        self.presence.begin(self.segment, others)
+        if self.spare is not None:
+            # A log without its directory can still go on into a segment that is open.
+            segments.open_fd(self.files, self.spare)
+
     def check_lost(self) -> bool:
         """Check whether the log's files were deleted or moved. Any thread may call this."""
         with self.lock:
@@ -286,6 +293,8 @@ class LogWriter:
                 self._record_full(error)
                 if not self.wait_for_space():
                     raise
+        # Later checks look at the next segment, and would miss that this one was just deleted.
+        self.check_lost()
         term = self.term_at(self.segment_index.next_index - 1)
         opening = [
             encode_segment(self.segment_index.next_index, term),
