@@ -338,6 +338,7 @@ def make_node(
         config = read_config(config)
         for warning in config.warnings:
             _log.warn("{path}: {warning}", path=str(config.path), warning=warning)
+    has_default_machine = machine is None and config._omits_machine
     if machine is None:
         machine = make_machine(config)
     node = RaftService(
@@ -347,6 +348,7 @@ def make_node(
         codec=config.limited(codec_of(machine, codec)),
     )
     node.components.advertised_client_address = config.advertise.clients
+    node.components.has_default_machine = has_default_machine
     return node
 
 

@@ -7,7 +7,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
 from datetime import datetime
 from types import CoroutineType
-from typing import Any, Generic, ParamSpec, Self, TypeVar, overload
+from typing import Any, Generic, ParamSpec, Self, TypeVar, cast, overload
 from zoneinfo import ZoneInfo
 
 from raft.aio.client import AsyncClient
@@ -515,9 +515,12 @@ class _PendingItem(Coroutine[Any, Any, "AsyncItem[V]"]):
 
 
 def _marked_as_coroutine_function(function: T) -> T:
-    """Let `inspect` and `unittest.mock` treat `function` as an `async def`, from Python 3.12 on."""
-    marked: T = getattr(inspect, "markcoroutinefunction", lambda same: same)(function)
-    return marked
+    """Let `asyncio` and `unittest.mock` treat `function` as an `async def`."""
+    if hasattr(inspect, "markcoroutinefunction"):
+        return cast("T", inspect.markcoroutinefunction(function))
+    # Python 3.11 has only this private mark.
+    vars(function)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
+    return function
 
 
 class AsyncQueue(Generic[V]):

@@ -423,7 +423,7 @@ class RaftClient:
         query_waiter = self._query_waiters[anywhere]
         if not anywhere:
             query_waiter.prefer(self._links.kept)
-        answer = query_waiter.wait((payload, self._seconds() + seconds, min_index))
+        answer = query_waiter.wait((payload, self._seconds() + seconds, min_index, None))
         return answer.addCallback(self._codec.read) if self._codec.is_typed else answer
 
     async def _node_to_wait_at(self, remaining: Remaining, anywhere: bool) -> NodeLink:

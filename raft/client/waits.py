@@ -27,8 +27,9 @@ POLL_SECONDS: Final = 1.0
 
 FIND_SECONDS: Final = 3.0
 
-WaitingQuery = tuple[bytes, float, int]
-"""An encoded query, its deadline, and the index that the state must have applied."""
+WaitingQuery = tuple[bytes, float, int, float | None]
+"""An encoded query, its deadline, the index that the state must have applied, and the time at which
+it has first failed after that deadline."""
 
 
 def _only(results: list[Any]) -> Any:
@@ -51,7 +52,7 @@ class QueryWaiter:
         run: runs a coroutine that is cancelled when the client is closed.
         closed: returns the error for new calls if the client is closed, and otherwise None.
         watch: starts the probes that detect a hung node.
-        grace_seconds: how long after its deadline a query may still move to another node.
+        grace_seconds: how long a query that has failed after its deadline may move between nodes.
     """
 
     reactor: Any
@@ -79,7 +80,7 @@ class QueryWaiter:
         return self._ask(link, request)
 
     def _ask(self, link: NodeLink, request: WaitingQuery) -> Deferred[Any]:
-        query, deadline, min_index = request
+        query, deadline, min_index, _ = request
         timeout_ms = max(0, int((deadline - self.reactor.seconds()) * 1000))
         asked = link.connection.wait(query, timeout_ms, min_index)
         link.waiting += 1
@@ -89,13 +90,16 @@ class QueryWaiter:
 
     def _failed(self, failure: Failure, link: NodeLink, request: WaitingQuery) -> Any:
         if failure.type is Refused and self.closed() is None:
-            return self.run(self._poll(link, *request))
+            return self.run(self._poll(link, *request[:3]))
         if failure.check(Overloaded) or not failure.check(NotApplied, NodeFailed, Timeout):
             return failure
-        # A node that serves, and has not reached `min_index` in time, is no failover.
-        grace_seconds = 0 if failure.check(Timeout) and link.usable else self.grace_seconds
         self._leave(link)
-        if self.reactor.seconds() >= request[1] + grace_seconds:
+        query, deadline, min_index, failed_at = request
+        now = self.reactor.seconds()
+        if failed_at is None:
+            return self.wait((query, deadline, min_index, now if now >= deadline else None))
+        # A first `Timeout` may mean a silent node. A second one means that `min_index` is too high.
+        if failure.check(Timeout) or now >= failed_at + self.grace_seconds:
             raise Timeout.because(failure.value)
         return self.wait(request)
 

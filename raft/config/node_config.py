@@ -53,6 +53,8 @@ class NodeConfig:
     encryption: EncryptionTable | None = None
     inherits_upgrades: bool = field(default=False, kw_only=True, eq=False)
     """Whether the file leaves `node.upgrades` out."""
+    _omits_machine: bool = field(default=False, kw_only=True, eq=False, repr=False)
+    """Whether the file leaves `node.machine` out."""
 
     def read_keys(self) -> Keyring:
         """Load the keys that `[encryption]` names. This blocks, and may raise BadConfiguration."""

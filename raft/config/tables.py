@@ -305,7 +305,7 @@ class LimitsTable:
         as_whole(1024, 16 << 30),
         "The maximum size of the entries waiting to be committed; at least `command_bytes`. "
         "Further writes are refused, as are writes that would wait for more than half of their "
-        "timeout.",
+        "timeout. The default shrinks under a memory limit below 512 MiB.",
         sets=(Options, "max_uncommitted_bytes"),
     )
     snapshot_factor: float = config_key(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal, cast
+from typing import Any, Final, Literal, cast
 
 from attrs import evolve, field, frozen
 
@@ -195,3 +195,25 @@ def client_limits(settings: NodeSettings, command_bytes: int) -> ClientLimits:
     limits = settings.client_limits
     # A request holds at most one command of the maximum size, plus the fields around it.
     return evolve(limits, box_bytes=max(limits.box_bytes, command_bytes + (64 << 10)))
+
+
+def fitted(settings: NodeSettings, share: float) -> NodeSettings:
+    """Return `settings` with caches and queues of a `memory_share` of their default sizes.
+
+    A size that is not the default stays.
+    """
+    if share == 1:
+        return settings
+
+    def scaled(part: Any, *names: str) -> Any:
+        default = type(part)()
+        unset = (name for name in names if getattr(part, name) == getattr(default, name))
+        return evolve(part, **{name: int(getattr(part, name) * share) for name in unset})
+
+    queues = "queued_bytes", "unapplied_bytes", "forwarded_bytes", "early_bytes"
+    return evolve(
+        settings,
+        bounds=scaled(settings.bounds, "cache_bytes", *queues),
+        options=scaled(settings.options, "max_uncommitted_bytes", "max_inflight_bytes"),
+        client_limits=scaled(settings.client_limits, "in_flight_bytes"),
+    )

@@ -10,6 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import (
+    Callable,
     ItemsView,
     Iterable,
     Iterator,
@@ -352,14 +353,35 @@ class Table(MutableMapping[K, V]):
     ) -> Iterator[tuple[K, V]]:
         """Yield the keys from `start` up to but not including `end`, with their values.
 
-        None leaves that side open. Use `itertools.islice` to take a page.
+        None leaves that side open. Use `itertools.islice` to take a page. The iterator is false if
+        the range has no row, except on a node of a `Replicated` or `Coordinated` class.
         """
-        return self._storage.range(start, end, reverse)
+        return self._rows(self._range, start, end, reverse)
 
     def starting_with(
         self, prefix: str | bytes | tuple[object, ...], *, reverse: bool = False
     ) -> Iterator[tuple[K, V]]:
-        """Yield the keys that begin with a string, bytes or a shorter tuple, with their values."""
+        """Yield the keys that begin with a string, bytes or a shorter tuple, with their values.
+
+        The iterator is false if there is no such key, as that of `range` is.
+        """
+        return self._rows(self._starting_with, prefix, reverse)
+
+    def _rows(self, find: Callable[..., Iterator[Any]], *arguments: Any) -> Iterator[tuple[K, V]]:
+        # A log that is replayed may have commands for which an empty range was true.
+        if self._is_replayed():
+            return find(*arguments)
+        rows = _Rows(found := find(*arguments))
+        rows.found, rows.find, rows.arguments = found, find, arguments
+        return rows
+
+    def _is_replayed(self) -> bool:
+        return self._storage.is_replayed
+
+    def _range(self, start: Any, end: Any, reverse: bool) -> Iterator[Any]:
+        return self._storage.range(start, end, reverse)
+
+    def _starting_with(self, prefix: Any, reverse: bool) -> Iterator[Any]:
         if reverse:
             self._check_reversible()
             return self._storage.last_with(prefix)
@@ -369,8 +391,25 @@ class Table(MutableMapping[K, V]):
         return (value for _, value in self.range())
 
     def _check_reversible(self) -> None:
-        if self._storage.is_replayed:
+        if self._is_replayed():
             raise TypeError("only a Durable class can reverse this; use range(reverse=True)")
+
+
+class _Rows(chain[Any]):
+    """An iterator over rows that is false if there are none. A loop runs no Python code of it."""
+
+    __slots__ = ("arguments", "find", "found")
+    found: Any
+    find: Callable[..., Iterator[Any]]
+    arguments: tuple[Any, ...]
+
+    def __bool__(self) -> bool:
+        # A new look-up takes no row away from a loop that has begun.
+        return next(self.find(*self.arguments), None) is not None
+
+    def close(self) -> None:
+        """End the iteration, as for a generator."""
+        self.found.close()
 
 
 class _Keys(KeysView[K]):

@@ -15,6 +15,12 @@ from raft.errors import NodeFailed
 from raft.ops.data_limit import DATA_LIMIT
 
 _TICKS = os.sysconf("SC_CLK_TCK")
+BASE_BYTES = 96 << 20
+"""The memory that a node needs without any cache or queue."""
+AMPLE_BYTES = 512 << 20
+"""From this memory limit on, all of those have their default sizes."""
+LEAST_SHARE = 1 / 32
+
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
@@ -94,6 +100,12 @@ def memory_limit_bytes(root: Path = Path("/")) -> int:
         with suppress(OSError, ValueError):
             limits.append(int(path.read_bytes()))
     return min(limit for limit in limits if limit > 0)
+
+
+def memory_share() -> float:
+    """Return the share of its default size that each cache and queue of a node may have."""
+    share = (memory_limit_bytes() - BASE_BYTES) / (AMPLE_BYTES - BASE_BYTES)
+    return min(1.0, max(LEAST_SHARE, share))
 
 
 def out_of_memory() -> NodeFailed:

@@ -5,13 +5,17 @@ from __future__ import annotations
 import random
 import uuid
 import weakref
-from collections.abc import Callable
+from asyncio import isfuture
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
-from inspect import iscoroutinefunction
+from inspect import isawaitable, iscoroutinefunction, isgenerator
 from typing import Any, Final
 
 from attrs import define, field
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 from zope.interface.exceptions import (
     BrokenImplementation,
     BrokenMethodImplementation,
@@ -19,7 +23,7 @@ from zope.interface.exceptions import (
 )
 from zope.interface.verify import verifyObject
 
-from raft.errors import BadConfiguration
+from raft.errors import BadConfiguration, StateMachineFailed
 from raft.formats.records import NO_OP_PAYLOAD
 from raft.interfaces import (
     IBatchStateMachine,
@@ -190,6 +194,31 @@ def restores_gradually(machine: object) -> bool:
         return False
     members = (vars(kind).keys() & {"restore", "restoring"} for kind in type(machine).__mro__)
     return next(filter(None, members), None) != {"restore"}
+
+
+def restore_state(machine: Any, chunks: Iterator[bytes]) -> None:
+    """Call `restore`; raise `StateMachineFailed` if its result shows that it has not done its work.
+
+    Any other result is ignored, such as `self`, a count, or a Deferred that has fired.
+    """
+    result = machine.restore(chunks)
+    if isinstance(result, Deferred):
+        is_pending = not result.called or bool(result.paused)
+        if not is_pending and isinstance(failure := result.result, Failure):
+            result.addErrback(lambda _: None)
+            failure.raiseException()
+    elif isinstance(result, Future) or isfuture(result):
+        if not (is_pending := not result.done()):
+            result.result()
+    else:
+        is_pending = isawaitable(result) or isgenerator(result)
+    is_other = IStateMachine.providedBy(result) and isinstance(machine, type(result))
+    if is_pending or (is_other and result is not machine):
+        raise StateMachineFailed(
+            f"restore() has returned {'an unfinished' if is_pending else 'another'} "
+            f"{type(result).__name__}; it must replace the state of self before it returns. To "
+            "restore in steps, provide IGradualStateMachine"
+        )
 
 
 _taken: Final[dict[int, weakref.ref[object]]] = {}

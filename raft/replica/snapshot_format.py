@@ -48,7 +48,7 @@ import msgspec
 from attrs import define
 
 from raft.codec import UNREADABLE
-from raft.errors import StateMachineFailed
+from raft.errors import BadConfiguration, StateMachineFailed
 
 CHUNK_BYTES: Final = 1024 * 1024
 """The maximum size of a chunk that `wrap` yields."""
@@ -97,6 +97,7 @@ def is_deferred(chunks: Iterable[bytes]) -> bool:
 
 def begun(chunks: Iterable[bytes]) -> Iterable[bytes]:
     """Return a state machine's `chunks`, of which the first is made now if they are deferred."""
+    _refuse_bare(chunks)
     if not is_deferred(chunks):
         return chunks
     started = _with_first_chunk(chunks)
@@ -138,11 +139,21 @@ def copied(chunks: Iterable[bytes], may_wait: bool) -> Generator[None, None, lis
 
 def all_chunks(chunks: Iterable[bytes]) -> list[bytes]:
     """Return a copy of each chunk of a snapshot, and close it as a node does."""
+    _refuse_bare(chunks)
     try:
         # Unlike `bytes`, this refuses an integer.
         return [b"".join([each]) for each in chunks]
     finally:
         _close(chunks)
+
+
+def _refuse_bare(chunks: object) -> None:
+    """Raise `BadConfiguration` for a result of `snapshot` that is a value instead of its chunks."""
+    if chunks is None or (isinstance(chunks, bytes | bytearray | memoryview | str) and chunks):
+        raise BadConfiguration(
+            f"snapshot() has returned {'None' if chunks is None else type(chunks).__name__}; it "
+            "must return chunks of bytes, as in the list [content]"
+        )
 
 
 def _close(chunks: Iterable[bytes]) -> None:

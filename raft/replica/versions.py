@@ -64,6 +64,11 @@ class Versions:
         """Whether the state machine is versioned."""
         return self.machine is not None
 
+    @property
+    def first(self) -> int:
+        """The version to which a new cluster switches before its first command."""
+        return max(self.oldest, min(getattr(self.machine, "_first_version", 1), self.newest))
+
     def _set(self, version: int) -> None:
         self.active, self.is_behind = version, version < self.oldest
         if self.machine is not None:

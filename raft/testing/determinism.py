@@ -37,7 +37,7 @@ from raft.testing.machine_fault import (
     table,
 )
 from raft.testing.named import Name, is_importing, name_of
-from raft.testing.on_disk import disks_for, explained, own_object, refuse_fixed_files
+from raft.testing.on_disk import disks_for, explained, first_tested, own_object, refuse_fixed_files
 from raft.testing.restore_check import RestoreCheck
 from raft.testing.runs import Asked, Ran, Run, run
 from raft.testing.states import States
@@ -137,8 +137,8 @@ def _histories(
             can = f"{versions.oldest} to {versions.newest}"
             raise BadConfiguration(f"version is {version}, but the state machine supports {can}")
         return [[(0, version)]]
-    later = range(versions.oldest + 1, versions.newest + 1)
-    return [[(0, versions.oldest)], *([(0, each - 1), (count // 2, each)] for each in later)]
+    later = range((first := first_tested(versions)) + 1, versions.newest + 1)
+    return [[(0, first)], *([(0, each - 1), (count // 2, each)] for each in later)]
 
 
 def _version_at(run: Run, at: int) -> int:

@@ -20,7 +20,7 @@ from raft.codec import Codec
 from raft.errors import CommandError, CommandFailed, NodeFailed, StateMachineFailed, UnknownCommand
 from raft.interfaces import Context, IEncodedStateMachine, IOnDiskStateMachine, Value
 from raft.replica.error_facts import HOST_ERRORS, is_local_fault
-from raft.replica.machine import adapted, restores_gradually
+from raft.replica.machine import adapted, restore_state, restores_gradually
 from raft.replica.outcomes import Result, encoded_error, undecodable, unencodable
 from raft.replica.storage_faults import storage_fault_in
 from raft.testing.machine_fault import NOT_DETERMINISTIC, MachineFault, Words, shown, table
@@ -203,7 +203,7 @@ class Watched:
         """Restore the state machine from a snapshot, while it sees the skewed wall clock."""
         self.was_restored = True
         with self.clock:
-            self.adapted.restore(chunks)
+            restore_state(self.adapted, chunks)
 
     def restoring(self, chunks: Iterator[bytes]) -> Iterator[None]:
         """Restore the state machine from a snapshot in steps."""

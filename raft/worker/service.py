@@ -22,6 +22,7 @@ from raft.worker.attempts import Attempt, error_text, log, settle
 from raft.worker.contexts import job_context
 from raft.worker.database_errors import remedy_for
 from raft.worker.dispatch import Dispatcher
+from raft.worker.django_connections import warn_of_old_asgiref
 from raft.worker.executor import Executor
 from raft.worker.slots import Slots
 
@@ -49,6 +50,7 @@ class WorkerService(Service):
         """Begin to take jobs. The cluster need not be up."""
         if not self.running:
             super().startService()  # type: ignore[no-untyped-call]
+            warn_of_old_asgiref()
             self._run = self._start()
 
     def stopService(self) -> Deferred[None]:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from typing import Any
+from unittest import mock
 
 import attrs
 import pytest
@@ -80,3 +82,9 @@ def test_the_tables_without_twisted_follow_the_declared_commands() -> None:
             name = type(kind).__name__
             assert (key.decode() in call_boxes.TEXT_KEYS) == (name == "Unicode"), key
             assert (key.decode() in call_boxes.INTEGER_KEYS) == (name == "Integer"), key
+
+
+def test_a_mock_of_an_asyncio_queue_can_be_awaited() -> None:
+    queue = mock.create_autospec(aio.AsyncQueue, instance=True)
+    queue.get.return_value = "item"
+    assert asyncio.run(queue.get()) == "item"

@@ -14,8 +14,9 @@ from raft.errors import CommandError, StateMachineFailed
 from raft.formats.records import Kind, encode, encode_version
 from raft.interfaces import Context, IOnDiskStateMachine
 from raft.machines.sqlite import SQLiteDatabase
+from raft.node.upgrades.machine_versions import MachineVersions
 from raft.replica import Replica
-from raft.testing import MachineFault, SimCluster
+from raft.testing import InProcessCluster, MachineFault, SimCluster, check_determinism
 from tests.machines.sqlite_node import TIME_US, outcome
 
 TABLE = ["execute", "CREATE TABLE IF NOT EXISTS t (a UNIQUE)"]
@@ -227,3 +228,58 @@ def test_a_storm_passes_refusals_that_change_only_the_notes(kind: Any) -> None:
 def test_a_storm_passes_queries_in_apply() -> None:
     with SimCluster(Steps) as cluster:
         cluster.storm(100, lambda rng: [TABLE, COUNT, insert(rng.random()), COUNT])
+
+
+class HasAReader(SQLiteDatabase):
+    calls = ()
+
+    def open(self):
+        self.calls += ("open",)
+        return super().open()
+
+    def close(self):
+        self.calls += ("close",)
+        super().close()
+
+
+def test_a_subclass_gets_no_close_without_an_open(tmp_path: Path) -> None:
+    # Version 4 drops the temporary tables of earlier versions with a new connection.
+    machine = HasAReader(tmp_path / "a")
+    applied(machine, ["execute", "CREATE TABLE temp.x (a)"], 4, TABLE, is_batch=False)
+    assert machine.calls == ("open", "close")
+    with closing(Replica(HasAReader(tmp_path / "a"))) as source:
+        source.open()
+        with closing(Replica(machine := HasAReader(tmp_path / "b"))) as replica:
+            replica.open()
+            replica.restore(*source.snapshot())
+            assert machine.calls == ("open", "close", "open")
+            assert machine.query(COUNT)["rows"] == [[0]]
+
+
+class Ledger(SQLiteDatabase):
+    builtin_versions = {5: 5}  # noqa: RUF012
+
+    def apply(self, command, context):
+        super().apply(TABLE, context)
+        super().apply(["execute", "INSERT INTO t VALUES (?)", [context.index]], context)
+        if command < 0:
+            raise CommandError("overdrawn")
+
+
+def test_the_first_command_of_a_new_cluster_has_the_declared_version(monkeypatch) -> None:
+    # The usual switch is late, as it is while the members are being pinned.
+    monkeypatch.setattr(MachineVersions, "_next", lambda _: 0)
+    with InProcessCluster(Ledger) as cluster:
+        leader = cluster.nodes[cluster.leader]
+        with pytest.raises(CommandError, match="overdrawn"):
+            cluster.run(leader.write(-1))
+        cluster.run(leader.write(1))
+        assert cluster.run(leader.read(COUNT))["rows"] == [[1]]
+
+
+@pytest.mark.slow
+def test_the_tools_begin_with_that_version_too() -> None:
+    with SimCluster(Ledger, seed=1) as cluster:
+        assert cluster.version == 5
+        cluster.storm(30, lambda rng: rng.choice([1, -1]))
+    check_determinism(Ledger, [-1, 1, -1], processes=0)

@@ -6,8 +6,9 @@ import shutil
 from itertools import permutations
 
 import pytest
+from pytest_twisted import ensureDeferred
 
-from raft import errors
+from raft import errors, make_node
 from raft.coordination import CoordinationMachine
 from raft.machines.kv import KeyValueStore
 from raft.machines.sqlite import SQLiteDatabase
@@ -170,3 +171,28 @@ def test_the_operator_can_overrule_the_check(logged_errors):
         start(cluster, rewritten)
         assert cluster.read(None) == 4
     logged_errors.flush()
+
+
+class Summing(KeyValueStore):
+    pass
+
+
+@pytest.mark.integration
+@ensureDeferred
+async def test_only_a_file_without_a_machine_is_refused_on_the_data_of_a_subclass(tmp_path):
+    async def run(line, machine=None):
+        (file := tmp_path / "node.toml").write_text(
+            f'[node]\nid = "a"\ndata_directory = "data"\ncluster = "c"\n{line}\n'
+            f'[listen]\npeers = "unix:{tmp_path}/p"\nclients = "unix:{tmp_path}/c"\n'
+            f'[[members]]\nid = "a"\npeers = "unix:{tmp_path}/p"\nclients = "unix:{tmp_path}/c"\n'
+        )
+        (node := make_node(file, machine=machine)).startService()
+        await node.write_once(["set", "a", 1], 15)
+        await node.stopService()
+
+    await run("", Summing())
+    with pytest.raises(errors.BadConfiguration, match=r"Summing.* has no node\.machine"):
+        await run("")
+    await run("", Summing())
+    await run('machine = "kv"')
+    await run("")

@@ -229,6 +229,15 @@ class SQLiteDatabase:
     def _first_of_version_5(self) -> int:
         return min(own for own, builtin in self._version_steps.items() if builtin >= 5)
 
+    @property
+    def _first_version(self) -> int:
+        """The version in which a new cluster must apply its first command.
+
+        A subclass that declares version 5 relies on an exception undoing its entry's statements.
+        """
+        has_declared = self._needs_preview and max(self._version_steps.values(), default=0) >= 5
+        return self._first_of_version_5 if has_declared else 1
+
     def _builtin_version(self) -> int:
         return builtin_version(self.active_version, self._version_steps)
 
@@ -349,6 +358,9 @@ class SQLiteDatabase:
 
     def close(self) -> None:
         """Close the database, and roll back any uncommitted changes."""
+        self._disconnect()
+
+    def _disconnect(self) -> None:
         for each in (self._queries, self._database, self._functions):
             if each is not None:
                 each.close()
@@ -509,7 +521,7 @@ class SQLiteDatabase:
             if _open(self._queries).is_lost:
                 # A new connection would make an empty database.
                 raise StateMachineFailed(f"{self.path} was deleted or moved; start the node again")
-            self.close()
+            self._disconnect()
             self._connect()
         self._own(f"PRAGMA foreign_keys = {has_foreign_keys}")
         self._has_foreign_keys = has_foreign_keys
@@ -870,6 +882,7 @@ class SQLiteDatabase:
             connection.execute("COMMIT")
         _sync(restored)
         self._restored = None
+        # A subclass must let go of the former file too.
         self.close()
         old = self.path
         self._generation += 1
@@ -878,7 +891,11 @@ class SQLiteDatabase:
             self._generation += 1
         restored.rename(self.path)
         _sync(self._directory)
-        self._connect()
+        kind = type(self)
+        if kind.close is not SQLiteDatabase.close and kind.open is not SQLiteDatabase.open:
+            self.open()
+        else:
+            self._connect()
         remove_database(old)
         close_unused_descriptors()
 

@@ -291,6 +291,22 @@ class MachineVersions:
         if self.upgrades.is_manual:
             raise BadBackup(f"its class has another schema, {_NOT_FINAL}")
 
+    def first_switch(self, queued: list[Batch]) -> list[Batch]:
+        """Return `queued`, behind a switch if a new cluster must not run commands without that.
+
+        The usual switch waits until the members are pinned, and a command can overtake it. The
+        entry has no effect if that version is active when it is applied.
+        """
+        versions = self.context.replica.versions
+        if versions.active >= versions.first or versions.is_behind:
+            return queued
+        self.upgrades.update_new_cluster()
+        if not self.upgrades.new_cluster.is_new or self.context.settings.hold:
+            return queued
+        switch = Batch([encode_version(versions.first)], queued[0].deadline, nobody, Kind.VERSION)
+        switch.taken = True
+        return [switch, *queued]
+
     def update(self) -> None:
         """On the leader, check new members and append a due switch, at the end of a turn.
 

@@ -40,7 +40,7 @@ from raft.testing.machine_fault import (
     refuse_undeclared,
     table,
 )
-from raft.testing.on_disk import disks_for, explained, own_object, refuse_fixed_files
+from raft.testing.on_disk import disks_for, explained, first_tested, own_object, refuse_fixed_files
 from raft.testing.restore_check import RestoreCheck
 from raft.testing.states import States
 from raft.testing.watched import Ledger, WallClock, Watched
@@ -133,9 +133,9 @@ class SimCluster(Generic[M]):
         self._run_until(lambda: self.leader or self._has_stopped_node, ELECTED_SECONDS)
         if self._has_stopped_node:
             self._raise()
-        oldest, newest = self.versions
+        replica = self._auditor.replica
         # The versions of a `Durable` class are those of txraft, and not of the application.
-        first = oldest if self._auditor.replica.chain is None else newest
+        first = first_tested(replica.versions) if replica.chain is None else replica.versions.newest
         if first > 1:
             self.switch(first)
 

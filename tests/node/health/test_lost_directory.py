@@ -1,13 +1,16 @@
 """A node whose data directory is gone says so, takes no writes, and can still be backed up."""
 
+import os
 import random
 import shutil
 
 import pytest
 import pytest_twisted
 from twisted.internet.defer import Deferred
+from twisted.internet.threads import deferToThread
 
 from raft import RaftClient
+from raft.blocking import BlockingClient
 from raft.core.options import Options
 from raft.errors import NodeStopped, Overloaded, RaftError, StorageFull
 from raft.machines.kv import KeyValueStore
@@ -216,3 +219,37 @@ async def test_the_backup_works_at_the_end_of_a_segment(nodes):
     await lose(nodes, first)
     await nodes.leader([intact.id])
     assert await (await restored(nodes, intact)).read(["get", "k"])
+
+
+@pytest.mark.parametrize("how", ["deleted", "newest segment"])
+@pytest_twisted.ensureDeferred
+async def test_a_restarted_node_goes_on_into_its_spare_segment_and_remembers_its_loss(nodes, how):
+    (node,) = await nodes.found("a")
+    await until(lambda: node.storage._writer.spare)
+    await node.stopService()
+    node = nodes.start("a")
+    await node.when_leader()
+    writer = node.storage._writer
+    await until(lambda: node.storage.room_bytes)
+    delete(nodes.path / "a") if how == "deleted" else os.unlink(writer.segment.path)
+    await until(lambda: node.status()["directory_lost"])
+    # As the first entries of a term do, if the segment is nearly full.
+    writer.roll(0)
+    assert (node.storage.check_lost(), node.failure) == (True, None)
+
+
+@pytest_twisted.ensureDeferred
+async def test_the_timeout_of_each_client_names_the_storage(nodes):
+    started = await nodes.found()
+    addresses = [address_of(each.client_port) for each in started]
+    client, blocking = RaftClient(addresses), BlockingClient(addresses)
+    await client.write(["set", "a", 1])
+    await deferToThread(blocking.write, ["set", "a", 1])
+    for node in started:
+        await lose(nodes, node)
+    calls = [each.write_once(["set", "a", 2], 2) for each in started]
+    calls += [client.write(["set", "a", 2], 2), deferToThread(blocking.write, ["set", "a", 2], 2)]
+    texts = [str(await outcome(each)) for each in calls]
+    await client.close()
+    await deferToThread(blocking.close)
+    assert [each for each in texts if "was deleted or moved" not in each] == []

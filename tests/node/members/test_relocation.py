@@ -263,3 +263,51 @@ async def test_files_that_a_move_in_the_log_has_outdated_change_nothing(
     await site.start_all().settled()
     assert await site.named() == moved.addresses
     await site.stop()
+
+
+def moves_in_status(node) -> list[str]:
+    found = (each for each in node.status()["problems"] if each["kind"] == "moved")
+    return [step["run"] for each in found for step in each["remedy"]]
+
+
+@ensureDeferred
+async def test_the_status_names_the_move_that_the_log_lacks(root):
+    site = await original(root)
+    id = site.others(leader := await site.leader())[0].id
+    await site.all[id].stopService()
+    alone = Site(root / "old", root / "n", root / "n").start_all(id, is_listed=False)
+    (new,) = (each for each in alone.members if each.id == id)
+    expected = [f"raft member move {id} {new.peer_address} {new.client_address}"]
+    await until(lambda: moves_in_status(leader) == moves_in_status(alone.all[id]) == expected)
+    await leader.set_configuration([new])
+    await until(lambda: not moves_in_status(leader))
+    await alone.stop()
+    await site.stop()
+
+
+@ensureDeferred
+async def test_a_refusal_advises_the_peer_addresses_that_the_members_announce(root):
+    await (await original(root, "ab")).stop()
+    # Both names of a socket work for now, as those of a host and of its IP address do.
+    (root / "named").symlink_to(root)
+    named = Site(root / "old", root / "named" / "o", root / "named" / "o")
+    await named.start_all("ab", is_listed=False).settled()
+    error = await outcome((await named.leader()).add(named.members[2], 5))
+    for each in named.members[:2]:
+        assert f"move {each.id} {each.peer_address} {each.client_address}`" in str(error)
+    await named.stop()
+
+
+@ensureDeferred
+async def test_a_clients_change_keeps_the_logged_addresses_of_the_other_members(root):
+    await (await original(root)).stop()
+    staging = Site(root / "old", root / "o", root / "s").start_all(is_listed=False)
+    await staging.settled()
+    leader = await staging.leader()
+    removed = staging.others(leader)[0].id
+    before = [it for it in leader.context.server.configuration.members if it.id != removed]
+    client = RaftClient(staging.addresses, timeout_seconds=15)
+    await client.remove(removed, 15)
+    await client.close()
+    assert list(leader.context.server.configuration.members) == before
+    await staging.stop()

@@ -38,8 +38,8 @@ class ServedTable(Table[Any, Any]):
         """Let `copy` and `pickle` make a table of the same values that is no part of the state."""
         return Table, (list(self.range()),)
 
-    def _check_reversible(self) -> None:
-        pass
+    def _is_replayed(self) -> bool:
+        return False
 
     def __len__(self) -> int:
         return self._open()[2].count
@@ -115,8 +115,7 @@ class ServedTable(Table[Any, Any]):
         for key, _ in rows.forwards(MISSING):
             unit.write(field, key, MISSING)
 
-    def range(self, start: Any = None, end: Any = None, *, reverse: bool = False) -> Iterator[Any]:
-        """See `Table`."""
+    def _range(self, start: Any, end: Any, reverse: bool) -> Iterator[Any]:
         unit, field, rows = self._open()
         low = _range_bound(field, rows, start)
         high = _range_bound(field, rows, end)
@@ -125,8 +124,7 @@ class ServedTable(Table[Any, Any]):
                 return
             yield field.readable_key(key), unit.read(field, key, row)
 
-    def starting_with(self, prefix: Any, *, reverse: bool = False) -> Iterator[Any]:
-        """See `Table`."""
+    def _starting_with(self, prefix: Any, reverse: bool) -> Iterator[Any]:
         unit, field, rows = self._open()
         try:
             begin = keys.prefix_of(_bound(field, prefix))

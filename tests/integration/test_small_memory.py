@@ -1,0 +1,56 @@
+"""Nodes with a small memory limit outlast any number of writes to a small state."""
+
+from __future__ import annotations
+
+import resource
+import sys
+
+import pytest
+
+from raft.blocking import BlockingClient
+from raft.core.options import Options
+from raft.errors import RaftError
+from raft.node.bounds import Bounds
+from raft.node.settings import NodeSettings, fitted
+from raft.ops import process_usage
+from raft.testing.processes import ProcessCluster
+
+LIMIT_BYTES = 128 << 20
+
+
+@pytest.mark.parametrize(("limit_mib", "cache_mib"), [(64, 2), (128, 4), (512, 64), (9999, 64)])
+def test_only_the_default_sizes_follow_the_limit(limit_mib, cache_mib, monkeypatch):
+    monkeypatch.setattr(process_usage, "memory_limit_bytes", lambda: limit_mib << 20)
+    given = NodeSettings("a", "", "", bounds=Bounds(queued_bytes=99 << 20))
+    sized = fitted(given, process_usage.memory_share())
+    assert (sized.bounds.cache_bytes >> 20, sized.bounds.queued_bytes >> 20) == (cache_mib, 99)
+    assert sized.options.max_uncommitted_bytes >> 20 == cache_mib
+    assert sized.options.election_timeout_seconds == Options().election_timeout_seconds
+
+
+@pytest.mark.integration
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="only there does the limit cover all memory")
+@pytest.mark.parametrize(
+    ("count", "size_bytes", "is_bulk"),
+    [
+        (2000, 50_000, True),
+        pytest.param(5000, 50_000, False, marks=pytest.mark.deep),
+        pytest.param(5000, 50_000, True, marks=pytest.mark.deep),
+        pytest.param(1_200_000, 16, True, marks=pytest.mark.deep),
+    ],
+)
+def test_three_nodes_with_128_mib(count, size_bytes, is_bulk, tmp_path):
+    cluster = ProcessCluster(tmp_path, settings={"election_timeout": 1.5})
+    commands = (["set", "k", f"{number:0{size_bytes}}"] for number in range(count))
+    try:
+        for node in cluster.nodes.values():
+            node.start(lambda: resource.setrlimit(resource.RLIMIT_DATA, (LIMIT_BYTES,) * 2))
+        with BlockingClient(cluster.addresses, timeout_seconds=60) as client:
+            results = client.write_many(commands) if is_bulk else map(client.write, commands)
+            assert sum(not isinstance(each, RaftError) for each in results) == count
+            for id in cluster.nodes:
+                assert client.status(id)["memory_limit_bytes"] == LIMIT_BYTES
+        assert len(cluster.running) == 3
+    finally:
+        cluster.destroy()
