@@ -5,9 +5,9 @@ Run this file to see it in a simulated cluster; docs/tutorial.md runs it on thre
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Iterator
 
+import msgspec
 from zope.interface import implementer
 
 from raft.errors import CommandError
@@ -31,10 +31,10 @@ class Counter:
         return list(self.counts.get(str(query), [0, 0.0]))
 
     def snapshot(self) -> Iterable[bytes]:
-        return [json.dumps(self.counts).encode()]
+        return [msgspec.msgpack.encode(self.counts)]
 
     def restore(self, chunks: Iterator[bytes]) -> None:
-        self.counts = json.loads(b"".join(chunks))
+        self.counts = msgspec.msgpack.decode(b"".join(chunks))
 
 
 if __name__ == "__main__":

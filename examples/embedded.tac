@@ -1,4 +1,4 @@
-"""A Twisted application with a replicated counter inside: twistd -noy embedded.tac
+"""A Twisted application with a replicated counter inside: PYTHONPATH=. twistd -noy embedded.tac
 
 The node's file is `node.toml` beside this one, or what RAFT_CONFIG names.
 """

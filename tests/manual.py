@@ -659,6 +659,7 @@ PARTS: Mapping[str, Callable[[], str]] = {
     "orders": lambda: class_beside("PostgreSQL", "orders"),
     "workers": lambda: class_beside("Celery", "workers"),
     "durable-figures": lambda: figures("durable"),
+    "observer-figures": lambda: figures("observers"),
     "side-by-side": side_by_side,
     "python-clients": python_clients,
 }

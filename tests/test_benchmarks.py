@@ -29,6 +29,12 @@ RUNS = {
     ),
     "bulk": ({}, "--rounds 1 --writes 1100", "react(b.main)", r"BlockingClient .* times W1"),
     "security": ({"WRITES": 2}, "calls", "main()", r"tls=True: \d+ calls"),
+    "observers": (
+        {"ROUNDS": 1, "SECONDS": 0.3, "WRITES": 2},
+        "",
+        "react(b.main)",
+        r"(?s)with one [\d.]+ of that.*continuous writes reach",
+    ),
     "pace": ({"ROUNDS": 1, "PACES": {"at once": (0.0, 10)}}, "", "main()", r"\d+ us of CPU"),
     "objects": ({"WRITES": 10}, "--rounds 1 --rows 100", "react(b.main)", r"ratio: (?s:.*)memory"),
     "coordinated": (

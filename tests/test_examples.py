@@ -2,20 +2,28 @@
 
 from __future__ import annotations
 
+import json
 import os
+import runpy
+import shutil
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 import pytest
 import pytest_twisted
+from attrs import evolve
 from twisted.internet.utils import getProcessOutputAndValue
 
 import raft
+from raft.machines.sqlite import SQLiteDatabase
 from raft.node import registry
+from raft.testing import InProcessCluster
 from raft.testing.ports import free_base_port
 from raft.testing.processes import PORTS_ABOVE
 from tests.node.running import until
@@ -185,3 +193,85 @@ async def test_the_work_of_a_killed_leader_continues_on_its_successor(
     await until(lambda: presence[second].poll() is not None, 10.0)
     assert "stops the leader's service" in second.read_text()
     assert not any("Traceback" in log.read_text() for log in presence)
+
+
+@pytest.fixture
+def chat(tmp_path: Path) -> Iterator[dict[int, tuple[subprocess.Popen[bytes], Path]]]:
+    """Three processes of chat.tac with their logs, by the port of their users."""
+    base = free_base_port(3, [*PORTS_ABOVE, 50])
+    init = [sys.executable, "-c", RAFT, "init", ".", "--base-port", str(base)]
+    subprocess.run(init, cwd=tmp_path, env=environment(), capture_output=True, check=True)
+    hosts = {}
+    for port, file in enumerate(sorted(tmp_path.glob("node?.toml")), base + 51):
+        given = {"RAFT_CONFIG": str(file), "CHAT": f"tcp:{port}:interface=127.0.0.1"}
+        with (log := file.with_suffix(".log")).open("wb") as output:
+            process = subprocess.Popen(
+                [sys.executable, "-B", "-c", TWISTD, "--pidfile=", "-ny", "chat.tac"],
+                cwd=EXAMPLES / "chat",
+                env=environment(**given),
+                stdout=output,
+                stderr=subprocess.STDOUT,
+            )
+        hosts[port] = process, log
+    yield hosts
+    for process, _ in hosts.values():
+        process.kill()
+        process.wait()
+
+
+@pytest.mark.slow
+@pytest.mark.deadline(90)
+@pytest_twisted.ensureDeferred
+async def test_the_chat_goes_on_when_its_leader_is_killed(chat: Any, tmp_path: Path) -> None:
+    await until(
+        lambda: all(f"starting on {port}" in chat[port][1].read_text() for port in chat), 30
+    )
+    status = await run(tmp_path, "-c", RAFT, "status", "--json", "-c", "node1.toml")
+    leader = json.loads(status)["leader"]
+    (killed,) = (process for process, log in chat.values() if log.stem == leader)
+    with ExitStack() as stack:
+        ada, bob = (
+            stack.enter_context(socket.create_connection(("127.0.0.1", port), 30))
+            for port in chat
+            if chat[port][0] is not killed
+        )
+        readers = [stack.enter_context(each.makefile("rb")) for each in (ada, bob)]
+        assert [each.readline() for each in readers] == [b"* The latest lines:\n"] * 2
+        ada.sendall(b"ada\n" + b"".join(b"%d\n" % n for n in range(100)))
+        killed.kill()
+        ada.sendall(b"".join(b"%d\n" % n for n in range(100, 200)))
+        for each in readers:
+            heard = [each.readline() for _ in range(200)]
+            assert heard == [b"%d <ada> %d\n" % (n + 1, n) for n in range(200)]
+    assert not any("Traceback" in log.read_text() for _, log in chat.values())
+
+
+@pytest.mark.slow
+@pytest_twisted.ensureDeferred
+async def test_the_chat_passes_its_own_test_under_trial(tmp_path: Path) -> None:
+    shutil.copytree(EXAMPLES / "chat", tmp_path, dirs_exist_ok=True)
+    assert "successes=1" in await run(tmp_path, "-m", "twisted.trial", "test_chat")
+
+
+def test_the_publisher_tells_changes_and_begins_again_from_the_rows() -> None:
+    publish_sales = runpy.run_path(str(EXAMPLES / "sqlite_publisher.py"))["publish_sales"]
+    insert, heard = "INSERT INTO sale VALUES (?) RETURNING item", list[Any]()
+    with InProcessCluster(lambda path: SQLiteDatabase(path + "/db")) as cluster:
+        client, node = cluster.client(), cluster.nodes["n3"]
+        members = [
+            evolve(it, voter=it.id != node.id) for it in node.context.server.configuration.members
+        ]
+        cluster.run(client.set_configuration(members))
+        cluster.run(client.write(["execute", "CREATE TABLE sale (item)"]))
+        cluster.run(client.write(["many", [[insert, [n]] for n in range(1500)]]))
+        cluster.advance(1)
+        publish_sales(node, lambda *both: heard.append(both))
+        cluster.run(node.when_ready())
+        cluster.run(client.write(["execute", insert, [7]]))
+        cluster.run(client.write(["many", [["DELETE FROM sale WHERE 0", []], [insert, [8]]]]))
+        cluster.advance(1)
+    assert [kind for kind, _ in heard] == ["cleared", "rows", "rows", "changed", "changed"]
+    assert [row[1] for _, rows in heard[1:3] for row in rows] == list(range(1500))
+    assert [(it["sql"], it["rows"]) for _, it in heard[3:]] == [
+        ([insert, [n]], [[n]]) for n in (7, 8)
+    ]

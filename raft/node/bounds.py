@@ -2,8 +2,8 @@
 
 A request that exceeds a limit is refused with `Overloaded` before any work is done, and is
 definitely not applied. An empty queue accepts one request of any size
-(`raft.transport.overload.is_too_much`). Under a small memory limit, the sizes that are left at their
-defaults shrink (`raft.node.settings.fitted`).
+(`raft.transport.overload.is_too_much`). Under a small memory limit, the sizes that are left at
+their defaults shrink (`raft.node.settings.fitted`).
 """
 
 from __future__ import annotations

@@ -307,6 +307,7 @@ NODE = rows_of_both("node") | {
         method("node.close_sessions", lambda s: [s.session()]), list, SAYS_OUTCOME
     ),
     "when_leader": Row(without_leader, str, is_last=True),
+    "when_ready": Row(lambda s: without_leader(s).__self__.when_ready, NONE, is_last=True),
     "take_snapshot": Row(lambda s: s.key() and s.node.take_snapshot, int),
     "backup": Row(method("node.backup", Scene.path), BackupMeta, is_once=True),
     "stopService": Row(method("node.stopService"), NONE, is_last=True),

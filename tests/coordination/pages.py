@@ -21,6 +21,9 @@ RECIPES = "coordination/recipes.py"
 EXCERPTS = {
     "singleton": ("coordination/singleton.tac",),
     "presence": ("presence.tac",),
+    "chat": ("chat/chat.py", "Room", "User"),
+    "chat-service": ("chat/chat.tac",),
+    "sqlite-publisher": ("sqlite_publisher.py", "publish_sales"),
     "ledger": ("ledger.py",),
     "lock": (RECIPES, "report"),
     "election": (RECIPES, "lead", "follow"),
