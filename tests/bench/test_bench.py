@@ -387,6 +387,11 @@ def test_real_clusters_are_measured_and_nothing_is_left(tmp_path: Path) -> None:
     assert [row["workload"] for row in lines] == ["W0", "W2", "W4l", "W7", *["W10c"] * 5]
     assert [line["at"] for line in lines[4:]] == [None, 0.5, 1.0, 2.0, 4.0]
     assert all(line["details"]["offered_per_second"] > 0 for line in lines[5:])
+    for line in lines[5:]:
+        (run,), offered = line["runs"], line["details"]["offered_per_second"]
+        counted = sum(each["offered"] for each in run["load"])
+        shortest, longest = (pick(each["seconds"] for each in run["load"]) for pick in (min, max))
+        assert counted / longest - 0.1 <= offered <= counted / shortest + 0.1
     asked = "workload outstanding value_bytes ops_per_second p50_ms p99_ms p999_ms runs".split()
     for row in lines:
         assert {*asked, "spread", "syncs", "entries_per_sync", "machine"} <= row.keys()

@@ -18,6 +18,7 @@ from twisted.internet.task import deferLater
 from raft.client import RaftClient
 from raft.errors import OutcomeUnknown
 from raft.testing.processes import ProcessCluster
+from tests.node.running import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(60)]
 
@@ -96,14 +97,13 @@ async def test_every_write_counts_once_while_leaders_die_and_connections_are_cut
                 await shared.restart(leader)
             else:
                 shared.resume(leader)
+        await until(lambda: all(each.cuts > 5 and each.issued > 100 for each in appenders), 20.0)
     finally:
         for each in appenders:
             each.running = False
     # No write fails: each has time enough to be sent again until it is answered.
     await gatherResults(running + cutting)
     for each in appenders:
-        assert each.cuts > 5
-        assert each.issued > 100
         assert each.results == {number: number + 1 for number in range(each.issued)}
         assert await each.client.read(["get", each.key], 10.0) == list(range(each.issued))
 

@@ -19,6 +19,7 @@ from raft.node.bounds import Bounds
 from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
 from raft.runtime.clock import elapsed_seconds
+from raft.testing.ports import free_base_port
 from raft.transport.ports import address_of
 
 LOOPBACK = "tcp:0:interface=127.0.0.1"
@@ -35,6 +36,11 @@ async def until(true: Callable[[], Any], seconds: float = 8.0) -> Any:
             return found
         await deferLater(reactor, POLL_SECONDS, lambda: None)
     raise AssertionError(f"did not happen within {seconds} s")
+
+
+def free_endpoint() -> str:
+    """Return a port that no other test or outgoing connection takes while its node is down."""
+    return f"tcp:{free_base_port(1, [0]) + 1}:interface=127.0.0.1"
 
 
 async def outcome(deferred: Deferred[Any]) -> Any:
@@ -59,8 +65,8 @@ class Nodes:
         found = NodeSettings(
             id=id,
             data_directory=str(directory),
-            peer_endpoint=LOOPBACK,
-            client_endpoint=LOOPBACK,
+            peer_endpoint=free_endpoint(),
+            client_endpoint=free_endpoint(),
             segment_size_bytes=1 << 17,
             options=Options(heartbeat_seconds=0.05, election_timeout_seconds=1.0),
             bounds=Bounds(snapshot_entries=0),

@@ -271,7 +271,7 @@ class OpenLoop(Loop):
         super().__init__(reactor, issue, drawn, clock)
         self.refusals = array("d")
         self._per_second = per_second
-        self._begun = 0.0
+        self._begun = self._seconds = 0.0
         self._due = self._offered = self._most_open = 0
 
     def start(self) -> None:
@@ -291,15 +291,17 @@ class OpenLoop(Loop):
         begun = self._clock()
         await deferLater(self._reactor, seconds)
         self._measuring = False
-        return self._clock() - begun
+        self._seconds = self._clock() - begun
+        return self._seconds
 
     def extra_results(self) -> dict[str, float]:
-        """Return a dict of the last measurement's offered and refused operations.
+        """Return a dict of the last measurement's duration, and its offered and refused operations.
 
         It also has the latencies of the refusals, and the most operations that were in flight at
         once.
         """
         return {
+            "seconds": self._seconds,
             "offered": self._offered,
             "refused": len(self.refusals),
             "refused_p50_ms": percentile(self.refusals, 0.5),

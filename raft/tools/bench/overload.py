@@ -79,7 +79,8 @@ async def _offered(target: Loaded, factor: float, sustainable: float, value_byte
 
 def _rate(runs: Sequence[Row], key: str) -> float:
     """Return the median over `runs` of the rate of `key`, summed over all load generators."""
-    rates: list[float] = [sum(each[key] for each in run["load"]) / run["seconds"] for run in runs]
+    # The run's own duration would include the exchange with the generators, which count no longer.
+    rates: list[float] = [sum(each[key] / each["seconds"] for each in run["load"]) for run in runs]
     return round(statistics.median(rates), 1)
 
 
