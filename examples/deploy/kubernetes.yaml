@@ -454,6 +454,7 @@ spec:
     spec:
       terminationGracePeriodSeconds: 20
       automountServiceAccountToken: false
+      serviceAccount: ""
       securityContext:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
@@ -579,6 +580,7 @@ spec:
       # As process 1, the script ignores SIGTERM. It must not work on beside the next deploy's Job.
       terminationGracePeriodSeconds: 1
       automountServiceAccountToken: false
+      serviceAccount: ""
       securityContext:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch

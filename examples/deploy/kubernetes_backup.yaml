@@ -38,6 +38,7 @@ spec:
     spec:
       terminationGracePeriodSeconds: 1
       automountServiceAccountToken: false
+      serviceAccount: ""
       securityContext:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
@@ -106,6 +107,7 @@ spec:
                 - labelSelector: {matchLabels: {app: raft-backups}}
                   topologyKey: kubernetes.io/hostname
           automountServiceAccountToken: false
+          serviceAccount: ""
           securityContext:
             fsGroup: 10001
             fsGroupChangePolicy: OnRootMismatch

@@ -260,6 +260,14 @@ def test_each_pod_has_an_account_that_exists_when_it_starts(given, of_pods, of_h
         assert (f"ServiceAccount/{account}" in found) == (given == "create=true")
 
 
+@pytest.mark.parametrize("given", ["create=false", "create=true", "name=own", "name=null"])
+def test_each_pod_sets_the_deprecated_key_from_which_kubernetes_would_restore_an_account(given):
+    for name, pod in pods(EVERYTHING, f"--set=serviceAccount.{given}").items():
+        assert pod["spec"]["serviceAccount"] == pod["spec"].get("serviceAccountName", ""), name
+        # An empty name would remove an account that was set with kubectl.
+        assert pod["spec"].get("serviceAccountName") != "", name
+
+
 @pytest.mark.parametrize("checks", ["true", "false"])
 def test_no_early_hook_needs_what_a_parent_chart_creates(checks):
     variables = "env[0].name=A,env[0].valueFrom.secretKeyRef.name=a,env[1].name=B,env[1].value=b"

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from raft.release import VERSION
-from tests.kubernetes.operators import BLOCKS, NEEDS_CLUSTER, until
+from tests.kubernetes.operators import BLOCKS, CHECKOUT, NEEDS_CLUSTER, until
 
 pytestmark = NEEDS_CLUSTER
 
@@ -36,6 +36,7 @@ USAGES = {
     "client auth": ExtendedKeyUsageOID.CLIENT_AUTH,
 }
 TEMPLATE = "helm template raft examples/deploy/chart -f values.yaml"
+CHART_0_8 = "5812857b:examples/deploy/chart"
 
 
 def restarts(operator):
@@ -149,6 +150,70 @@ def test_a_parent_chart_creates_and_renews_the_certificates_for_pods_with_anothe
     renamed = operator.attempt(f"{apply} --set txraft.fullnameOverride=other")
     assert "keep the name with fullnameOverride=raft" in renamed.stdout
     operator.sees_all_writes()
+
+
+def optional_values():
+    texts = {"team": "orders"}
+    of_objects = {"labels": texts, "annotations": texts}
+    of_pods = {"podLabels": texts, "podAnnotations": texts}
+    volumes = {
+        "extraVolumes": [{"name": "cache", "emptyDir": {}}],
+        "extraVolumeMounts": [{"name": "cache", "mountPath": "/cache"}],
+    }
+    return {
+        **of_pods,
+        **volumes,
+        "serviceAccount": {"create": True, "automount": True, "annotations": texts},
+        "tls": {"secretPrefix": "raft-", "caSecret": "raft-node1"},
+        "checkValues": False,
+        "nameOverride": "shop",
+        "fullnameOverride": "raft",
+        "commonLabels": {"site": "a"},
+        "commonAnnotations": {"site": "a"},
+        "jobs": of_pods,
+        "service": of_objects,
+        "backup": {"storage": of_objects},
+        "workers": {"mail": of_pods | volumes},
+        "podSecurityContext": {"supplementalGroups": [7], "fsGroupChangePolicy": ""},
+        "securityContext": {"runAsGroup": 10001},
+        "startupProbe": {"enabled": False},
+        "livenessProbe": {"httpGet": {"path": "/health/live", "port": 9001, "scheme": "HTTPS"}},
+        "readinessProbe": {"initialDelaySeconds": 1},
+    }
+
+
+def live_objects(operator):
+    kinds = "statefulsets,deployments,cronjobs,services,pdb,pvc,serviceaccounts"
+    found = {}
+    for each in json.loads(operator.run(f"kubectl get {kinds} -o json"))["items"]:
+        metadata = each["metadata"]
+        annotations = metadata.get("annotations", {})
+        # These two differ from one revision to the next.
+        for key in "deployment.kubernetes.io/revision", "txraft/bootstrap":
+            annotations.pop(key, None)
+        parts = metadata.get("labels"), annotations, each.get("spec")
+        found[each["kind"], metadata["name"]] = parts
+    return found
+
+
+def test_values_that_are_removed_again_leave_nothing_behind(operator):
+    operator.install(replicas=1)
+    (operator.directory / "secrets.yaml").write_text(secrets(operator.directory, 20))
+    (operator.directory / "optional.yaml").write_text(yaml.dump(optional_values()))
+    operator.run("kubectl apply -f secrets.yaml; mkdir released")
+    operator.run(f"git -C {CHECKOUT} archive {CHART_0_8} | tar x -C released")
+    before, apply = live_objects(operator), BLOCKS["apply"]
+    on_server = apply.replace("--server-side=false", "--server-side=true")
+    for setting, removal in [
+        (apply, "helm rollback raft 1 --wait --wait-for-jobs --server-side=false"),
+        (on_server.replace("examples/deploy/chart", "./released"), on_server),
+    ]:
+        operator.run(f"{setting} -f optional.yaml")
+        assert live_objects(operator) != before
+        operator.run(removal)
+        assert live_objects(operator) == before
+        operator.run("kubectl delete pod raft-0")
+        operator.sees_all_writes(1, may_have_failed=True)
 
 
 def sync(operator, waits=True):

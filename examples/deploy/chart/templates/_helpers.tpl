@@ -66,6 +66,9 @@ automountServiceAccountToken: {{ $account.automount | default false }}
 {{- with $name }}
 serviceAccountName: {{ quote . }}
 {{- end }}
+{{- /* Kubernetes copies the name to this deprecated key, and back if only the key above is removed.
+       It is set even without a name, because the running release's chart may not have had it. */}}
+serviceAccount: {{ $name | default "" | quote }}
 {{- $context := dict "runAsNonRoot" true "seccompProfile" (dict "type" "RuntimeDefault") "fsGroup" 10001 "fsGroupChangePolicy" "OnRootMismatch" }}
 {{- include "txraft.overridden" (list "securityContext" $context $.Values.podSecurityContext) }}
 {{- with omit ($.Values.pod | default dict) "affinity" "topologySpreadConstraints" }}
