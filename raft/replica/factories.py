@@ -1,4 +1,4 @@
-"""Calls the class or function that a test gives for its state machine."""
+"""Calls the class or function that makes a state machine, for a starting node or for a test."""
 
 from __future__ import annotations
 

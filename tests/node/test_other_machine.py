@@ -13,6 +13,7 @@ from raft.coordination import CoordinationMachine
 from raft.machines.kv import KeyValueStore
 from raft.machines.sqlite import SQLiteDatabase
 from raft.machines.stack import Stack
+from raft.node.integrity.machine_label import BUILT_IN, Label
 from tests.contract.disk_mistakes import Tables
 from tests.contract.machine_mistakes import Store
 from tests.node.deployment import SELL, Adder, Deployment, Till, backup_of
@@ -160,6 +161,15 @@ def test_a_rewrite_on_disk_is_checked_after_a_snapshot_too(logged_errors):
             with pytest.raises(errors.BadConfiguration, match="has the data of"):
                 start(cluster, Strict)
     logged_errors.flush()
+
+
+def test_a_machine_that_finds_its_own_state_on_disk_starts_despite_the_label():
+    with filled(Tables) as cluster:
+        cluster.advance(2)
+        cluster.crash("n1")
+        (cluster.directory("n1") / "state-machine").write_text(Label(BUILT_IN, "kv").encode())
+        start(cluster, Tables)
+        assert cluster.read(["count", "a"]) == 1
 
 
 def test_the_operator_can_overrule_the_check(logged_errors):
