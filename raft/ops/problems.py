@@ -676,7 +676,7 @@ def _unusable_fields(status: Facts) -> Problem:
         f"The leader's code expects {', '.join(status['unusable_fields'])} in another form than "
         "the stored one. The data is unchanged. No timer runs until the migration has.",
         *([] if status.get("migration_error") else [run]),
-        ("To serve without the migration, restart one voter with the former release.", ""),
+        ("To serve without the migration, restart one voter with the previous release.", ""),
     )
 
 

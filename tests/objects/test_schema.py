@@ -158,7 +158,7 @@ def test_an_object_that_differs_from_its_defaults_is_refused() -> None:
 def test_code_that_cannot_replay_is_refused_with_the_difference(
     old: str, new: str, text: str
 ) -> None:
-    with pytest.raises(BadConfiguration, match=f"{text}.*Run the former code"):
+    with pytest.raises(BadConfiguration, match=f"{text}.*Run the previous code"):
         Direct(load(FIRST.replace(old, new)).Hall(), schema_of(FIRST))
 
 

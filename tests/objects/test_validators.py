@@ -139,7 +139,7 @@ def test_a_member_that_was_down_stops_at_a_value_that_it_refuses(shop, code, for
     shop.install(late, code)
     shop.advance(5)
     assert list(shop.failures()) == [late]
-    assert "raises ValidationError. Run the former code" in str(shop.failures()[late])
+    assert "raises ValidationError. Run the previous code" in str(shop.failures()[late])
     shop.install(late, Shop)
     shop.advance(5)
     assert (prices(shop), shop.failures(), shop.problems()) == ({250}, {}, [])
@@ -156,7 +156,7 @@ def test_a_node_stops_at_a_snapshot_with_a_value_that_it_refuses(code):
             put(shop, 250)
         shop.install(late, code)
         shop.advance(5)
-        assert "raises ValidationError. Run the former code" in str(shop.failures()[late])
+        assert "raises ValidationError. Run the previous code" in str(shop.failures()[late])
         shop.install(late, Shop)
         shop.advance(5)
         assert (prices(shop), shop.failures(), shop.problems()) == ({250}, {}, [])

@@ -135,7 +135,7 @@ def _report_difference(context: NodeContext, stored: Checkpoint, first: int) -> 
         return
     raise OtherResults(
         f"{cause}. The log is unchanged. If a backup was restored while this node was down, delete "
-        "the file checkpoint in its data directory. If the code has changed, start the former "
+        "the file checkpoint in its data directory. If the code has changed, start the previous "
         "code, and find the first command that differs: run `raft replay` with --record on that "
         f"code, and with --compare on this one. {_ACCEPT}; see {_GUIDE}"
     )

@@ -42,7 +42,7 @@ def check_bodies(name: str, migrations: Mapping[int, Any], stored: Schema) -> No
     if stored.version < (version := oldest(migrations)):
         raise NewerState(
             f"{name} cannot replay the stored data: it has version {stored.version}, and the body "
-            f"of the migration {migrations[version].__name__}() is deleted. Run the former code "
+            f"of the migration {migrations[version].__name__}() is deleted. Run the previous code "
             "until the node has a snapshot from after the switch (raft snapshot); with manual "
             "upgrades, raft upgrade finalize makes that switch"
         )

@@ -115,7 +115,7 @@ class Schema(Struct, frozen=True, omit_defaults=True):
             )
         if found:
             raise BadConfiguration(
-                f"{class_name} cannot replay the stored data: {'; '.join(found)}. Run the former "
+                f"{class_name} cannot replay the stored data: {'; '.join(found)}. Run the previous "
                 "code, or undo that change. A class may gain commands, enum members, and fields "
                 "and arguments with defaults, and may widen a type. To rename, change or remove "
                 "something, see `renamed`, `retired` and `migration` of raft.objects. The code of "

@@ -1,6 +1,6 @@
 """Checks that a new release of a hand-written state machine is like the former until its switch.
 
-Otherwise a node of the former release would diverge or stop, and so would a rollback.
+Otherwise a node of the previous release would diverge or stop, and so would a rollback.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Release = tuple[Callable[..., Any], Codec]
 def check_releases(node: Replica, former: Release, new: Release) -> None:
     """Raise `MachineFault` if the `new` release cannot share a cluster with the `former` one.
 
-    `node` runs the former release. Only a release with a later version promises that it can.
+    `node` runs the previous release. Only a release with a later version promises that it can.
     """
     version = getattr(new[0], "version", None)
     if node.class_machine is not None or is_built_in(type(node.machine)):
@@ -72,8 +72,8 @@ def _compare(one: Replica, other: Replica | None, states: States) -> None:
         rows = table([*zip(labels, first_difference(before, after), strict=True)]) + "\n\n"
     raise MachineFault(
         "snapshot",
-        f"the former release cannot restore a snapshot of the new one:\n\n{rows}Until the switch, "
-        f"snapshot() must write the format of version {one.versions.active}; let it follow "
+        f"the previous release cannot restore a snapshot of the new one:\n\n{rows}Until the "
+        f"switch, snapshot() must write the format of version {one.versions.active}; let it follow "
         "active_version.",
     )
 
@@ -90,9 +90,9 @@ def _try_new_type(kind: Any, node: Replica, new: Release) -> None:
         if is_command and outcome[:1] != (UnknownCommand,):
             raise MachineFault(
                 "result",
-                f"the former release cannot decode {kind.__name__}, so one such command before the "
-                f"switch makes the nodes diverge. While active_version is {early.versions.active}, "
-                "apply() must raise raft.UnknownCommand for it.",
+                f"the previous release cannot decode {kind.__name__}, so one such command before "
+                "the switch makes the nodes diverge. While active_version is "
+                f"{early.versions.active}, apply() must raise raft.UnknownCommand for it.",
             )
 
 
