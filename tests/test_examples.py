@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import runpy
@@ -11,7 +12,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import AsyncExitStack, ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,7 @@ from attrs import evolve
 from twisted.internet.utils import getProcessOutputAndValue
 
 import raft
+from raft.aio import AsyncNode
 from raft.machines.sqlite import SQLiteDatabase
 from raft.node import registry
 from raft.testing import InProcessCluster
@@ -255,23 +257,81 @@ async def test_the_chat_passes_its_own_test_under_trial(tmp_path: Path) -> None:
 
 def test_the_publisher_tells_changes_and_begins_again_from_the_rows() -> None:
     publish_sales = runpy.run_path(str(EXAMPLES / "sqlite_publisher.py"))["publish_sales"]
-    insert, heard = "INSERT INTO sale VALUES (?) RETURNING item", list[Any]()
+    insert, early, heard = "INSERT INTO sale VALUES (?) RETURNING item", [], list[Any]()
     with InProcessCluster(lambda path: SQLiteDatabase(path + "/db")) as cluster:
         client, node = cluster.client(), cluster.nodes["n3"]
         members = [
             evolve(it, voter=it.id != node.id) for it in node.context.server.configuration.members
         ]
         cluster.run(client.set_configuration(members))
-        cluster.run(client.write(["execute", "CREATE TABLE sale (item)"]))
-        cluster.run(client.write(["many", [[insert, [n]] for n in range(1500)]]))
+        publish_sales(node, lambda kind, _: early.append(kind))
+        cluster.run(node.when_ready())
+        assert early == ["cleared"]
+        cluster.run(client.write(["execute", "CREATE TABLE sale (item INTEGER PRIMARY KEY)"]))
+        cluster.run(client.write(["many", [[insert, [n]] for n in range(-150, 0)]]))
         cluster.advance(1)
         publish_sales(node, lambda *both: heard.append(both))
         cluster.run(node.when_ready())
         cluster.run(client.write(["execute", insert, [7]]))
-        cluster.run(client.write(["many", [["DELETE FROM sale WHERE 0", []], [insert, [8]]]]))
+        cluster.run(client.write(["many", [[insert, [8]], ["DROP TABLE sale", []]]]))
         cluster.advance(1)
-    assert [kind for kind, _ in heard] == ["cleared", "rows", "rows", "changed", "changed"]
-    assert [row[1] for _, rows in heard[1:3] for row in rows] == list(range(1500))
-    assert [(it["sql"], it["rows"]) for _, it in heard[3:]] == [
-        ([insert, [n]], [[n]]) for n in (7, 8)
-    ]
+    assert [kind for kind, _ in heard] == ["cleared", *["rows"] * 2, *["statement"] * 3]
+    assert [row[1] for _, rows in heard[1:3] for row in rows] == list(range(-150, 0))
+    assert [it["rows"] for _, it in heard[3:]] == [[[7]], [[8]], []]
+    assert heard[-1][1]["sql"] == ["DROP TABLE sale", []]
+
+
+@pytest.mark.slow
+@pytest_twisted.ensureDeferred
+async def test_a_chat_whose_port_is_taken_says_so_and_fails(tmp_path: Path) -> None:
+    base = str(free_base_port(1, PORTS_ABOVE))
+    await run(tmp_path, "-c", RAFT, "init", ".", "--nodes", "1", "--base-port", base)
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        endpoint = f"tcp:{taken.getsockname()[1]}:interface=127.0.0.1"
+        out, _, code = await getProcessOutputAndValue(
+            sys.executable,
+            ["-B", "-c", TWISTD, "--pidfile=", "-ny", "chat.tac"],
+            env=environment(RAFT_CONFIG=str(tmp_path / "node1.toml"), CHAT=endpoint),
+            path=str(EXAMPLES / "chat"),
+        )
+    assert (code, b"gives up: Couldn't listen" in out) == (1, True), out
+
+
+@pytest.mark.slow
+def test_the_cache_keeps_no_old_value(tmp_path: Path) -> None:
+    base = str(free_base_port(3, PORTS_ABOVE))
+    init = [sys.executable, "-c", RAFT, "init", ".", "--base-port", base]
+    subprocess.run(init, cwd=tmp_path, env=environment(), capture_output=True, check=True)
+    cache_class = runpy.run_path(str(EXAMPLES / "cache.py"))["Cache"]
+
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            nodes = [
+                await stack.enter_async_context(AsyncNode(file))
+                for file in tmp_path.glob("node?.toml")
+            ]
+            caches, key = [cache_class(node) for node in nodes], 0
+            for node in nodes:
+                await node.run(node.service.when_ready())
+
+            async def read(cache: Any) -> None:
+                while key < 150:
+                    await cache.get(str(key))
+                    await asyncio.sleep(0)
+
+            readers = [asyncio.create_task(read(each)) for each in caches]
+            while key < 150:
+                for value in (1, 2):
+                    await caches[key % 3].set(str(key), value)
+                    assert await caches[key % 3].get(str(key)) == value
+                key += 1
+            await asyncio.gather(*readers)
+            for each in caches:
+                # Only the observer can remove this entry, after all earlier commands.
+                await each.get("end")
+                await nodes[0].write(["set", "end", 1])
+                while "end" in each.entries:
+                    await asyncio.sleep(0.01)
+                assert {await each.get(str(n)) for n in range(150)} == {2}
+
+    asyncio.run(main())

@@ -57,10 +57,10 @@ class User(LineOnlyReceiver):
     def reset(self, index: int, query: Callable[[object], Any]) -> None:
         """Begin from the state: at first, and when the node cannot report each command."""
         for line in [b"* The latest lines:", *query(None)]:
-            self.sendLine(line)
+            self.tell(line)
 
     def applied(self, index: int, command: raft.Value, line: bytes) -> None:
-        self.sendLine(line)
+        self.tell(line)
 
     def lineReceived(self, line: bytes) -> None:
         if self.name:
@@ -70,4 +70,7 @@ class User(LineOnlyReceiver):
 
     def failed(self, failure: Failure) -> None:
         failure.trap(raft.RaftError)
-        self.sendLine(b"* Your line may be lost: %s" % failure.getErrorMessage().encode())
+        self.tell(b"* Your line may be lost: %s" % failure.getErrorMessage().encode())
+
+    def tell(self, line: bytes) -> None:
+        LineOnlyReceiver.sendLine(self, line)

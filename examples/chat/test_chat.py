@@ -1,4 +1,6 @@
-"""The chat on simulated nodes: `trial test_chat`, or pytest."""
+"""The chat on simulated nodes: `python -m twisted.trial test_chat`, or pytest."""
+
+from typing import Any
 
 from chat import Room, User
 from twisted.internet.testing import StringTransport
@@ -8,8 +10,8 @@ import raft
 from raft.testing import InProcessCluster
 
 
-def join(node: raft.RaftService, name: bytes) -> User:
-    user = User(node)
+def join(node: raft.RaftService, name: bytes) -> Any:
+    user: Any = User(node)
     user.makeConnection(StringTransport())
     user.dataReceived(name + b"\n")
     return user

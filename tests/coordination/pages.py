@@ -24,6 +24,7 @@ EXCERPTS = {
     "chat": ("chat/chat.py", "Room", "User"),
     "chat-service": ("chat/chat.tac",),
     "sqlite-publisher": ("sqlite_publisher.py", "publish_sales"),
+    "cache": ("cache.py", "Cache"),
     "ledger": ("ledger.py",),
     "lock": (RECIPES, "report"),
     "election": (RECIPES, "lead", "follow"),

@@ -31,9 +31,11 @@ from attrs import Factory, define
 from club import Club, Invoice
 from hall import Booking, Hall
 from library import Library
+from presence_tac import Presence
 from twisted.application.service import IService
 from twisted.internet.defer import gatherResults
 from twisted.protocols import amp
+from zope.interface import implementer
 
 import raft
 from raft import Member, RaftClient, RaftService, Value
