@@ -181,12 +181,21 @@ def run(arguments: Sequence[str] | None = None) -> int:
 
 
 def _error_text(error: Exception) -> str:
-    """Return an error's message. The detail of a `Duplicate` is JSON that is meant for proxies."""
+    """Return an error's message. The detail of an index's refusal is JSON for proxies."""
     if isinstance(error, CommandError) and getattr(error, "reason", "") == "$duplicate":
         with suppress(ValueError, LookupError, TypeError):
             index = json.loads(error.detail)["args"][0]
             detail = f"two rows would have the same value in the unique index {index}"
             return str(CommandError("Duplicate", detail))
+    if isinstance(error, CommandError) and getattr(error, "reason", "") == "$reference":
+        with suppress(ValueError, LookupError, TypeError):
+            found = json.loads(error.detail)
+            key, target = (
+                json.dumps(found[at], ensure_ascii=False) for at in ("key", "target_key")
+            )
+            state = "deleted" if found["is_deleted"] else "missing"
+            detail = f"the row {key} would refer to the {state} key {target}"
+            return str(CommandError("BrokenReference", f"{detail}, in the index {found['index']}"))
     return str(error)
 
 

@@ -24,6 +24,7 @@ shared by both.
 from raft.objects.changes import Change
 from raft.objects.durable.base import Durable, convert_rows, start_pass
 from raft.objects.durable.indexes.definition import Duplicate
+from raft.objects.durable.methods.broken_reference import BrokenReference
 from raft.objects.durable.serving.index import Index
 from raft.objects.frozen.coordinated import Coordinated
 from raft.objects.frozen.replicated import Replicated
@@ -35,6 +36,7 @@ from raft.objects.table import Table
 __all__ = [
     "AsyncProxy",
     "BlockingProxy",
+    "BrokenReference",
     "Change",
     "Coordinated",
     "DeferredProxy",

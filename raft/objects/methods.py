@@ -172,7 +172,7 @@ class Method(Generic[P, R]):
         ):
             return self.function(instance, *args, **named)
         if machine is None:
-            undo, check = bool, instance._raft_index_check()
+            undo, check = instance._raft_index_check()
         elif machine.context is None:
             raise TypeError(f"{self.name} is a command; call it through a proxy, or from a command")
         elif machine.active.format > 2:

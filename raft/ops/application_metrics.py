@@ -31,6 +31,7 @@ LISTS: Final = {
         ("index_bytes", "size_bytes", "The index's part of `raft_state_bytes`."),
         ("index_failed_rows", "failed_rows", "Rows left out, because the function raises."),
         ("index_duplicates", "duplicates", "Entries of a unique index that repeat a value."),
+        ("index_broken_references", "broken_references", "Entries that refer to a missing row."),
     ),
     ("queues", "queue"): (
         ("queue_waiting_jobs", "waiting", "Jobs that wait for a worker."),

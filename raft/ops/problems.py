@@ -564,7 +564,7 @@ def _of_code(status: Facts) -> Iterator[Problem]:
         yield _problem("ticks-paused", "", "Nothing expires, and no timer runs.", again)
     if (count := status.get("failing_timer_count")) and not status.get("timers_held"):
         yield _failing_timers(status, count)
-    if unfit := [it for it in status.get("indexes", ()) if it["failed_rows"] or it["duplicates"]]:
+    if unfit := [it for it in status.get("indexes", ()) if any(map(it.get, _UNFIT_ROWS))]:
         yield _index_rows(unfit)
     is_migrating = any(each.get("migration") == "running" for each in status["members"])
     if status.get("unusable_fields") and status.get("role") == "leader" and not is_migrating:
@@ -620,19 +620,22 @@ def _indexing(member: Facts) -> Problem:
     return _problem("indexing", member["id"], effect, ("Wait before you restart another node.", ""))
 
 
+_UNFIT_ROWS: Final = {
+    "failed_rows": "{} has {:,} row(s) for which its function fails.",
+    "duplicates": "{} is unique, but has {:,} duplicate(s).",
+    "broken_references": "{} has {:,} reference(s) to missing rows.",
+}
+
+
 def _index_rows(indexes: list[Facts]) -> Problem:
-    texts = {
-        "failed_rows": "{} has {:,} row(s) for which its function fails.",
-        "duplicates": "{} is unique, but has {:,} duplicate(s).",
-    }
     return _problem(
         "index-rows",
         "",
         " ".join(
             text.format(it["name"], it[at])
             for it in indexes
-            for at, text in texts.items()
-            if it[at]
+            for at, text in _UNFIT_ROWS.items()
+            if it.get(at)
         ),
         (
             "The nodes' logs name a row. Correct the function, or the rows:",

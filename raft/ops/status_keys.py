@@ -65,8 +65,8 @@ KEYS: Final[Mapping[str, str]] = {
     "removed": "Whether this node was removed from the cluster.",
     "members": "A list with an object for each member.",
     "indexes": "The indexes of a `Durable` class, each with `name`, `table`, `entries`, "
-    "`size_bytes`, `quota_share`, `failed_rows` (for which its function fails) and "
-    "`duplicates`.",
+    "`size_bytes`, `quota_share`, `failed_rows` (for which its function fails), "
+    "`duplicates` and `broken_references`.",
     "tables": "The class's tables, each with `name`, `rows`, `size_bytes` and `quota_share` (1 for "
     "the whole quota, or null without one).",
     "methods": "The class's methods, with what this node has run since its start; only a leader "

@@ -33,9 +33,28 @@ def test_a_duplicate_is_shown_as_a_sentence(monkeypatch, capsys):
     )
 
 
+class Pets(Durable):
+    owners: Table[str, None]
+    pets: Table[int, str]
+    by_owner = Index[str, int, str]("pets", lambda _, owner: owner, references="owners")
+
+    @command
+    def add_stray(self) -> None:
+        self.pets[1] = "Zoë"
+
+
+def test_a_broken_reference_is_shown_as_a_sentence():
+    with InProcessCluster(machine=Pets, nodes=1) as cluster, pytest.raises(CommandError) as caught:
+        cluster.run(cluster.client().write(["add_stray"]))
+    assert main._error_text(caught.value).endswith(
+        'BrokenReference: the row 1 would refer to the missing key "Zoë", in the index by_owner)'
+    )
+
+
+@pytest.mark.parametrize("reason", ["$duplicate", "$reference"])
 @pytest.mark.parametrize("detail", ["", "taken", "7", "{}"])
-def test_another_machines_refusal_with_that_reason_is_shown_as_it_is(detail):
-    error = CommandError("$duplicate", detail)
+def test_another_machines_refusal_with_that_reason_is_shown_as_it_is(reason, detail):
+    error = CommandError(reason, detail)
     assert main._error_text(error) == str(error)
 
 

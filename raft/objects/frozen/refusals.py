@@ -227,4 +227,6 @@ def refusals_of(kind: type) -> list[type[Refusal]]:
         # `isinstance` would evaluate a lazy object, such as Django's settings.
         if issubclass(type(each), type) and issubclass(each, Refusal)
     }
-    return [each for each in found if each is not Refusal]
+    # `from raft.objects import *` also gives `BrokenReference`, which must not change a schema.
+    own = (each for each in found if vars(each).get("_raft_name") != "$reference")
+    return [each for each in own if each is not Refusal]

@@ -61,7 +61,9 @@ class Indexing:
 
     def update(self) -> None:
         """Schedule a step if one is needed. Call this at the end of a turn."""
-        if self._call is None and not self.context.replica.is_restoring and self.builder.backlog:
+        if self._call is not None or self.context.replica.is_restoring:
+            return
+        if self.builder.backlog or self.builder.is_counting:
             is_urgent = not (self.builder.is_warm and self.builder.is_built)
             self._call = self.context.reactor.callLater(
                 0 if is_urgent else DELAY_SECONDS, self._step

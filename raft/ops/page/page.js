@@ -888,6 +888,7 @@
         Entries: (it) => count(it.entries),
         "Left out": (it) => count(it.failed_rows),
         Duplicates: (it) => count(it.duplicates),
+        "Broken references": (it) => count(it.broken_references),
         ...SIZE_COLUMNS,
       },
     },

@@ -213,6 +213,9 @@ class Changes:
                 change = self._change(name, f"The index {name} {verb}.")
                 if new is not None and new.unique:
                     change.assume(Condition.UNIQUE, name)
+                former = old and (old.table, old.references)
+                if new is not None and new.references and (new.table, new.references) != former:
+                    change.assume(Condition.REFERENCES, name)
 
     # Calls.
 

@@ -25,6 +25,10 @@ class Condition(Enum):
     VALID = "Each value of {and}."
     FITS = "In stored rows and in the calls of older callers, {and}."
     UNIQUE = "No two rows have the same value of {or}."
+    REFERENCES = (
+        "No caller stores or deletes rows in an order that {or} now refuses. Each command must "
+        "leave its references whole."
+    )
     NOT_CALLED = "No caller calls {or}."
     MAY_WRITE = (
         "Each caller of {or} is a proxy that may write, and all nodes and callers have txraft 0.6 "

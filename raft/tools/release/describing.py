@@ -16,6 +16,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from raft.objects.base import renamed_in_bases
+from raft.objects.durable.indexes.definition import Definition
 from raft.objects.durable.methods.operations import Operation
 from raft.objects.durable.methods.refusals import RefusalType
 from raft.objects.durable.queues.job_classes import enqueued_by
@@ -67,7 +68,7 @@ def describe(served: Served, workers: Sequence[Worker] = ()) -> Description:
         kind._version,
         writer.members(fields),
         {
-            it.name: Index(it.field.stored_name, writer.type(it.values.key_shape), it.is_unique)
+            it.name: _index(it, writer)
             for it in sorted(served.indexes.definitions.values(), key=lambda it: it.name)
         },
         {each.stored_name: _method(each, writer) for each in operations},
@@ -98,6 +99,15 @@ def _field(field: Field) -> Part:
     if field.is_table:
         shape, hint = Shape("table", (field.key_shape, shape)), GenericAlias(dict, field.types)
     return Constrained(shape, names=(field.name,), constraints=constraints.of_annotation(hint))
+
+
+def _index(definition: Definition, writer: _Writer) -> Index:
+    return Index(
+        definition.field.stored_name,
+        writer.type(definition.values.key_shape),
+        definition.is_unique,
+        "" if definition.target is None else definition.target.stored_name,
+    )
 
 
 def _method(operation: Operation, writer: _Writer) -> Method:

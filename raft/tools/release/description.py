@@ -81,11 +81,12 @@ class Type(Struct, omit_defaults=True):
 
 
 class Index(Struct, omit_defaults=True):
-    """An index on the `table` with that first name."""
+    """An index on the `table` with that first name. `references` is that of its target."""
 
     table: str
     type: str
     unique: bool = False
+    references: str = ""
 
 
 class Method(Struct, omit_defaults=True):

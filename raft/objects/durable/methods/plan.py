@@ -10,6 +10,11 @@ import msgspec
 
 from raft.errors import BadConfiguration, CommandError
 from raft.objects.base import RESERVED
+from raft.objects.durable.methods.broken_reference import (
+    BrokenReference,
+    with_json_keys,
+    with_typed_keys,
+)
 from raft.objects.durable.methods.operations import Operation
 from raft.objects.durable.methods.refusals import Refusals
 from raft.objects.durable.rows.declaration import annotated_names, table_hint
@@ -110,11 +115,15 @@ class Plan:
 
     def error_for(self, refusal: Refusal) -> CommandError:
         """Return the error that carries a refusal; raise `Misfit` if a field cannot be sent."""
+        if type(refusal) is BrokenReference:
+            refusal = with_json_keys(refusal, self.kind, self.fields)
         return self._refusals.error_for(refusal)
 
     def typed(self, error: CommandError) -> Exception:
         """See `ClassPlan`."""
-        return self._refusals.typed(error)
+        if type(found := self._refusals.typed(error)) is BrokenReference:
+            return with_typed_keys(found, self.kind, self.fields)
+        return found
 
 
 def _check_keywords(kind: Any) -> None:

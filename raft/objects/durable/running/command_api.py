@@ -106,6 +106,19 @@ class CommandApi:
 
         return undo, check
 
+    def begin_row(self) -> tuple[Callable[[], None], Callable[[], None]]:
+        """Do what `begin_nested` does for a row of a pass, whose references are checked too."""
+        if self._indexes is None or not self._indexes.builder.references:
+            return self.begin_nested()
+        check_references = self._indexes.begin_row()
+        undo, check_unique = self.begin_nested()
+
+        def check() -> None:
+            check_unique()
+            check_references()
+
+        return undo, check
+
     def _operation_of(self, function: str, call: Any) -> Operation:
         method = getattr(getattr(call, "func", None), "__self__", None)
         operation = self._methods.get(getattr(method, "name", ""))

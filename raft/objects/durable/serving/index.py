@@ -6,10 +6,11 @@ import inspect
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from itertools import islice
-from typing import Any, Generic, Self, TypeVar, get_args
+from typing import Any, Final, Generic, Self, TypeVar, get_args
 
 from raft.errors import BadConfiguration
 from raft.objects.durable.indexes.definition import USAGE, Declared, Definition, Duplicate
+from raft.objects.durable.indexes.references import check_deleted, check_gained
 from raft.objects.durable.indexes.tracking import Indexes
 from raft.objects.durable.rows.declaration import decorated_defaults
 from raft.objects.durable.rows.fields import Field
@@ -23,6 +24,9 @@ from raft.objects.table import MISSING, Table
 T = TypeVar("T")
 K = TypeVar("K")
 V = TypeVar("V")
+
+_IN_COMMAND: Final[set[int]] = set()
+"""The `id` of each object without a node of which a command is running."""
 
 
 class Index(OnlyForDurable, Generic[T, K, V]):
@@ -46,6 +50,7 @@ class Index(OnlyForDurable, Generic[T, K, V]):
         /,
         *,
         unique: bool = False,
+        references: str | None = None,
     ) -> None:
         """Declare an index.
 
@@ -54,10 +59,18 @@ class Index(OnlyForDurable, Generic[T, K, V]):
             function: returns a row's value, which could be a key of a table; a list or set of such
                 values; or None to leave the row out. It must depend only on the key and the row.
             unique: whether a command that gives two rows the same value raises `Duplicate`.
+            references: the name of a table whose keys have the type `T`. A command raises
+                `BrokenReference` if it gives a row a value that is no key of that table, or deletes
+                a key to which a row still refers. That is checked when the outermost command
+                returns, so the order of its writes does not matter.
         """
-        self._arguments = table, function, bool(unique)
+        self._arguments = table, function, bool(unique), references
         self._source = self
         self._instance: Any = None
+
+    @property
+    def _table(self) -> str:
+        return str(self._arguments[0])
 
     def __get__(self, instance: object, owner: type | None = None) -> Self:
         if instance is None:
@@ -271,19 +284,47 @@ def refuse_unbound(attributes: dict[str, Any]) -> None:
             raise BadConfiguration(f"the index {name} is an attribute of the object; {USAGE}")
 
 
-def check_without_node(instance: Any) -> Callable[[], None]:
-    """Return a function that raises if a node would refuse what has changed until its call."""
+def check_without_node(instance: Any) -> tuple[Callable[[], None], Callable[[], None]]:
+    """Begin a command. Return what to call if it raises, and what to call after its return.
+
+    The latter raises if a node would refuse what has changed until then.
+    """
     fields = instance._raft_plan().fields
     sources = [_Scanned(instance, each, fields) for each in instance._raft_indexes.values()]
     before = [each.content() for each in sources]
+    is_outermost = id(instance) not in _IN_COMMAND
+    targets = {each.definition.target for each in sources if is_outermost}
+    former_keys = {each: _keys_of(instance, each) for each in targets if each is not None}
+
+    def end() -> None:
+        if is_outermost:
+            _IN_COMMAND.discard(id(instance))
 
     def check() -> None:
-        for source, former in zip(sources, before, strict=True):
-            definition, content = source.definition, source.content()
+        end()
+        after = [each.content() for each in sources]
+        for source, former, content in zip(sources, before, after, strict=True):
+            definition = source.definition
             if content.failed_count > former.failed_count:
                 row = source.table[definition.field.key_of(content.failed_key)]
                 raise definition.error_for(content.failed_key, row)
             if content.duplicate_count > former.duplicate_count:
                 raise Duplicate(definition.name)
+        for source, former, content in zip(sources, before, after, strict=True):
+            if (target := source.definition.target) in former_keys:
+                present = _keys_of(instance, target)
+                for key in sorted(former_keys[target] - present):
+                    check_deleted(source.definition, content, key)
+                gained = sorted(_entries_of(content) - _entries_of(former))
+                check_gained(source.definition, gained, present.__contains__)
 
-    return check
+    _IN_COMMAND.add(id(instance))
+    return end, check
+
+
+def _keys_of(instance: Any, table: Field) -> set[bytes]:
+    return set(map(table.encode_key, getattr(instance, table.name)))
+
+
+def _entries_of(content: IndexContent) -> set[bytes]:
+    return set(content.entries.between(b"", AFTER_KEYS, False))

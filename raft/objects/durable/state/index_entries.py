@@ -142,6 +142,7 @@ class IndexContent:
         unknown_count: the number of rows whose value is `UNKNOWN`.
         hang_count: how often its function was interrupted.
         is_abandoned: whether that has happened so often that it is no longer called.
+        changed_values: if it is a set, `replace` adds the values that gain or lose an entry.
     """
 
     def __init__(self, is_unique: bool) -> None:
@@ -151,6 +152,7 @@ class IndexContent:
         self.unknown_count = 0
         self.hang_count = 0
         self.is_abandoned = False
+        self.changed_values: set[bytes] | None = None
         self._is_unique = is_unique
         self._by_key = SortedRows()
 
@@ -158,6 +160,7 @@ class IndexContent:
         """Return an independent copy."""
         other = copy(self)
         other.entries, other._by_key = self.entries.fork(), self._by_key.fork()
+        other.changed_values = None
         return other
 
     def of(self, key: bytes) -> RowEntries:
@@ -178,6 +181,10 @@ class IndexContent:
                 elif self.duplicate_count and self._has_value(entry, key):
                     self.duplicate_count -= 1
             self._by_key.exchange(key, self._add(key, new))
+            if self.changed_values is not None:
+                for entry in (old or ()) + (new or ()):
+                    if entry < UNKNOWN:
+                        self.changed_values.add(entry[: -len(key) - LENGTH_BYTES])
         return old
 
     def extend(self, rows: dict[bytes, RowEntries]) -> None:
@@ -226,6 +233,7 @@ class TableIndexes:
         cursor: the key from which the rows have no entries yet, or None once all have.
         built_count: how many rows the cursor has passed.
         changed: the earlier keys whose entries may be out of date.
+        observers: sets that get each written key, by the names of the indexes that refer to them.
     """
 
     def __init__(self, contents: dict[str, IndexContent], reading: str) -> None:
@@ -235,12 +243,14 @@ class TableIndexes:
         self.cursor: bytes | None = b""
         self.built_count = 0
         self.changed: set[bytes] = set()
+        self.observers: dict[str, set[bytes]] = {}
 
     def fork(self) -> TableIndexes:
         """Return an independent copy."""
         other = copy(self)
         other.contents = {name: each.fork() for name, each in self.contents.items()}
         other.changed = self.changed.copy()
+        other.observers = {}
         return other
 
     def note(self, key: bytes) -> None:
@@ -249,3 +259,6 @@ class TableIndexes:
             self.reading = None
         if self.cursor is None or key < self.cursor:
             self.changed.add(key)
+        if self.observers:
+            for each in self.observers.values():
+                each.add(key)

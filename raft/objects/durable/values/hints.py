@@ -145,6 +145,19 @@ def members_of(
         yield from members_of(each, limits, is_from_alias)
 
 
+def without_aliases(hint: Any) -> Any:
+    """Return a type without its aliases and constraints. Each `NewType` within it stays."""
+    origin, given = get_origin(hint), get_args(hint)
+    if origin is Annotated:
+        return without_aliases(given[0])
+    if type(named := origin or hint).__name__ == "TypeAliasType":
+        variables = dict(zip(named.__type_params__, given, strict=False))
+        return without_aliases(substituted(named.__value__, variables))
+    return (
+        types.GenericAlias(tuple, tuple(map(without_aliases, given))) if origin is tuple else hint
+    )
+
+
 def _has_constraints(meta: msgspec.Meta) -> bool:
     names = "gt ge lt le multiple_of pattern min_length max_length tz".split()
     return any(getattr(meta, name) is not None for name in names)
