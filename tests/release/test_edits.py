@@ -1,11 +1,12 @@
 """The check agrees with a cluster for each row of the guide's table, and for other usual edits."""
 
+import json
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
-from tests.release.deploys import Deploy, checked, outcome
+from tests.release.deploys import Deploy, checked, described, outcome
 from tests.release.shop import call, keywords, method, migration, shop
 
 GUIDE = Path(__file__).parents[2] / "docs/howto/migrations.md"
@@ -442,6 +443,45 @@ def test_a_queue_that_loses_its_last_handler_is_a_break():
     # No attempt fails, but these jobs never run.
     report = checked(shop(), shop('handler("mail")', 'handler("post")'))
     assert [each.name for each in report.changes if each.verdict == "breaks"] == ["mail.Mail"]
+
+
+REFERS = (
+    "    by_name",
+    (
+        "    days: Table[int, int]\n"
+        '    by_order = Index[int, int, int]("visits", lambda key, _: key, references="orders")\n'
+        "    by_name"
+    ),
+)
+UNCHECKED = ', references="orders"', ""
+RENAMED = (
+    *("    orders:", "    sales:", '"orders"', '"sales"', "self.orders", "self.sales"),
+    *keywords("renamed={'sales': 'orders'}"),
+)
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "is_assumed"),
+    [
+        ((), REFERS, True),
+        ((*REFERS, *UNCHECKED), REFERS, True),
+        (REFERS, (*REFERS, 'references="orders"', 'references="days"'), True),
+        (REFERS, (*REFERS, "references=", "unique=True, references="), False),
+        (REFERS, (*REFERS, *UNCHECKED), False),
+        (REFERS, (*REFERS, *RENAMED), False),
+    ],
+)
+def test_a_new_or_changed_reference_has_a_condition(before, after, is_assumed):
+    report = checked(shop(*before), shop(*after))
+    condition = "No caller stores or deletes rows in an order that by_order now refuses."
+    assert (report.ok, condition in " ".join(report.conditions)) == (True, is_assumed)
+
+
+def test_only_an_index_with_a_reference_has_one_in_the_description():
+    assert json.loads(described(shop(*REFERS))[0].text())["indexes"] == {
+        "by_name": {"table": "orders", "type": "str"},
+        "by_order": {"table": "visits", "type": "int", "references": "orders"},
+    }
 
 
 TEXT = "day: date)", "day: date, text: str = '')"

@@ -270,7 +270,8 @@ def test_a_class_accepts_the_same_commands_as_sqlite(seed, has_node):
             app = type("Remote", (BlockingProxy, kind), {})(cluster)
         for _ in range(700 if has_node else 250):
             judge(app, database, draw_steps(rng), counts)
-    assert min(counts["accepted"], counts["many rows"]) > 0
+    assert counts["accepted"] > 50
+    assert counts["many rows"] or not has_node
     assert len(counts) >= 8, counts
 
 

@@ -6,7 +6,6 @@ look-up.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, Final
 
@@ -14,22 +13,21 @@ from raft.errors import CommandError
 from raft.objects.durable.indexes.definition import Definition, abandoned_text
 from raft.objects.durable.methods.broken_reference import BrokenReference
 from raft.objects.durable.rows.fields import Field
-from raft.objects.durable.state.index_entries import AFTER_KEYS, IndexContent, TableIndexes, split
+from raft.objects.durable.state.index_entries import (
+    AFTER_KEYS,
+    LENGTH_BYTES,
+    UNKNOWN,
+    IndexContent,
+    RowEntries,
+    TableIndexes,
+    split,
+)
 from raft.objects.durable.values import keys
 from raft.objects.durable.values.shapes import Misfit
 from raft.objects.table import MISSING, SortedRows
 
 STEP_VALUES: Final = 1000
 """One step of a count looks up so many values, which takes a few milliseconds."""
-
-
-def check_gained(
-    definition: Definition, entries: Iterable[bytes], has_key: Callable[[bytes], bool]
-) -> None:
-    """Raise `BrokenReference` if one of the entries that rows have gained refers to no key."""
-    for entry in entries:
-        if not has_key(split(entry)[0]):
-            raise refusal_for(definition, entry, is_deleted=False)
 
 
 def check_deleted(definition: Definition, content: IndexContent, key: bytes) -> None:
@@ -78,7 +76,8 @@ class BrokenCount:
     def __init__(self, name: str, content: IndexContent, target: TableIndexes, former: int) -> None:
         """Begin to count. `former` is the result for the state that this one has replaced."""
         self.content, self.target = content, target
-        self._changed = content.changed_values = target.observers[name] = set()
+        self._changed = target.observers[name] = set()
+        content.on_replace = self._note
         self._cursor: bytes | None = b""
         self._missing: dict[bytes, int] = {}
         """The number of entries of each value that is no key."""
@@ -95,10 +94,25 @@ class BrokenCount:
         """The count. A warning must not vanish only because the count has begun anew."""
         return self._sum if self._cursor is None else max(self._sum, self._former)
 
+    def close(self) -> int:
+        """End the reference cycle that would keep a replaced index in memory; return `total`."""
+        self.content.on_replace = None
+        return self.total
+
     def example(self) -> bytes | None:
         """Return one of the counted entries, if there is one."""
         value = next(iter(self._missing), None)
         return None if value is None else self.content.entries.first(value, value + AFTER_KEYS)
+
+    def _note(self, key: bytes, old: RowEntries, new: RowEntries) -> None:
+        end = -len(key) - LENGTH_BYTES
+        for entry in new or ():
+            if entry < UNKNOWN:
+                self._changed.add(entry[:end])
+        # The loss of an entry matters only if it was counted.
+        for entry in (old or ()) if self._missing else ():
+            if entry[:end] in self._missing:
+                self._changed.add(entry[:end])
 
     def step(self, rows: SortedRows) -> None:
         """Compare some values with the `rows` of the target. The index must be up to date."""
@@ -117,8 +131,9 @@ class BrokenCount:
                 self._cursor = value + AFTER_KEYS
 
     def _count(self, value: bytes, rows: SortedRows) -> None:
-        self._sum -= self._missing.pop(value, 0)
-        entries = self.content.entries
-        if rows.get(value) is MISSING and (count := entries.count(value, value + AFTER_KEYS)):
-            self._missing[value] = count
+        if self._missing:
+            self._sum -= self._missing.pop(value, 0)
+        entries, end = self.content.entries, value + AFTER_KEYS
+        if rows.get(value) is MISSING and entries.first(value, end) is not None:
+            count = self._missing[value] = entries.count(value, end)
             self._sum += count

@@ -10,7 +10,7 @@ from typing import Any, Final, Generic, Self, TypeVar, get_args
 
 from raft.errors import BadConfiguration
 from raft.objects.durable.indexes.definition import USAGE, Declared, Definition, Duplicate
-from raft.objects.durable.indexes.references import check_deleted, check_gained
+from raft.objects.durable.indexes.references import check_deleted, refusal_for
 from raft.objects.durable.indexes.tracking import Indexes
 from raft.objects.durable.rows.declaration import decorated_defaults
 from raft.objects.durable.rows.fields import Field
@@ -315,8 +315,9 @@ def check_without_node(instance: Any) -> tuple[Callable[[], None], Callable[[], 
                 present = _keys_of(instance, target)
                 for key in sorted(former_keys[target] - present):
                     check_deleted(source.definition, content, key)
-                gained = sorted(_entries_of(content) - _entries_of(former))
-                check_gained(source.definition, gained, present.__contains__)
+                for entry in sorted(_entries_of(content) - _entries_of(former)):
+                    if split(entry)[0] not in present:
+                        raise refusal_for(source.definition, entry, is_deleted=False)
 
     _IN_COMMAND.add(id(instance))
     return end, check

@@ -7,7 +7,7 @@ value is the beginning of another, so entries are ordered by value and then by k
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from copy import copy
 from itertools import accumulate, chain
 from typing import Final
@@ -142,7 +142,7 @@ class IndexContent:
         unknown_count: the number of rows whose value is `UNKNOWN`.
         hang_count: how often its function was interrupted.
         is_abandoned: whether that has happened so often that it is no longer called.
-        changed_values: if it is a set, `replace` adds the values that gain or lose an entry.
+        on_replace: if set, it gets the key of each changed row, with its old and new entries.
     """
 
     def __init__(self, is_unique: bool) -> None:
@@ -152,7 +152,7 @@ class IndexContent:
         self.unknown_count = 0
         self.hang_count = 0
         self.is_abandoned = False
-        self.changed_values: set[bytes] | None = None
+        self.on_replace: Callable[[bytes, RowEntries, RowEntries], None] | None = None
         self._is_unique = is_unique
         self._by_key = SortedRows()
 
@@ -160,7 +160,7 @@ class IndexContent:
         """Return an independent copy."""
         other = copy(self)
         other.entries, other._by_key = self.entries.fork(), self._by_key.fork()
-        other.changed_values = None
+        other.on_replace = None
         return other
 
     def of(self, key: bytes) -> RowEntries:
@@ -181,10 +181,8 @@ class IndexContent:
                 elif self.duplicate_count and self._has_value(entry, key):
                     self.duplicate_count -= 1
             self._by_key.exchange(key, self._add(key, new))
-            if self.changed_values is not None:
-                for entry in (old or ()) + (new or ()):
-                    if entry < UNKNOWN:
-                        self.changed_values.add(entry[: -len(key) - LENGTH_BYTES])
+            if self.on_replace is not None:
+                self.on_replace(key, old, new)
         return old
 
     def extend(self, rows: dict[bytes, RowEntries]) -> None:
