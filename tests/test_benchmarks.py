@@ -44,6 +44,8 @@ RUNS = {
         r"(?s)by CPU time.*1 pending.*each with a job.*were late.*1 rows migrated",
     ),
     "durable": ({"JOBS": 10}, "--rows 100", "main()", r"migration .* \d+ elections"),
+    "columns": ({}, "--rows 200 400 --rounds 1", "main()", r"400 rows: .* as fast; .* \d+ KiB"),
+    "references": ({"BOOKS": 10}, "--rounds 1 --commands 10", "main()", r"a pass: [\d.]+ times"),
     "coordination": ({"LOCKS": 1}, "locks", "main()", r"lock and release [\d.]+ ms"),
     "command_line": ({"ASKING": ("status",)}, "", "main(1)", r"--config, TLS +median +\d+ ms"),
     "preferred_leader": ({"FAILOVERS": 1}, "failovers", "task.react(b.main)", r"\d of 1 elections"),

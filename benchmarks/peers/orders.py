@@ -17,6 +17,7 @@ import tempfile
 import time
 from contextlib import ExitStack, suppress
 from decimal import Decimal
+from functools import partial
 from itertools import count, islice
 from pathlib import Path
 from typing import Any
@@ -41,6 +42,7 @@ class ClassShop:
         coordination = BlockingCoordination(addresses, timeout_seconds=60, lease_seconds=120)
         self.queue = stack.enter_context(coordination).queue("mail")
         self.report, self.sums = self.shop.report, self.shop.sums
+        self.report_columns = self.shop.report_columns
         self.mark_mailed = self.shop.mark_mailed
         self.awaited_count = 0
 
@@ -111,15 +113,15 @@ class Turn:
         self.shop.drain()
         self.seconds = time.monotonic() - began
 
-    def report(self) -> object:
-        return None if self.client else self.shop.report()
+    def report(self, form: str = "report") -> object:
+        return None if self.client else getattr(self.shop, form)()
 
-    def during_report(self) -> None:
+    def during_report(self, form: str = "report") -> None:
         """One client runs reports for a second. Every 10 ms, one reads and another writes."""
         if not self.client:
             end = time.monotonic() + 1
             while time.monotonic() < end:
-                self.shop.report()
+                self.report(form)
             self.event.set()
         while self.client in (1, 2) and not self.event.wait(0.01):
             began = time.monotonic()
@@ -138,6 +140,8 @@ ROWS = {
     "backlog": (Turn.backlog, BACKLOG),
     "report": (Turn.report, 0),
     "during-report": (Turn.during_report, 0),
+    "columns": (partial(Turn.report, form="report_columns"), 0),
+    "during-columns": (partial(Turn.during_report, form="report_columns"), 0),
 }
 """The work of each row, and its number of calls, or 0 if its figure is a duration."""
 

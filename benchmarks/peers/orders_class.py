@@ -135,6 +135,13 @@ class Shop(Durable):
             sums[order.customer % 100] = sums.get(order.customer % 100, 0) + order.total
         return sums
 
+    @query
+    def report_columns(self) -> dict[int, Decimal]:
+        sums: dict[int, Decimal] = {}
+        for customer, total in self.orders.columns("customer", "total"):
+            sums[customer % 100] = sums.get(customer % 100, 0) + total
+        return sums
+
     @command
     def put_jobs(self, queue: str, start: int, end: int) -> None:
         for number in range(start, end):

@@ -140,5 +140,7 @@ class SqlShop:
         statement = "SELECT customer % 100, sum(total) FROM orders GROUP BY 1"
         return dict(self.execute(statement).fetchall())
 
+    report_columns = report
+
     def sums(self) -> object:
         return list(self.execute(SUMS).fetchone())

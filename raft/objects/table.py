@@ -22,6 +22,13 @@ from collections.abc import (
 from itertools import chain
 from typing import Any, Final, TypeVar, overload
 
+from raft.objects.durable.values.columns import (
+    Columns,
+    Names,
+    check_names_of_row,
+    copied_columns_of,
+)
+
 K = TypeVar("K")
 V = TypeVar("V")
 T = TypeVar("T")
@@ -212,6 +219,8 @@ class Storage:
     """Whether commands must behave as under txraft 0.1, whose log may be replayed."""
     is_replayed = False
     """Whether old commands run again, so that those that raised a TypeError must still do so."""
+    check_columns: Callable[[Names], None] | None = None
+    """Raises for names that are no fields of the rows, if the table's annotation is known."""
 
     def __init__(self) -> None:
         self.rows = SortedRows()
@@ -264,6 +273,20 @@ class Storage:
     def last_with(self, prefix: Any) -> Iterator[tuple[Any, Any]]:
         """Yield the rows of `starting_with` in reverse order."""
         return (pair for pair in self.range(prefix, None, True) if pair[0][: len(prefix)] == prefix)
+
+    def columns(self, names: Names) -> Iterator[Columns]:
+        """See `Table`."""
+        if self.is_replayed:
+            # A node of an earlier release raises this class, and all nodes must agree.
+            raise AttributeError("only a table of a Durable class has columns(); use values()")
+        if self.check_columns is not None:
+            self.check_columns(names)
+        return self._checked_columns(names)
+
+    def _checked_columns(self, names: Names) -> Iterator[Columns]:
+        for _, row in self.range(None, None, False):
+            check_names_of_row(row, names)
+            yield copied_columns_of(row, names)
 
 
 class Table(MutableMapping[K, V]):
@@ -343,6 +366,18 @@ class Table(MutableMapping[K, V]):
         """Return a view of the values, in the order of their keys."""
         return _Values(self)
 
+    def columns(self, name: str, /, *names: str) -> Iterator[tuple[Any, ...]]:
+        """Yield a tuple with the named fields of each row, in the order of the keys.
+
+        It gives the same values as a loop over `values()`, but as copies, and a node of a `Durable`
+        class skips the other fields, which is several times as fast. A key that a row of a
+        `TypedDict` lacks is None.
+
+        Raises:
+            CommandError: the rows are no records, or a name is none of their stored fields.
+        """
+        return self._columns((name, *names))
+
     def clear(self) -> None:
         """Remove all rows."""
         for key in self:
@@ -389,6 +424,9 @@ class Table(MutableMapping[K, V]):
 
     def _values(self) -> Iterator[V]:
         return (value for _, value in self.range())
+
+    def _columns(self, names: Names) -> Iterator[Columns]:
+        return self._storage.columns(names)
 
     def _check_reversible(self) -> None:
         if self._is_replayed():

@@ -41,8 +41,13 @@ class Helper:
     def late(self):
         return self.app.cents
 
+@dataclass
+class Sale:
+    cents: int
+
 class App(Durable):
     cents: Table[int, int]
+    sales: Table[int, Sale]
     count: int = 0
 
     def __init__(self):
@@ -51,6 +56,10 @@ class App(Durable):
     @query
     def total(self, pause: float = 0.001) -> int:
         return sum(sleep(pause) or RATES["tea"] * each for each in self.cents.values())
+
+    @query
+    def takings(self, pause: float) -> int:
+        return sum(sleep(pause) or cents for (cents,) in self.sales.columns("cents"))
 
     @query
     def forecast(self) -> None:
@@ -214,6 +223,17 @@ async def test_an_endless_query_ends_when_its_caller_leaves(app, loop, logged_te
     assert error.reason == "too-long"
     await until(lambda: any("The query report() was interrupted" in it for it in logged_texts))
     assert not report_threads()
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_report_over_columns_moves_to_a_thread_and_ends_when_its_caller_leaves(app):
+    await app.start()
+    await app.do("self.sales.update(dict.fromkeys(range(100), Sale(2)))")
+    assert await app.node.read(["takings", {"pause": 0.001}]) == 200
+    assert app.in_threads == ["takings"]
+    error = await outcome(app.node.read(["takings", {"pause": 0.1}], 1.5))
+    assert error.reason == "too-long"
+    await until(lambda: not report_threads())
 
 
 @pytest_twisted.ensureDeferred

@@ -12,10 +12,12 @@ import re
 from collections.abc import Iterator
 from contextlib import suppress
 from copy import deepcopy
+from functools import partial
 from typing import Any, Final, get_origin
 
 import attrs
 
+from raft.objects.durable.values.columns import Names, check_names
 from raft.objects.durable.values.hints import (
     hint_of,
     members_of,
@@ -150,10 +152,19 @@ class _OwnDefault:
     def __set__(self, instance: Any, value: Any) -> None:
         if value is self._default:
             value = Table() if value is _NEW_TABLE else deepcopy(value)
+            if type(value) is Table:
+                value._storage.check_columns = partial(_check_columns, type(instance), self._name)
         if self._slot is not None:
             self._slot.__set__(instance, value)
         else:
             vars(instance)[self._name] = value
+
+
+def _check_columns(kind: Any, table: str, names: Names) -> None:
+    """Refuse without a node the names that a node would refuse, even if the table is empty."""
+    for field in kind._raft_plan().fields:
+        if field.name == table:
+            check_names(table, field.node, names)
 
 
 class _Remote:

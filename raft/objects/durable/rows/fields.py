@@ -14,6 +14,7 @@ from raft.errors import CommandError
 from raft.objects.durable.state.store import FIELDS, Write
 from raft.objects.durable.values import bounds, check, keys, unpack
 from raft.objects.durable.values.annotations import node_of
+from raft.objects.durable.values.columns import ColumnReader, Names, column_reader_for
 from raft.objects.durable.values.generated_reader import UNFIT, reader_for
 from raft.objects.durable.values.generated_writer import writer_for
 from raft.objects.durable.values.marks import EXTRAS
@@ -29,6 +30,8 @@ _log = Logger()
 ROW_BYTES: Final = 4 << 20
 LARGE_ROW_BYTES: Final = 256 << 10
 """A larger row is reported, since each change of it decodes, encodes and logs all of it."""
+MOST_COLUMN_READERS: Final = 64
+"""The names that `Table.columns` gets may come from callers, in any number of combinations."""
 
 
 def bad_value(place: str, error: Exception) -> CommandError:
@@ -62,7 +65,7 @@ class Field:
         self.table = stored_name if self.is_table else FIELDS
         self.key = b"" if self.is_table else stored_name.encode()
         self.place = f"{name}[...]" if self.is_table else name
-        self.shape = self.node.shape()
+        self.shape = self._recorded_rows = self.node.shape()
         if self.is_table:
             self.key_node = node_of(types[0], renamed)
             self.key_shape = _key_shape(self.key_node)
@@ -76,6 +79,8 @@ class Field:
         self.is_tracked, self.lacks_fields = self.node.is_mutable, False
         self.last: tuple[bytes | None, Any] = None, None
         self._decode_fast: Callable[[bytes], Any] = self._decode_first
+        self._column_readers: dict[Names, ColumnReader | None] = {}
+        self._has_other_decoder = False
         self._dump: Dump = self._dump_first
         self._is_reported = False
         self.has_models = bool(models := models_in(self.node))
@@ -87,7 +92,9 @@ class Field:
     def learn(self, recorded: Shape, release: Release) -> None:
         """Prepare to read all that the `recorded` shape of this field covers."""
         node = self.node
-        node.learn(recorded.items[1] if self.is_table else recorded, release)
+        self._recorded_rows = recorded.items[1] if self.is_table else recorded
+        self._column_readers = {}
+        node.learn(self._recorded_rows, release)
         self.reading = fingerprint(recorded.as_read_by(self.shape))
         self.lacks_fields, self.last = release.lacks_fields, (None, None)
         self.is_tracked = node.is_mutable or release.lacks_fields
@@ -170,12 +177,22 @@ class Field:
     @contextmanager
     def decoding_with(self, decode: Callable[[bytes], Any]) -> Iterator[None]:
         """Let another function decode the rows within the block."""
-        before = self._decode_fast
-        self._decode_fast = decode
+        before = self._decode_fast, self._has_other_decoder
+        self._decode_fast, self._has_other_decoder = decode, True
         try:
             yield
         finally:
-            self._decode_fast = before
+            self._decode_fast, self._has_other_decoder = before
+
+    def column_reader(self, names: Names) -> ColumnReader | None:
+        """Return the fast path for some fields of the rows, or None if `decode` must read them."""
+        if self._has_other_decoder:
+            return None
+        if names not in (readers := self._column_readers):
+            if len(readers) >= MOST_COLUMN_READERS:
+                readers.clear()
+            readers[names] = column_reader_for(self.node, self._recorded_rows, names)
+        return readers[names]
 
     def decode(self, content: bytes) -> Any:
         """Return a new object for a stored row, or raise `CommandError`."""

@@ -76,6 +76,10 @@ class Forwarding(Storage):
         """See `Storage`."""
         return self.served.starting_with(prefix, reverse=True)
 
+    def columns(self, names: tuple[str, ...]) -> Iterator[tuple[Any, ...]]:
+        """See `Storage`."""
+        return self.served.columns(*names)
+
 
 def unforwarded(table: Table[Any, Any]) -> Table[Any, Any]:
     """Return a table with the initial rows, even if another node in this process serves `table`."""

@@ -3,17 +3,31 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any
+from contextlib import suppress
+from itertools import islice
+from typing import Any, Final
 
 from raft.objects.durable.rows.fields import Field, bad_value
 from raft.objects.durable.rows.shared_fields import Forwarding
 from raft.objects.durable.rows.unit import Unit
 from raft.objects.durable.serving.bindings import Binding, Bindings
 from raft.objects.durable.values import keys
+from raft.objects.durable.values.columns import (
+    Columns,
+    Names,
+    check_names,
+    columns_of,
+    copied_columns_of,
+)
+from raft.objects.durable.values.generated_reader import UNFIT
 from raft.objects.durable.values.shapes import Misfit
 from raft.objects.table import MISSING, SortedRows, Table
 
 Pairs = Iterable[tuple[bytes, bytes]]
+
+BATCH_ROWS: Final = 128
+BATCH_BYTES: Final = 128 << 10
+"""`columns` decodes at most so much in one call, during which no other thread runs."""
 
 
 class ServedTable(Table[Any, Any]):
@@ -109,6 +123,26 @@ class ServedTable(Table[Any, Any]):
                 unit.touch(field, b"")
             yield field.decode(row)
 
+    def _columns(self, names: Names) -> Iterator[Columns]:
+        field = self._open()[1]
+        check_names(field.name, field.node, names)
+        return self._column_scan(names)
+
+    def _column_scan(self, names: Names) -> Iterator[Columns]:
+        unit, field, rows = self._open()
+        pairs = _scan(unit, field, rows.forwards(MISSING))
+        if unit.copies is None:
+            yield from (_present_columns(unit, field, key, row, names) for key, row in pairs)
+            return
+        call, left = unit.call, rows.unchanging()
+        while batch := list(islice(left, BATCH_ROWS)):
+            # The loop's body may be slow, so a query gives way at the same rows as in `_values`.
+            for each in _stored_columns(field, batch, names):
+                unit.progress += 1
+                if unit.progress >= call.check_at:
+                    unit.touch(field, b"")
+                yield each
+
     def clear(self) -> None:
         """See `Table`."""
         unit, field, rows = self._open()
@@ -145,6 +179,28 @@ def binding_of(table: object) -> tuple[Binding, Field] | None:
         return None
     binding = table._bindings.current()
     return binding, binding.fields[table._position]
+
+
+def _stored_columns(field: Field, rows: list[bytes], names: Names) -> Iterable[Columns]:
+    """Read some fields of stored rows. An unreadable row raises only when it is reached."""
+    read = field.column_reader(names)
+    if read is not None and (len(rows) == 1 or sum(map(len, rows)) <= BATCH_BYTES):
+        with suppress(*UNFIT):
+            return read(rows)
+    elif read is not None:
+        return (each for row in rows for each in _stored_columns(field, [row], names))
+    return (columns_of(field.decode(row), names) for row in rows)
+
+
+def _present_columns(unit: Unit, field: Field, key: bytes, row: bytes, names: Names) -> Columns:
+    """Read some fields of a row that a command may have changed."""
+    # A command is refused if it stores the copy of a record, and so drops a newer release's field.
+    # Only `read` lets the unit notice that.
+    if unit.rows is not None and (field.lacks_fields or (field, key) in unit.rows):
+        return copied_columns_of(unit.read(field, key, row), names)
+    unit.touch(field, key)
+    (found,) = _stored_columns(field, [row], names)
+    return found
 
 
 def _bound(field: Field, key: object) -> bytes:

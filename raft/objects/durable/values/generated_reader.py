@@ -27,7 +27,7 @@ from raft.objects.durable.values.function_source import (
 from raft.objects.durable.values.marks import RESERVED_KEYS, UNSET_FIELDS
 from raft.objects.durable.values.models import ModelRecord
 from raft.objects.durable.values.nodes import READING, Node
-from raft.objects.durable.values.records import Record
+from raft.objects.durable.values.records import Record, Slot
 from raft.objects.durable.values.scalars import Native, Text
 from raft.objects.durable.values.shapes import Misfit
 
@@ -54,6 +54,42 @@ def reader_for(node: Node) -> Callable[[bytes], Any]:
         return decode
     source = FunctionSource("content")
     return source.function(finish(source, f"{source.constant(decode)}(content)"))
+
+
+def fields_reader_for(
+    node: Record, wanted: list[Slot], checked: list[Slot], marks: list[str]
+) -> Callable[[bytes], list[tuple[Any, ...]]]:
+    """Return a function that reads an array of records, and gives the `wanted` fields of each.
+
+    It also reads the `checked` fields, and skips all others. A record with one of `marks` is unfit.
+    """
+    slots = {each.name: each for each in (*wanted, *checked)}
+    steps = {name: _step(each.node, 1) for name, each in slots.items()}
+    fields: list[Any] = [
+        (f"field{at}", steps[name].hint, _field(node, each, steps[name].hint))
+        for at, (name, each) in enumerate(slots.items())
+    ]
+    for at, mark in enumerate(marks):
+        fields.append((f"mark{at}", None, msgspec.field(name=mark, default=None)))
+    row: Any = msgspec.defstruct("Row", fields, gc=False, kw_only=True)
+    source = FunctionSource("content")
+    decode = source.constant(msgspec.msgpack.Decoder(list[row]).decode)
+    found, decoded = source.variable("[]"), source.variable()
+    with source.block(f"for {decoded} in {decode}(content)"):
+        values = {}
+        for at, (name, (_, finish)) in enumerate(steps.items()):
+            part = f"{decoded}.field{at}"
+            values[name] = source.variable(finish(source, part)) if finish else part
+        source.add(f"{found}.append(({', '.join(values[each.name] for each in wanted)},))")
+    return source.function(found)
+
+
+def _field(node: Record, slot: Slot, hint: Any) -> Any:
+    """Return a field for msgspec, with the value that it has in the rows from before it existed."""
+    if slot.may_be_absent or not (content := node.first_defaults.get(slot.stored_name)):
+        return msgspec.field(name=slot.stored_name)
+    default = partial(msgspec.msgpack.Decoder(hint).decode, content)
+    return msgspec.field(name=slot.stored_name, default_factory=default)
 
 
 def _step(node: Node, level: int) -> _Step:
@@ -117,14 +153,10 @@ def _of_record(node: Record, level: int) -> _Step | None:
         return None
     fields: list[Any] = []
     finishes = {}
-    for name, stored_name, inner, _ in node.slots:
-        hint, finish = _step(inner, level)
-        field = msgspec.field(name=stored_name)
-        if not is_model and (content := node.first_defaults.get(stored_name)):
-            default = partial(msgspec.msgpack.Decoder(hint).decode, content)
-            field = msgspec.field(name=stored_name, default_factory=default)
-        fields.append((name, hint, field))
-        finishes[name] = finish
+    for slot in node.slots:
+        hint, finishes[slot.name] = _step(slot.node, level)
+        field = msgspec.field(name=slot.stored_name) if is_model else _field(node, slot, hint)
+        fields.append((slot.name, hint, field))
     foreign = [] if is_model else sorted(node.foreign.keys() - RESERVED_KEYS)
     ignored = {f"_raft_{at}": name for at, name in enumerate(foreign) if name.isidentifier()}
     fields += [(at, Any, msgspec.field(name=name, default=None)) for at, name in ignored.items()]
