@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
-from itertools import islice
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, islice
 from typing import Any, Final
 
 from raft.objects.durable.rows.fields import Field, bad_value
@@ -21,6 +20,7 @@ from raft.objects.durable.values.columns import (
 )
 from raft.objects.durable.values.generated_reader import UNFIT
 from raft.objects.durable.values.shapes import Misfit
+from raft.objects.isolation.calls import PACED_ROWS
 from raft.objects.table import MISSING, SortedRows, Table
 
 Pairs = Iterable[tuple[bytes, bytes]]
@@ -126,22 +126,26 @@ class ServedTable(Table[Any, Any]):
     def _columns(self, names: Names) -> Iterator[Columns]:
         field = self._open()[1]
         check_names(field.name, field.node, names)
-        return self._column_scan(names)
+        return chain.from_iterable(self._column_runs(names))
 
-    def _column_scan(self, names: Names) -> Iterator[Columns]:
+    def _column_runs(self, names: Names) -> Iterator[Sequence[Columns]]:
+        """Yield the fields of a few rows at a time. A step for each row would cost a tenth more."""
         unit, field, rows = self._open()
         pairs = _scan(unit, field, rows.forwards(MISSING))
         if unit.copies is None:
-            yield from (_present_columns(unit, field, key, row, names) for key, row in pairs)
+            yield from ([_present_columns(unit, field, key, row, names)] for key, row in pairs)
             return
-        call, left = unit.call, rows.unchanging()
+        left = rows.unchanging()
         while batch := list(islice(left, BATCH_ROWS)):
-            # The loop's body may be slow, so a query gives way at the same rows as in `_values`.
-            for each in _stored_columns(field, batch, names):
-                unit.progress += 1
-                if unit.progress >= call.check_at:
+            is_small = sum(map(len, batch)) <= BATCH_BYTES
+            if is_small and (found := _fast_columns(field, batch, names)):
+                # The loop's body may be slow, so the query gives way as often as in `_values`.
+                for at in range(0, len(found), PACED_ROWS):
+                    unit.progress += PACED_ROWS - 1
                     unit.touch(field, b"")
-                yield each
+                    yield found[at : at + PACED_ROWS]
+            else:
+                yield from ([_stored_columns(unit, field, b"", row, names)] for row in batch)
 
     def clear(self) -> None:
         """See `Table`."""
@@ -181,15 +185,19 @@ def binding_of(table: object) -> tuple[Binding, Field] | None:
     return binding, binding.fields[table._position]
 
 
-def _stored_columns(field: Field, rows: list[bytes], names: Names) -> Iterable[Columns]:
-    """Read some fields of stored rows. An unreadable row raises only when it is reached."""
+def _fast_columns(field: Field, rows: list[bytes], names: Names) -> list[Columns]:
+    """Read some fields of stored rows, or return nothing if one row needs the general path."""
     read = field.column_reader(names)
-    if read is not None and (len(rows) == 1 or sum(map(len, rows)) <= BATCH_BYTES):
-        with suppress(*UNFIT):
-            return read(rows)
-    elif read is not None:
-        return (each for row in rows for each in _stored_columns(field, [row], names))
-    return (columns_of(field.decode(row), names) for row in rows)
+    try:
+        return [] if read is None else read(rows)
+    except UNFIT:
+        return []
+
+
+def _stored_columns(unit: Unit, field: Field, key: bytes, row: bytes, names: Names) -> Columns:
+    unit.touch(field, key)
+    found = _fast_columns(field, [row], names)
+    return found[0] if found else columns_of(field.decode(row), names)
 
 
 def _present_columns(unit: Unit, field: Field, key: bytes, row: bytes, names: Names) -> Columns:
@@ -198,9 +206,7 @@ def _present_columns(unit: Unit, field: Field, key: bytes, row: bytes, names: Na
     # Only `read` lets the unit notice that.
     if unit.rows is not None and (field.lacks_fields or (field, key) in unit.rows):
         return copied_columns_of(unit.read(field, key, row), names)
-    unit.touch(field, key)
-    (found,) = _stored_columns(field, [row], names)
-    return found
+    return _stored_columns(unit, field, key, row, names)
 
 
 def _bound(field: Field, key: object) -> bytes:
