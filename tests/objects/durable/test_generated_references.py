@@ -38,6 +38,7 @@ class App(Durable):
     authors: Table[int, Author]
     shelves: Table[tuple[str, int], None]
     books: Table[int, Book]
+    commands: Table[int, list[list[Any]]]
     by_mentor = Index[int, int, Author]("authors", lambda _, it: it.mentor, references="authors")
     by_author = Index[int, int, Book]("books", lambda _, it: it.author, references="authors")
     by_editor = Index[int, int, Book]("books", lambda _, it: it.editors, references="authors")
@@ -51,6 +52,15 @@ class App(Durable):
             getattr(self, name)(*given)
         if raises:
             raise Undone
+
+    @command
+    def run_in_pass(self, commands: list[list[list[Any]]]) -> None:
+        self.commands.update(enumerate(commands))
+        start_pass("all", self.commands, self.run_row)
+
+    @command
+    def run_row(self, key: int) -> None:
+        self.run(self.commands[key])
 
     def inner(self, steps, raises):
         try:
@@ -273,6 +283,22 @@ def test_a_class_accepts_the_same_commands_as_sqlite(seed, has_node):
     assert counts["accepted"] > 50
     assert counts["many rows"] or not has_node
     assert len(counts) >= 8, counts
+
+
+@pytest.mark.parametrize("seed", ci_and_deep(range(1, 61), 1))
+def test_each_row_of_a_pass_is_judged_like_a_transaction(seed):
+    rng, kind = random.Random(seed), module_of(SOURCE).App
+    with closing(Database()) as database, InProcessCluster(kind, nodes=1) as cluster:
+        app, refused_count = type("Remote", (BlockingProxy, kind), {})(cluster), 0
+        for _ in range(5):
+            app.run_in_pass(commands := [draw_steps(rng) for _ in range(100)])
+            cluster.advance(1)
+            refused_count += sum(bool(database.run(each)) for each in commands)
+            assert app.rows() == database.rows()
+        (counts,) = (
+            it for it in cluster.nodes["n1"].status()["methods"] if it["name"] == "run_row"
+        )
+    assert (counts["calls"], counts["refusals"], counts["failures"]) == (500, refused_count, 0)
 
 
 @pytest.mark.parametrize("seed", ci_and_deep(range(30), 1))

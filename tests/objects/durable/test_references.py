@@ -551,6 +551,14 @@ def test_the_count_goes_in_steps_for_which_no_call_waits(monkeypatch):
         assert not node.replica.machine.indexes.is_counting
 
 
+def test_a_cascade_is_not_counted_while_the_index_lags():
+    release = Release(LIBRARY).do(f"{FILL}; self.add(11, 1); self.add(12, 1)")
+    assert counted(release) == 0
+    release.do("self.books.clear(); self.remove(1)")
+    (builder := release.machine.indexes).step(lambda: True)
+    assert (builder.backlog, builder.facts()[0].broken_references) == (2, 0)
+
+
 def test_a_deletion_fails_while_the_function_fails_for_an_old_row():
     failing = LIBRARY.replace("it.author,", "it.author + 0,")
     with Library(UNCHECKED) as cluster:
