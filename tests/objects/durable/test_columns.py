@@ -3,7 +3,6 @@
 import random
 import tracemalloc
 from collections import Counter
-from itertools import pairwise
 
 import pytest
 
@@ -300,7 +299,7 @@ class Old(Replicated):
         cluster.write(["scan", {}])
 
 
-def test_a_query_gives_way_as_often_as_with_values(monkeypatch):
+def test_a_query_gives_way_at_the_same_rows_as_with_values(monkeypatch):
     release = Release(ORDERS).do("for n in range(300): self.rows[n] = Row(n, Decimal(n), [])")
     run, seen, found = calls.CallSite.run, release.module.SEEN, []
 
@@ -313,8 +312,8 @@ def test_a_query_gives_way_as_often_as_with_values(monkeypatch):
         found.append([])
         seen.clear()
         release.see(f"[SEEN.append(it) for it in self.rows.{scan}]")
-    gaps = [max(end - start for start, end in pairwise([0, *each, 300])) for each in found]
-    assert gaps == [calls.PACED_ROWS] * 2
+    assert found[0] == found[1]
+    assert len(found[0]) == 301 // calls.PACED_ROWS
 
 
 @pytest.mark.parametrize("place", ["query", "command"])

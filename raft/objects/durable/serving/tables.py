@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain, islice
+from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Any, Final
 
 from raft.objects.durable.rows.fields import Field, bad_value
@@ -20,7 +20,6 @@ from raft.objects.durable.values.columns import (
 )
 from raft.objects.durable.values.generated_reader import UNFIT
 from raft.objects.durable.values.shapes import Misfit
-from raft.objects.isolation.calls import PACED_ROWS
 from raft.objects.table import MISSING, SortedRows, Table
 
 Pairs = Iterable[tuple[bytes, bytes]]
@@ -126,26 +125,26 @@ class ServedTable(Table[Any, Any]):
     def _columns(self, names: Names) -> Iterator[Columns]:
         field = self._open()[1]
         check_names(field.name, field.node, names)
-        return chain.from_iterable(self._column_runs(names))
+        return self._column_scan(names)
 
-    def _column_runs(self, names: Names) -> Iterator[Sequence[Columns]]:
-        """Yield the fields of a few rows at a time. A step for each row would cost a tenth more."""
+    def _column_scan(self, names: Names) -> Iterator[Columns]:
         unit, field, rows = self._open()
         pairs = _scan(unit, field, rows.forwards(MISSING))
         if unit.copies is None:
-            yield from ([_present_columns(unit, field, key, row, names)] for key, row in pairs)
+            yield from (_present_columns(unit, field, key, row, names) for key, row in pairs)
             return
-        left = rows.unchanging()
+        call, left = unit.call, rows.unchanging()
         while batch := list(islice(left, BATCH_ROWS)):
             is_small = sum(map(len, batch)) <= BATCH_BYTES
             if is_small and (found := _fast_columns(field, batch, names)):
-                # The loop's body may be slow, so the query gives way as often as in `_values`.
-                for at in range(0, len(found), PACED_ROWS):
-                    unit.progress += PACED_ROWS - 1
-                    unit.touch(field, b"")
-                    yield found[at : at + PACED_ROWS]
+                # The loop's body may be slow, so the query gives way wherever `_values` would.
+                for each in found:
+                    unit.progress += 1
+                    if unit.progress >= call.check_at:
+                        unit.touch(field, b"")
+                    yield each
             else:
-                yield from ([_stored_columns(unit, field, b"", row, names)] for row in batch)
+                yield from (_stored_columns(unit, field, b"", row, names) for row in batch)
 
     def clear(self) -> None:
         """See `Table`."""
