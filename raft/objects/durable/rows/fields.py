@@ -56,6 +56,42 @@ class Field:
         last: the latest bytes of an immutable field that is no table, with their value.
     """
 
+    # Without slots, CPython reads the attributes of an object more slowly from the thirtieth on.
+    __slots__ = (
+        "_column_readers",
+        "_decode_fast",
+        "_dump",
+        "_exact_parts",
+        "_has_other_decoder",
+        "_is_reported",
+        "_recorded_rows",
+        "_typed_key",
+        "encode_key",
+        "has_models",
+        "has_private",
+        "has_times",
+        "initial",
+        "is_new",
+        "is_recorded",
+        "is_table",
+        "is_tracked",
+        "key",
+        "key_node",
+        "key_shape",
+        "lacks_fields",
+        "last",
+        "name",
+        "node",
+        "place",
+        "problem",
+        "reading",
+        "refusal_count",
+        "shape",
+        "stored_name",
+        "table",
+        "types",
+    )
+
     def __init__(
         self, name: str, stored_name: str, types: tuple[Any, ...], renamed: Mapping[str, str]
     ) -> None:
