@@ -956,7 +956,8 @@ def _of_running(status: Facts, member: Facts) -> Iterator[Problem]:
         yield _problem(
             "moved",
             id,
-            "Clients and the other nodes look for it at its former address, so they may lose it.",
+            "Clients and the other nodes look for it at its registered address, and may lose it.",
+            ("If that is still right, as behind a proxy, put it into the node's [advertise].", ""),
             (
                 "If it has moved, and is no copy of a host that still runs, register that:",
                 shlex.join(["raft", "member", "move", id, *map(readable, filter(None, addresses))]),

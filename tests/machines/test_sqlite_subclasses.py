@@ -242,7 +242,7 @@ class HasAReader(SQLiteDatabase):
         super().close()
 
 
-def test_a_subclass_gets_no_close_without_an_open(tmp_path: Path) -> None:
+def test_a_subclass_gets_one_open_and_a_close_only_at_its_end_or_a_restore(tmp_path: Path) -> None:
     # Version 4 drops the temporary tables of earlier versions with a new connection.
     machine = HasAReader(tmp_path / "a")
     applied(machine, ["execute", "CREATE TABLE temp.x (a)"], 4, TABLE, is_batch=False)
@@ -252,7 +252,7 @@ def test_a_subclass_gets_no_close_without_an_open(tmp_path: Path) -> None:
         with closing(Replica(machine := HasAReader(tmp_path / "b"))) as replica:
             replica.open()
             replica.restore(*source.snapshot())
-            assert machine.calls == ("open", "close", "open")
+            assert machine.calls == ("open", "close")
             assert machine.query(COUNT)["rows"] == [[0]]
 
 

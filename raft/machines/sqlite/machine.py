@@ -891,11 +891,8 @@ class SQLiteDatabase:
             self._generation += 1
         restored.rename(self.path)
         _sync(self._directory)
-        kind = type(self)
-        if kind.close is not SQLiteDatabase.close and kind.open is not SQLiteDatabase.open:
-            self.open()
-        else:
-            self._connect()
+        # A subclass's `open` may not be able to run twice.
+        self._connect()
         remove_database(old)
         close_unused_descriptors()
 

@@ -40,8 +40,11 @@ class LocalState:
         context = self.context
         # After a restart, the evidence is an applied configuration that names this data directory.
         # The leader appends that only once it has met the directory.
-        own = context.replica.configuration.member(context.id)
-        is_named = own is not None and own.incarnation == context.identity.incarnation
+        # An earlier one counts too, since a removed node keeps its state.
+        replica, logged = context.replica, context.server.log.configurations
+        applied = [replica.configuration, *(it for at, it in logged if at <= replica.last_applied)]
+        own = filter(None, (each.member(context.id) for each in applied))
+        is_named = any(each.incarnation == context.identity.incarnation for each in own)
         self._has_had_state = is_named or self.age_seconds() < math.inf
         return self._has_had_state
 

@@ -80,6 +80,18 @@ async def test_a_node_that_restarts_alone_still_answers_local_reads(root):
 
 
 @ensureDeferred
+async def test_a_removed_node_answers_them_after_a_restart_too(root):
+    site = await original(root)
+    leader = await site.leader()
+    node = site.others(leader)[0]
+    await leader.remove(node.id, 15)
+    await until(lambda: node.replica.configuration.member(node.id) is None)
+    await node.stopService()
+    assert await site.start_all(node.id).all[node.id].read(["get", "k"], **LOCAL) == "paid"
+    await site.stop()
+
+
+@ensureDeferred
 async def test_adding_a_wiped_member_again_fails_until_it_is_removed(root, monkeypatch):
     site, node, member = await with_wiped_follower(root, monkeypatch)
     leader = await site.leader()

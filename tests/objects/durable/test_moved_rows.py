@@ -191,3 +191,55 @@ def test_that_line_names_the_classes_too():
     (line,) = re.findall("add the line `(.*?)`", failure(release_with(FULL), [CREDIT], body))
     release = migrated(release_with(FULL), [CREDIT], line, body)
     assert release.see("type(self.accounts[2].entries[1]).__name__") == "Deposit"
+
+
+KEYS = """
+import dataclasses
+from raft.objects import convert_rows
+@dataclass
+class Key:
+    secret: str
+@dataclass
+class User:
+    is_admin: bool = False
+    keys: list[Key] = dataclasses.field(default_factory=list)
+    def __post_init__(self): pass
+class App(Durable):
+    users: Table[str, User]
+"""
+EMPTIES = "def __post_init__(self): pass", "def __post_init__(self): self.keys = []"
+DEMOTES = "def __post_init__(self): pass", "def __post_init__(self): self.is_admin = False"
+USERS = "a=User(True, [Key('1')]), b=User(), c=User(), D=User(), E=User()"
+REBUILDS = "User(*(it and (it is True or [Key(**at) for at in it]) for it in row.values()))"
+
+
+def lower(rows, condition="True"):
+    pairs = f"((at.lower(), {REBUILDS}) for at, row in rows if {condition})"
+    return f"rows = {rows}; self.users.clear()", f"[self.users.__setitem__(*it) for it in {pairs}]"
+
+
+@pytest.mark.parametrize(
+    ("change", "body", "name"),
+    [
+        (EMPTIES, lower("self.former('users')"), "keys.secret"),
+        (EMPTIES, lower("list(self.former('users'))"), "keys.secret"),
+        (EMPTIES, lower("[(at + '2', row) for at, row in self.former('users')]"), "keys.secret"),
+        (DEMOTES, lower("self.former('users')", "at not in 'bc'"), "is_admin"),
+        (
+            EMPTIES,
+            [f"convert_rows(self.users, lambda row: {REBUILDS}, new_key=lambda at, _: at + '2')"],
+            "keys.secret",
+        ),
+    ],
+    ids=["some keys", "collected", "all keys", "dropped defaults", "new_key"],
+)
+def test_other_rows_that_move_or_go_hide_no_reset(change, body, name):
+    first = Release(KEYS).do(f"self.users.update(dict({USERS}))")
+    assert f"would change users.{name} but" in failure(first, [change], *body)
+    first = Release(KEYS).do(f"self.users.update(dict({USERS}))")
+    assert migrated(first, [], *body).see("sum(len(it.keys) for it in self.users.values())") == 1
+
+
+def test_one_of_two_rows_may_be_kept_under_the_key_of_the_other():
+    body = "self.members[0] = Member(**dict(self.former('members'))[1]); del self.members[1]"
+    assert [name for _, name, *_ in migrated(members(), [], body).see(ROWS)] == ["m1", "m2"]

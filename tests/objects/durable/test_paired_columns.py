@@ -89,10 +89,11 @@ NAMES = "lines main mixed named maybe pair total sku day parts weight note".spli
 
 
 def outcome(field, place, rows, names):
-    unit = SimpleNamespace(rebuilt={field: {it[0] for it in rows}}, with_dicts=(), progress=0)
+    rebuilt = {field: {it[0]: True for it in rows}}
+    unit = SimpleNamespace(rebuilt=rebuilt, with_dicts=(), progress=0)
     named = SimpleNamespace(has=names.__contains__, has_class=lambda _: False, is_known=True)
     try:
-        (found := review.Review(unit, lambda: named)).compare(field, place, rows)
+        (found := review.Review(unit, lambda: named)).compare(field, place, None, rows)
     except CommandError as error:
         return unit.last_row, unit.last_values, str(error)
     return found.changed_fields

@@ -78,8 +78,11 @@ class Conversion:
         # A row may be overwritten before its turn, so keep the contents that it has by now.
         left = {key: self._content_at(key) for key, _ in unit.store[field.table].forwards(MISSING)}
         sources: dict[bytes, bytes] = {}
+        rebuilt, origins = unit.rebuilt.pop(field, {}), unit.origins.get(field, {})
+        # Only a table whose type has changed is empty at first, without having lost its rows.
+        is_filled = self._emptied is self._present or bool(left and self._function is None)
         for key, former, row in rows:
-            if (content := left.pop(key, MISSING)) is MISSING and self._emptied is self._present:
+            if (content := left.pop(key, MISSING)) is MISSING and is_filled:
                 continue
             try:
                 target = field.checked_key(new_key(keys.decode(key), row))
@@ -94,6 +97,11 @@ class Conversion:
         for key in sources.values():
             if key not in sources and unit.store[field.table].get(key) is not MISSING:
                 unit.write(field, key, MISSING)
+        for target, key in sources.items():
+            if key in rebuilt:
+                unit.note_rebuilt(field, target, rebuilt[key])
+            sources[target] = origins.get(key, key)
+        unit.origins[field] = sources
 
     def _content_at(self, key: bytes) -> Any:
         try:
@@ -127,7 +135,7 @@ class Conversion:
             if self._may_build:
                 unit.with_dicts.add(field)
         if self._may_build:
-            unit.note_rebuilt(field, target)
+            unit.note_rebuilt(field, target, is_paired=True)
 
     def _changed(self, content: Any, former: bytes, changes: object) -> bytes:
         """Return the row that has `content` by now, which may be `MISSING`, with `changes`."""

@@ -35,7 +35,8 @@ class MigrationUnit(Unit):
         former_place: the table and the key of that row.
         handed_out: the fields whose former rows a migration may store under any key.
         rebuilt: the keys of the rows that code which may have built a record has assigned in those
-            fields, or has converted.
+            fields, or has converted. Each has whether it is known to be made of its former row.
+        origins: the keys from before all migrations of the rows that `new_key` has moved.
         with_dicts: the fields in which such code has returned dicts of changes.
         doubtful_names: the names of the records' fields that those dicts have changed.
         write_count: how many rows the migrations have assigned or deleted.
@@ -54,7 +55,8 @@ class MigrationUnit(Unit):
         self.former_row: object = None
         self.former_place: tuple[str, bytes] | None = None
         self.handed_out: set[Field] = set()
-        self.rebuilt: defaultdict[Field, set[bytes]] = defaultdict(set)
+        self.rebuilt: defaultdict[Field, dict[bytes, bool]] = defaultdict(dict)
+        self.origins: dict[Field, dict[bytes, bytes]] = {}
         self.with_dicts: set[Field] = set()
         self.doubtful_names: set[str] = set()
         self.on_scan: Callable[[Field], None] = lambda _: None
@@ -78,9 +80,9 @@ class MigrationUnit(Unit):
         self.write_count += 1
         if field.has_models:
             keep_unset(value, self.former_row)
-        if field in self.handed_out and value is not MISSING:
-            self.note_rebuilt(field, key)
         is_converted = (field.table, key) == self.former_place
+        if field in self.handed_out and value is not MISSING:
+            self.note_rebuilt(field, key, is_converted)
         # A small migration keeps all its rows. Unknown fields need the work of `_forget_rows`.
         if is_converted and self.write_count > KEPT_ROWS and self._unknown is None:
             if len(self._recent) >= RECENT_ROWS:
@@ -90,10 +92,11 @@ class MigrationUnit(Unit):
             self._recent.append((field, key))
         super().write(field, key, value)
 
-    def note_rebuilt(self, field: Field, key: bytes) -> None:
+    def note_rebuilt(self, field: Field, key: bytes, is_paired: bool) -> None:
         """Have a row compared at the end, since it may have passed through a constructor."""
         if has_records(field.node):
-            self.rebuilt[field].add(key)
+            rebuilt = self.rebuilt[field]
+            rebuilt[key] = is_paired or rebuilt.get(key, False)
 
     def content_of(self, field: Field, key: bytes) -> Any:
         """Return the bytes that a row has by now, or `MISSING`; or raise `Misfit`."""
@@ -192,6 +195,7 @@ class MigrationUnit(Unit):
         self.store.indexes = {}
         self._stored.clear()
         self.rebuilt.clear()
+        self.origins.clear()
         self.with_dicts.clear()
         self._added = {}
         self.on_scan = lambda _: None

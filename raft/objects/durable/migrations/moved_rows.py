@@ -47,19 +47,25 @@ class Exchanges:
 
 
 def replaced_values(
-    before: Rows, after: Rows, may_change: Callable[[Path], bool]
+    before: Rows,
+    after: Rows,
+    may_change: Callable[[Path], bool],
+    may_shrink: Callable[[Path], bool],
 ) -> Iterator[Difference]:
-    """Yield each column that has both lost stored values and got new ones, with only those."""
+    """Yield each column that has lost stored values, with only the values that differ.
+
+    One that `may_shrink`, as when rows were dropped, must also have got new ones.
+    """
     stored, defaults = _hashes(before(), may_change)
     new, _ = _hashes(after(), may_change)
-    for path, hashes in new.items():
-        had, has = Counter(stored[path]), Counter(hashes)
+    for path, hashes in stored.items():
+        had, has = Counter(hashes), Counter(new[path])
         lost, made = had - has, has - had - Counter(defaults[path])
-        if not (lost and made):
+        if not lost or (not made and may_shrink(path)):
             continue
         found = Difference(path, _column(before(), path, lost), _column(after(), path, made))
         found.before.values = as_rewritten(found.after.node, found.before.values)
-        if all(found.excess()):
+        if all(found.excess()) or not made:
             yield found
 
 

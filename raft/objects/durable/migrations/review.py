@@ -1,14 +1,18 @@
 """Counts the rows that the migrations have changed in each field, and refuses unintended changes.
 
 A row that a migration rebuilds from its former row passes through the application's constructors,
-which may ignore a key, convert a value a second time, or choose another class. It is compared with
-the former row under its key, unless the data shows that the table's rows have moved.
+which may ignore a key, convert a value a second time, or choose another class. So it is compared
+with its former row. Where that is unknown, as after `list(self.former(...))`, the data decides:
+
+- A row that has the bytes of a former row which is gone has only moved.
+- Any other is compared with the former row under its key, unless rows have exchanged values.
+- If they have, or if rows have new keys, the columns are compared as a whole.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Container, Iterable, Iterator
 from functools import cached_property, partial
 from typing import Any, Final
 
@@ -52,21 +56,18 @@ class _Unnamed:
     first: tuple[bytes | None, Difference] | None = None
     retyped: Path = ("field",)
     names: set[str] = Factory(set)
-    row_count: int = 0
     exchanges: Exchanges = Factory(Exchanges)
 
     def add(self, key: bytes | None, changes: list[Difference], row: Iterable[Difference]) -> None:
         """Take the unnamed `changes` among all differences of a `row`."""
-        if not changes or self.exchanges.is_found:
+        if not changes:
             return
         if self.first is None:
             self.first = key, changes[0]
             unstored = (it.path for it in row if it.path and not it.before.is_stored)
             self.retyped = min(unstored, default=self.retyped)
-        self.row_count += 1
         for each in changes:
             self.names.update(_naming(each))
-            self.exchanges.add(each)
 
 
 class Review:
@@ -82,16 +83,53 @@ class Review:
 
     def compare(self, field: Field, place: Place, before: SortedRows, rows: Iterable[Row]) -> None:
         """Take the written `rows` that have a former one in `before`, or raise `CommandError`."""
-        unnamed = self._compare_by_key(field, place, rows)
-        if self._has_moved(field, before, unnamed):
-            self._refuse(field, self._compare_as_a_whole(field, place, before), has_moved=True)
-        else:
-            self._refuse(field, unnamed, has_moved=False)
+        lost, made = self._unmatched(field, before)
+        replaced = {key for key in made if lost[before.get(key)]}
+        paired, unpaired = self._compare_by_key(field, place, rows, replaced)
+        self._refuse(field, paired, has_moved=False)
+        is_exchanged = field.is_table and unpaired.exchanges.is_found
+        if not is_exchanged:
+            self._refuse(field, unpaired, has_moved=False)
+        if lost and (is_exchanged or any(before.get(key) is MISSING for key in made)):
+            as_a_whole = self._compare_as_a_whole(field, place, [*lost.elements()], made.values())
+            self._refuse(field, as_a_whole, has_moved=True)
 
-    def _compare_by_key(self, field: Field, place: Place, rows: Iterable[Row]) -> _Unnamed:
+    def _unmatched(
+        self, field: Field, before: SortedRows
+    ) -> tuple[Counter[Any], dict[bytes, bytes]]:
+        """Return the former rows that are gone, and by key the new ones, without known pairs.
+
+        Rows with equal bytes cancel each other out.
+        """
+        unit, rebuilt = self._unit, self._unit.rebuilt.get(field, {})
+        if all(rebuilt.values()):
+            return Counter(), {}
+        after, origin = unit.store[field.table], unit.origins.get(field, {}).get
+        paired = {origin(key, key) for key, is_paired in rebuilt.items() if is_paired}
+        # A field that is no table shares its rows with the others.
+        rows, former = (
+            each.forwards(MISSING) if field.is_table else [(at, each.get(at)) for at in rebuilt]
+            for each in (after, before)
+        )
+        lost = Counter(it for key, it in former if key not in paired and it != after.get(key))
+        made = {}
+        for key, content in rows:
+            unit.progress += 1
+            if rebuilt.get(key) or (content == before.get(key) and key not in paired):
+                continue
+            if lost[content]:
+                lost[content] -= 1
+            else:
+                made[key] = content
+        return +lost, made
+
+    def _compare_by_key(
+        self, field: Field, place: Place, rows: Iterable[Row], replaced: Container[bytes]
+    ) -> tuple[_Unnamed, _Unnamed]:
+        """Return the changes in the rows whose former one is known, and in the `replaced`."""
         unit, comparing, counts = self._unit, Comparing(field.node), Counter[str]()
-        unnamed = _Unnamed()
-        rebuilt = unit.rebuilt.get(field, ())
+        paired, unpaired = _Unnamed(), _Unnamed()
+        rebuilt = unit.rebuilt.get(field, {})
         step = step_for((), field.node, place)
         for group in _groups(rows):
             keys, before, after = zip(*group, strict=True)
@@ -106,41 +144,38 @@ class Review:
             for at in sorted(others):
                 found = [*comparing.differences(place.carried_or_retyped(before[at]), after[at])]
                 counts.update(filter(None, (it.name_within(field.name, found) for it in found)))
-                if found and keys[at] in rebuilt and not unnamed.exchanges.is_found:
-                    unnamed.add(keys[at], self._unnamed_among(found), found)
+                if (key := keys[at]) not in rebuilt:
+                    continue
+                if rebuilt[key]:
+                    paired.add(key, self._unnamed_among(found), found)
+                elif not unpaired.exchanges.is_found:
+                    for each in (changes := self._unnamed_among(found)):
+                        unpaired.exchanges.add(each)
+                    unpaired.add(key, changes if key in replaced else [], found)
         self.changed_fields += [ChangedField(*each) for each in sorted((+counts).items())]
-        return unnamed
+        return paired, unpaired
 
-    def _has_moved(self, field: Field, before: SortedRows, unnamed: _Unnamed) -> bool:
-        """Return whether rebuilt rows are under other keys than their former ones."""
-        unit = self._unit
-        if not (field.is_table and field in unit.handed_out and unit.rebuilt.get(field)):
-            return False
-        if unnamed.exchanges.is_found:
-            return True
-        after = unit.store[field.table]
-        new_count = sum(before.get(key) is MISSING for key, _ in after.forwards(MISSING))
-        has_lost_key = after.count - new_count < before.count
-        # A few new rows beside dropped ones do not explain many rows that differ.
-        return has_lost_key and new_count >= max(1, unnamed.row_count)
-
-    def _compare_as_a_whole(self, field: Field, place: Place, before: SortedRows) -> _Unnamed:
+    def _compare_as_a_whole(
+        self, field: Field, place: Place, lost: Collection[bytes], made: Collection[bytes]
+    ) -> _Unnamed:
         unit, comparing, unnamed = self._unit, Comparing(field.node), _Unnamed()
-        after = unit.store[field.table]
 
-        def columns(rows: SortedRows, others: SortedRows, carry: Any) -> Iterator[Columns]:
-            for key, content in rows.forwards(MISSING):
+        def columns(rows: Iterable[bytes], carry: Any) -> Iterator[Columns]:
+            for content in rows:
                 unit.progress += 1
-                if content != others.get(key):
-                    yield comparing.columns(carry(unpack(content)))
+                yield comparing.columns(carry(unpack(content)))
 
         def may_change(path: Path) -> bool:
             name = path[-1] if path else COUNT
             return name == COUNT or self._named.has(name) or self._may_be_assigned(path)
 
-        former = partial(columns, before, after, place.carried_or_retyped)
-        new = partial(columns, after, before, lambda plain: plain)
-        unnamed.add(None, self._unnamed_among([*replaced_values(former, new, may_change)]), ())
+        def may_shrink(path: Path) -> bool:
+            return len(made) < len(lost) or any(map(self._named.has, path))
+
+        former = partial(columns, lost, place.carried_or_retyped)
+        new = partial(columns, made, lambda plain: plain)
+        found = [*replaced_values(former, new, may_change, may_shrink)]
+        unnamed.add(None, self._unnamed_among(found), ())
         return unnamed
 
     def _may_change(self, name: str) -> bool:
@@ -188,7 +223,10 @@ def _remedy(field: Field, retyped: Path, has_moved: bool) -> str:
         return "assign it after building the record"
     if has_moved:
         call = f"convert_rows(self.{field.name}, new_key=lambda key, row: ...)"
-        return f"rebuild no record, and change the keys with {call}"
+        return (
+            f"rebuild no record, and change the keys with {call}. If the migration has only "
+            "dropped some rows and added others, add that line"
+        )
     changes = "".join(f'{{"{name}": ' for name in retyped) + "..." + "}" * len(retyped)
     return (
         "rebuild no record, and return dicts of only the changed fields, as in "
