@@ -267,7 +267,7 @@ async def test_files_that_a_move_in_the_log_has_outdated_change_nothing(
 
 def moves_in_status(node) -> list[str]:
     found = (each for each in node.status()["problems"] if each["kind"] == "moved")
-    return [step["run"] for each in found for step in each["remedy"]]
+    return [step["run"] for each in found for step in each["remedy"] if step["run"]]
 
 
 @ensureDeferred
