@@ -31,9 +31,9 @@ from twisted.internet import reactor, task
 from twisted.internet.defer import Deferred, gatherResults
 
 from raft.codec import COMMAND_LIMIT_BYTES
+from raft.codec.scanning import header
 from raft.errors import BadCommand, CommandError, CommandTooLarge, OutcomeUnknown, Timeout
 from raft.machines.kv import LIST_BYTES, SCAN_LIMIT
-from raft.scanning import header
 from raft.testing.processes import ProcessCluster
 
 TIMEOUT_SECONDS = 600.0

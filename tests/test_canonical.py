@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raft.canonical import canonical_encoder
 from raft.codec import RESULT_DEPTH_LIMIT, Codec
+from raft.codec.canonical import canonical_encoder
 from raft.errors import ResultDropped
 from raft.replica.digest import Digest
 from raft.replica.outcomes import Outcomes

@@ -7,8 +7,7 @@ import msgspec
 import pytest
 from zope.interface import implementer
 
-from raft import encoding
-from raft.codec import ANY_SIZE, Codec
+from raft.codec import ANY_SIZE, Codec, encoding
 from raft.errors import CommandError, CommandFailed
 from raft.interfaces import IStateMachine
 from raft.node.requests import answers
@@ -20,7 +19,7 @@ from raft.transport.client.boxes import ANSWER_BYTES
 LIMIT_BYTES = 100_000
 WITHOUT_MEMORY = """
 import resource
-from raft import encoding
+from raft.codec import encoding
 from raft.codec import PLAIN
 from raft.machines import slices
 from raft.objects.durable.values import pack

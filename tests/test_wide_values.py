@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raft import codec, scanning
-from raft.codec import DEPTH_LIMIT, PLAIN, Codec, is_deeper, is_wide
+from raft import codec
+from raft.codec import DEPTH_LIMIT, PLAIN, Codec, is_deeper, is_wide, scanning
 from raft.errors import BadCommand
 from raft.formats import records
 from raft.machines.echo import Echo

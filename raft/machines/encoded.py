@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Raw
 
 from raft.codec import PLAIN
-from raft.scanning import RUN_BYTES, Cursor, Steps, header
+from raft.codec.scanning import RUN_BYTES, Cursor, Steps, header
 
 NONE: Final = b"\xc0"
 

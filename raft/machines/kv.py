@@ -44,12 +44,12 @@ from zope.interface import alsoProvides, implementer
 
 from raft import interfaces
 from raft.codec import PLAIN, UNREADABLE, outline, refuse_extension
+from raft.codec.scanning import Cursor, Steps, finish, header
 from raft.errors import CommandError
 from raft.interfaces import Context, Value
 from raft.machines.encoded import NONE, appended, comparing, normalizing
 from raft.machines.pages import Page, Pages
 from raft.machines.slices import packed, unpacked
-from raft.scanning import Cursor, Steps, finish, header
 
 SCAN_LIMIT: Final = 10_000
 """The most pairs that one `scan` returns."""

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raft.encoding import encode_msgpack
+from raft.codec.encoding import encode_msgpack
 from raft.interfaces import Value
 
 SLICE_BYTES: Final = 256 * 1024

@@ -28,7 +28,7 @@ from typing import Any, Final
 import msgspec
 from attrs import Factory, define
 
-from raft.encoding import encode_msgpack, safe_encoder
+from raft.codec.encoding import encode_msgpack, safe_encoder
 from raft.errors import CommandError
 from raft.internal_interfaces import MOST_CLASS_TIMERS
 from raft.objects.table import Table

@@ -20,7 +20,7 @@ from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from raft.scanning import Steps
+from raft.codec.scanning import Steps
 from raft.transport.server.listener import OTHER_FILES, ClientLimits, most_connections
 from raft.transport.server.turns import READ_SECONDS, ReadingTurns
 

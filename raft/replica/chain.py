@@ -49,7 +49,7 @@ from typing import Final, NamedTuple
 import msgspec
 from attrs import Factory, define
 
-from raft.encoding import encode_msgpack
+from raft.codec.encoding import encode_msgpack
 from raft.errors import CommandError
 from raft.formats.records import Kind, Record, SessionLimits
 from raft.interfaces import Context

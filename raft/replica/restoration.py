@@ -38,6 +38,7 @@ from typing import Annotated, Final
 import msgspec
 from attrs import define, field, frozen
 
+from raft.codec.scanning import Steps
 from raft.errors import (
     BadBackup,
     BadCommand,
@@ -48,7 +49,6 @@ from raft.errors import (
 from raft.formats.backup_file import BackupMeta, decode_meta
 from raft.formats.records import Kind, Record, decode
 from raft.replica.outcomes import NOTHING, Outcomes, Result
-from raft.scanning import Steps
 
 CHUNK_BYTES: Final = 256 * 1024
 """The maximum number of a backup's bytes in one entry."""

@@ -54,7 +54,7 @@ from attrs import Factory, define, field
 from twisted.logger import Logger
 
 from raft.codec import UNREADABLE
-from raft.encoding import encode_msgpack
+from raft.codec.encoding import encode_msgpack
 from raft.errors import InvariantViolated, ResultDropped, StaleSequence, StateMachineFailed
 from raft.formats.records import (
     Kind,

@@ -7,7 +7,7 @@ from typing import Any
 
 from attrs import define
 
-from raft.scanning import Steps
+from raft.codec.scanning import Steps
 
 
 @define(eq=False)

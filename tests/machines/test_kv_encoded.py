@@ -11,15 +11,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raft import scanning
-from raft.codec import PLAIN
+from raft.codec import PLAIN, scanning
+from raft.codec.scanning import finish
 from raft.formats.records import Kind, encode_registration, session_id, session_payloads
 from raft.formats.records import encode as record
 from raft.machines import encoded
 from raft.machines.encoded import comparing, normalizing
 from raft.machines.kv import KeyValueStore
 from raft.replica import Replica
-from raft.scanning import finish
 from tests.payloads import damaged_payloads, outcome
 
 encode = msgspec.msgpack.encode

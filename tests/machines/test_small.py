@@ -12,7 +12,7 @@ import pytest
 from zope.interface.verify import verifyObject
 
 from raft.codec import PLAIN
-from raft.encoding import encode_msgpack
+from raft.codec.encoding import encode_msgpack
 from raft.errors import CommandError
 from raft.formats.records import encode_commands
 from raft.interfaces import IStateMachine, Value

@@ -12,10 +12,10 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
 from raft.codec import PLAIN
+from raft.codec.scanning import Steps
 from raft.ops.api.server import Api
 from raft.ops.http import IDLE_SECONDS, KEEP_ALIVE_SECONDS, HttpServer
 from raft.ops.http_connections import LIMITS, in_turns, most_api_connections
-from raft.scanning import Steps
 from raft.transport.server.turns import ReadingTurns
 from tests.fuzz.text_targets import Node
 

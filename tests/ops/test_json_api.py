@@ -18,13 +18,13 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.threads import deferToThread
 
 from raft.codec import COMMAND_LIMIT_BYTES, Codec
+from raft.codec.scanning import RUN_BYTES
 from raft.config import parse_config
 from raft.errors import BadConfiguration
 from raft.machines.echo import Echo
 from raft.machines.sqlite import SQLiteDatabase
 from raft.objects import Durable, Replicated, command, query
 from raft.ops.api import server, transcoding
-from raft.scanning import RUN_BYTES
 from tests.node.running import LOOPBACK, Nodes, until
 from tests.objects.shop import Shop
 from tests.ops.json_api import post

@@ -10,10 +10,9 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from raft import scanning
-from raft.codec import UNREADABLE
+from raft.codec import UNREADABLE, scanning
+from raft.codec.scanning import RUN_BYTES, finish
 from raft.ops.api import transcoding
-from raft.scanning import RUN_BYTES, finish
 
 TEXTS = st.text('a"\\[]{},: \né\U0001f600', max_size=30)
 VALUES = st.recursive(

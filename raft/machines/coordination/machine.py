@@ -11,6 +11,7 @@ from typing import Any, Final
 from zope.interface import alsoProvides, implementer
 
 from raft import interfaces
+from raft.codec.scanning import Steps
 from raft.errors import CommandError
 from raft.interfaces import Context, Value
 from raft.machines.coordination import (
@@ -36,7 +37,6 @@ from raft.machines.coordination.status import queue_status
 from raft.machines.coordination.wall_clock import WallClockCheck
 from raft.machines.encoded import normalizing
 from raft.machines.overlaid import POUR_KEYS
-from raft.scanning import Steps
 
 NAMED_QUEUES: Final = 100
 RECENT_WORDS: Final = 3 * 128

@@ -6,11 +6,11 @@ from typing import Any, Final
 
 from msgspec import Raw
 
+from raft.codec.scanning import Cursor
 from raft.errors import CommandError
 from raft.machines.coordination import checks, keys, locks, queues, values
 from raft.machines.coordination.rows import KeyRow
 from raft.machines.coordination.state import Tables
-from raft.scanning import Cursor
 
 _ABSENT: Final = KeyRow(checks.encode(None), 0, 0, 0, 0.0)
 _INCOMPARABLE: Final = object()

@@ -11,7 +11,7 @@ from typing import Any, Final
 from msgspec import Raw
 
 from raft.codec import FEW_VALUES, PLAIN, outline
-from raft.scanning import Cursor, Steps
+from raft.codec.scanning import Cursor, Steps
 
 MOST_OPERATIONS: Final = 1024
 """A longer list of conditions or operations is decoded at once."""

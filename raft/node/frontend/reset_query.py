@@ -9,7 +9,7 @@ from typing import Any
 
 from attrs import define
 
-from raft.encoding import limiting_answers
+from raft.codec.encoding import limiting_answers
 from raft.errors import BadCommand, RaftError, Refused, Timeout
 from raft.node.context import NodeContext
 from raft.node.frontend.local_calls import decoded

@@ -16,7 +16,7 @@ from attrs import Factory, define
 from twisted.logger import Logger
 
 from raft.codec import PLAIN
-from raft.encoding import LARGEST_ANSWER_BYTES, too_large
+from raft.codec.encoding import LARGEST_ANSWER_BYTES, too_large
 from raft.errors import CommandFailed, RaftError, ResultDropped, from_wire
 from raft.replica.outcomes import NOTHING as NOTHING
 from raft.replica.outcomes import encoded_error

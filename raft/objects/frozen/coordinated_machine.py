@@ -17,8 +17,8 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from raft import interfaces
-from raft.canonical import canonical_encoder
 from raft.codec import DEPTH_LIMIT
+from raft.codec.canonical import canonical_encoder
 from raft.errors import BadConfiguration, CommandError, NodeFailed
 from raft.interfaces import Context, Value
 from raft.internal_interfaces import ITimerMachine

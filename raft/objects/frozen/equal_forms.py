@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from msgspec import msgpack
 
-from raft.canonical import canonical_encoder
+from raft.codec.canonical import canonical_encoder
 from raft.objects.frozen.shapes import PLAIN_ERRORS, Shape, projected, strict_type, to_plain
 
 _encode: Final = canonical_encoder(None)

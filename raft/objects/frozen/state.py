@@ -27,7 +27,8 @@ import msgspec
 from attrs import Factory, define
 from zlib_ng.zlib_ng import crc32
 
-from raft.encoding import encode_msgpack
+from raft.codec.encoding import encode_msgpack
+from raft.codec.scanning import Steps
 from raft.errors import BadConfiguration
 from raft.machines.slices import packed
 from raft.objects.changes import Key
@@ -40,7 +41,6 @@ from raft.objects.frozen.schema import Schema
 from raft.objects.frozen.shapes import to_plain
 from raft.objects.frozen.values import DECIMALS, BadValue, Converter, Use
 from raft.objects.table import MISSING, SortedRows, Storage, Table
-from raft.scanning import Steps
 
 FORMAT: Final = "objects 1"
 END: Final = "$end"

@@ -25,8 +25,8 @@ from msgspec import inspect as types
 from msgspec.structs import replace
 from twisted.logger import Logger
 
-from raft.canonical import NAN
-from raft.encoding import encode_msgpack, safe_encoder
+from raft.codec.canonical import NAN
+from raft.codec.encoding import encode_msgpack, safe_encoder
 from raft.errors import CommandError
 from raft.objects.frozen.equal_forms import canonical_form
 from raft.objects.frozen.shapes import (

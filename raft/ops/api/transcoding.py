@@ -14,8 +14,8 @@ from typing import Any, Final
 import msgspec
 
 from raft.codec import DEPTH_LIMIT, PLAIN, WIDE_BYTES, is_wide
-from raft.encoding import encode_json
-from raft.scanning import RUN_BYTES, Cursor, Steps, header
+from raft.codec.encoding import encode_json
+from raft.codec.scanning import RUN_BYTES, Cursor, Steps, header
 
 
 def _run_pattern() -> re.Pattern[bytes]:

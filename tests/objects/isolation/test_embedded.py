@@ -10,8 +10,8 @@ import pytest
 import pytest_twisted
 from twisted.internet.defer import gatherResults
 
-from raft import encoding
 from raft.client import RaftClient
+from raft.codec import encoding
 from raft.core.server import Options
 from raft.errors import CommandFailed
 from raft.node.bounds import Bounds

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from attrs import define
 
-from raft.encoding import AnswerTooLarge, EncodedAnswer, encode_answer, encode_json, too_large
+from raft.codec.encoding import AnswerTooLarge, EncodedAnswer, encode_answer, encode_json, too_large
 from raft.errors import BadCommand, CommandError
 from raft.internal_interfaces import NO_CALL
 from raft.objects.base import BAD_ARGUMENT, renamed_in_bases

@@ -19,7 +19,7 @@ from typing import Any, Final, cast
 import attrs
 import msgspec
 
-from raft.encoding import encode_json
+from raft.codec.encoding import encode_json
 from raft.errors import BadConfiguration, CommandError
 from raft.objects.durable.methods.lineage import Ancestor, Lineage, path_of
 from raft.objects.durable.values import check, json_forms

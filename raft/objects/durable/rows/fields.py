@@ -9,7 +9,7 @@ from typing import Any, Final
 from twisted.logger import Logger
 
 from raft.codec import ENCODE_ERRORS
-from raft.encoding import encode_msgpack_into, small_buffer
+from raft.codec.encoding import encode_msgpack_into, small_buffer
 from raft.errors import CommandError
 from raft.objects.durable.state.store import FIELDS, Write
 from raft.objects.durable.values import bounds, check, keys, unpack

@@ -43,7 +43,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raft.encoding import encode_msgpack
+from raft.codec.encoding import encode_msgpack
 from raft.internal_interfaces import TYPES as TYPES
 from raft.internal_interfaces import Write as Write
 from raft.machines.slices import SLICE_BYTES, one_by_one, packed, unpacked

@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from raft.encoding import encode_msgpack
+from raft.codec.encoding import encode_msgpack
 from raft.objects.durable.values.job_names import JobNames
 from raft.objects.durable.values.placeholders import placeholder
 from raft.objects.durable.values.shapes import Misfit, Release, Shape

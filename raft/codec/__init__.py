@@ -16,6 +16,10 @@ node and not on another.
 A payload of a few megabytes can hold millions of lists. Decoding it in one msgspec call would hold
 the GIL for a second, during which no keepalive could be sent. Such a payload is called *wide*, and
 is decoded in *runs*, a limited number of consecutive values at a time.
+
+The modules of this package are private: `scanning` walks through a payload without decoding it,
+`encoding` encodes within limits, `canonical` gives equal values equal bytes, and `sql_dates`
+refuses dates that SQL could misread.
 """
 
 from __future__ import annotations
@@ -28,13 +32,13 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from raft import scanning
-from raft.canonical import canonical_encoder
-from raft.encoding import FIRST_BUFFER_BYTES, HookedEncoder, encode_within, safe_encoder
+from raft.codec import scanning
+from raft.codec.canonical import canonical_encoder
+from raft.codec.encoding import FIRST_BUFFER_BYTES, HookedEncoder, encode_within, safe_encoder
+from raft.codec.scanning import CONTAINERS, Cursor, header
+from raft.codec.sql_dates import SQL_COMMANDS, refuse_naive_dates
 from raft.errors import BadCommand, CommandTooLarge
 from raft.interfaces import Value
-from raft.scanning import CONTAINERS, Cursor, header
-from raft.sql_dates import SQL_COMMANDS, refuse_naive_dates
 
 COMMAND_LIMIT_BYTES: Final = 4 * 1024 * 1024
 """The default size limit of an encoded command or query."""

@@ -13,8 +13,8 @@ from typing import Any, Final
 
 import msgspec
 
-from raft.encoding import safe_encoder
-from raft.scanning import header
+from raft.codec.encoding import safe_encoder
+from raft.codec.scanning import header
 
 Encoder = Callable[[object], bytes]
 
