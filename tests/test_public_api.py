@@ -62,7 +62,7 @@ def private_uses(code: str) -> Iterator[str]:
             names = [each.name for each in node.names]
         elif isinstance(node, ast.Attribute) and ast.unparse(node.value) in allowed - {*public()}:
             names = [ast.unparse(node)]
-        elif isinstance(node, ast.Attribute) and re.match(r"_[^_]", node.attr):
+        elif isinstance(node, ast.Attribute) and re.match(r"_(?!_|exit$)", node.attr):
             yield ast.unparse(node)
         yield from (name for name in names if name.split(".")[0] == "raft" and name not in allowed)
 
