@@ -1,7 +1,7 @@
 """The runbooks of the manual work on three hosts with TLS, and lose no write of a client.
 
-The commands come from the blocks that the pages mark as `runbook`; see tests/transcripts.py. What
-is written here is the faults, and the steps that a page gives in words.
+The commands come from the blocks that the pages mark as `runbook`; see tests/docs/transcripts.py.
+What is written here is the faults, and the steps that a page gives in words.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ import pytest
 from attrs import Factory, define
 
 from raft.release import VERSION
+from tests.docs.transcripts import LOOKS, Directive, commands, fits, steps
 from tests.integration.hosts import COMMAND_SECONDS, PYTHON, Host, NoNamespaces, Site
 from tests.integration.releases import FORMER_COMMIT, unpacked
-from tests.transcripts import LOOKS, Directive, commands, fits, steps
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 

@@ -19,11 +19,11 @@ from raft.security.credentials import Credentials
 from raft.security.names import Principal
 from raft.security.private_files import write_private
 from raft.testing.processes import twistd, with_settings
+from tests.docs.transcripts import Session, steps
 from tests.integration.load import Load, raft, terminate, wait_for_log
 from tests.integration.releases import release, restarted  # noqa: F401
 from tests.node.running import until
 from tests.security.crowd import Crowd
-from tests.transcripts import Session, steps
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(240)]
 

@@ -18,8 +18,8 @@ import pytest
 import pytest_twisted
 
 from raft.testing.processes import twistd
+from tests.docs.transcripts import Command, Session, chunks, steps
 from tests.node.running import until
-from tests.transcripts import Command, Session, chunks, steps
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(120)]
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.transcripts import Directive, steps
+from tests.docs.transcripts import Directive, steps
 
 NEEDS_CLUSTER = [
     pytest.mark.integration,

@@ -19,7 +19,7 @@ from raft.machines import encoded
 from raft.machines.encoded import comparing, normalizing
 from raft.machines.kv import KeyValueStore
 from raft.replica import Replica
-from tests.payloads import damaged_payloads, outcome
+from tests.codec.payloads import damaged_payloads, outcome
 
 encode = msgspec.msgpack.encode
 

@@ -19,7 +19,7 @@ import raft
 import twisted
 
 ROOT = Path(raft.__file__).parent
-SIMULATORS = Path(__file__).parent / "simulators"
+SIMULATORS = Path(__file__).parents[1] / "simulators"
 """They are as large as a package, and kept like one."""
 
 FUNCTION_LINES = 50

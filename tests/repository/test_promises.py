@@ -8,7 +8,7 @@ import pytest
 
 from tests.tiers import collected
 
-TESTS = Path(__file__).parent
+TESTS = Path(__file__).parents[1]
 LISTED = tomllib.loads((TESTS / "promises.toml").read_text("utf-8"))
 PROMISES = LISTED["guarantees"] | LISTED["guides"]
 PAGE = (TESTS.parent / "docs" / "explanation" / "guarantees.md").read_text("utf-8")

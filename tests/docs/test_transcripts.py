@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.transcripts import Command, Directive, Session, chunks, fits, steps
+from tests.docs.transcripts import Command, Directive, Session, chunks, fits, steps
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 PROSE = [
     ROOT / "README.md",
     ROOT / "docs" / "tutorial.md",

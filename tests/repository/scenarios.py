@@ -1,7 +1,7 @@
 """The table scenario -> test: what must be survived, and which test shows that it is.
 
 A test names the scenarios it shows in its docstring, as `sc-E1`, and nowhere else. What there is
-to show stands in `scenarios.toml`. `python tests/scenarios.py` writes both, put together, to
+to show stands in `scenarios.toml`. `python tests/repository/scenarios.py` writes both to
 `tests/scenarios.md`; `test_scenarios.py` compares. Nothing is run or imported for it.
 """
 
@@ -15,7 +15,7 @@ from pathlib import Path
 
 from attrs import field, frozen
 
-TESTS = Path(__file__).parent
+TESTS = Path(__file__).parents[1]
 LIST = TESTS / "scenarios.toml"
 PAGE = TESTS / "scenarios.md"
 CITATION = re.compile(r"\bsc-([A-Z]+\d+[a-z]?)\b")
@@ -26,7 +26,8 @@ HEAD = """\
 # What is survived, and where that is shown
 
 Raft is easy to get almost right. This is the list of what goes wrong around a cluster, with what
-must hold all the same, and the tests that show it. It is made by `python tests/scenarios.py` from
+must hold all the same, and the tests that show it. It is made by
+`python tests/repository/scenarios.py` from
 `tests/scenarios.toml` and from the tests, which name in their docstrings what they show (`sc-E1`);
 a test of its own keeps this page equal to both. T is a base election timeout.
 

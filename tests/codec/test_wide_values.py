@@ -19,7 +19,7 @@ from raft.formats import records
 from raft.machines.echo import Echo
 from raft.replica import Replica
 from raft.replica.outcomes import Outcomes
-from tests.payloads import VALUES, damaged_payloads, encode, nested, outcome
+from tests.codec.payloads import VALUES, damaged_payloads, encode, nested, outcome
 
 WIDE = {
     "table": [[1] * 100] * 1000,

@@ -9,9 +9,9 @@ import re
 from pathlib import Path
 
 import raft
-from tests import manual
+from tests.docs import manual
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 README = (ROOT / "README.md").read_text()
 PAGES = sorted((ROOT / "docs").rglob("*.md"))
 

@@ -19,7 +19,7 @@ import pytest
 from zope.interface.interface import InterfaceClass
 
 import raft
-from tests.manual import PAGES, ROOT
+from tests.docs.manual import PAGES, ROOT
 
 EXAMPLES = sorted(path for path in (ROOT / "examples").rglob("*") if path.suffix in (".py", ".tac"))
 METHODS = (FunctionType, classmethod, staticmethod, property, cached_property)

@@ -1,4 +1,4 @@
-"""The plot of the comparison with other systems, which `tests/manual.py` writes."""
+"""The plot of the comparison with other systems, which `tests/docs/manual.py` writes."""
 
 from __future__ import annotations
 

@@ -325,7 +325,7 @@ class Session:
                 )
                 path.chmod(0o644)
             case "example", (name,):
-                shutil.copy(Path(__file__).parents[1] / "examples" / name, self.directory)
+                shutil.copy(Path(__file__).parents[2] / "examples" / name, self.directory)
             case "run", _:
                 text = " ".join(directive.words)
                 printed, code = await self.run(text)

@@ -1,8 +1,8 @@
 """The parts of the manual that come from the code.
 
 A page holds them between `<!-- generated: NAME -->` and `<!-- end -->`. Run `python
-tests/manual.py` to write them all; `test_manual.py` compares. The functions that make them are in
-`PARTS`.
+tests/docs/manual.py` to write them all; `test_manual.py` compares. The functions that make them
+are in `PARTS`.
 """
 
 from __future__ import annotations
@@ -47,13 +47,13 @@ from raft.transport import boxes, commands
 from raft.transport.peer import network as peers
 from raft.transport.server import protocol as requests
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 PAGES = [
     *sorted(ROOT.glob("*.md")),
     *sorted((ROOT / "docs").rglob("*.md")),
     *sorted((ROOT / "benchmarks").rglob("*.md")),
 ]
-wrapped = runpy.run_path(str(ROOT / "tests/wrapping.py"))["wrapped"]
+wrapped = runpy.run_path(str(ROOT / "tests/docs/wrapping.py"))["wrapped"]
 JSON_API = "with `listen.http_api`, the writes and reads of the JSON API; otherwise 404"
 PART = re.compile(r"(<!-- generated: ([a-z-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
 
@@ -609,7 +609,7 @@ def python_clients() -> str:
 
 
 def comparison_plot() -> str:
-    plot = runpy.run_path(str(ROOT / "tests/manual_plot.py"))["plot"]
+    plot = runpy.run_path(str(ROOT / "tests/docs/manual_plot.py"))["plot"]
     return plot([*compared(), *measured()["clients"]])
 
 

@@ -24,7 +24,7 @@ from raft.codec import (
     is_deeper,
 )
 from raft.errors import BadCommand, CommandTooLarge
-from tests.payloads import VALUES, nested
+from tests.codec.payloads import VALUES, nested
 
 
 def depth_of(value: object) -> int:

@@ -4,10 +4,19 @@ from __future__ import annotations
 
 import pytest
 
-from tests.scenarios import LIST, PAGE, Test, cited_elsewhere, collected, listed, modules, page
+from tests.repository.scenarios import (
+    LIST,
+    PAGE,
+    Test,
+    cited_elsewhere,
+    collected,
+    listed,
+    modules,
+    page,
+)
 
 SCENARIOS = listed(LIST.read_text(encoding="utf-8"))
-REMEDY = "run `python tests/scenarios.py` and commit tests/scenarios.md"
+REMEDY = "run `python tests/repository/scenarios.py` and commit tests/scenarios.md"
 
 
 @pytest.fixture(scope="module")

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 import raft
-from tests.manual import PAGES, PART, PARTS, PLOT, ROOT, comparison_plot, rules, written
-from tests.wrapping import wrapped
+from tests.docs.manual import PAGES, PART, PARTS, PLOT, ROOT, comparison_plot, rules, written
+from tests.docs.wrapping import wrapped
 
-REMEDY = "run `python tests/manual.py` and commit the pages"
+REMEDY = "run `python tests/docs/manual.py` and commit the pages"
 
 
 def names(page: Path) -> str:

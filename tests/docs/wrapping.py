@@ -1,4 +1,4 @@
-"""Wraps the paragraphs of a Markdown page. `python tests/manual.py` does that for all pages."""
+"""Wraps the paragraphs of a Markdown page. `python tests/docs/manual.py` does that for each."""
 
 import re
 
