@@ -63,9 +63,9 @@ class RateLimitedLog:
         """Log `format` with `fields` at the info level, unless the rate limit suppresses it."""
         self._emit(LogLevel.info, format, about, fields)
 
-    def failure(self, format: str, failure: Failure, **fields: object) -> None:
+    def failure(self, format: str, failure: Failure, about: str = "", **fields: object) -> None:
         """Log a failure with its traceback, unless the rate limit suppresses it."""
-        self._emit(LogLevel.critical, format, "", {**fields, "log_failure": failure})
+        self._emit(LogLevel.critical, format, about, {**fields, "log_failure": failure})
 
     def _emit(self, level: LogLevel, format: str, about: str, fields: dict[str, object]) -> None:
         kind = self._kind(format, about)

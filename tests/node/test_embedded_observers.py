@@ -58,6 +58,21 @@ async def test_a_slow_observer_hears_everything_and_costs_no_leadership(nodes: N
 
 
 @pytest_twisted.ensureDeferred
+async def test_the_backlog_of_a_slow_observer_counts_as_unapplied(nodes: Nodes) -> None:
+    (node,) = await nodes.found("a")
+    ahead: list[int] = []
+
+    def applied(index: int, command: Any, result: Any) -> None:
+        time.sleep(0.006)
+        ahead.append(node.replica.last_applied - index)
+
+    node.observe_commands(applied, lambda *_: None)
+    await node.when_ready()
+    await node.write_many([["set", "k", n] for n in range(100)], 60.0)
+    assert max(ahead) < 40
+
+
+@pytest_twisted.ensureDeferred
 async def test_a_slow_observer_is_named_in_the_log(nodes: Nodes, logged_texts: list[str]) -> None:
     (node,) = await nodes.found("a", options=Options(0.02, 0.1))
 
