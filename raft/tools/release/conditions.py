@@ -27,7 +27,7 @@ class Condition(Enum):
     UNIQUE = "No two rows have the same value of {or}."
     REFERENCES = (
         "No caller stores or deletes rows in an order that {or} now refuses. Each command must "
-        "leave its references whole."
+        "leave its references whole, also where an older caller's row gets a new field's default."
     )
     NOT_CALLED = "No caller calls {or}."
     MAY_WRITE = (

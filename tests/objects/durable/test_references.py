@@ -386,7 +386,7 @@ def test_a_migration_that_breaks_a_reference_fails_and_names_it(logged_texts):
         cluster.advance(5)
         assert cluster.see("self.active_version, list(self.authors)") == (1, [1, 2])
     text = next(each for each in logged_texts if "broken reference" in each)
-    assert "leaves 1 broken reference(s) in the index by_author, and has found 0" in text
+    assert "leaves 1 new broken reference(s) in the index by_author" in text
     assert "books[10], where by_author refers to authors[1]" in text
 
 
@@ -404,8 +404,9 @@ RETYPE = "convert_rows(self.books, lambda it: {'title': b''})"
     [
         (migrating("self.books[11].title = 'x'"), ""),
         (migrating(RENUMBER), ""),
-        (migrating("self.authors[7] = ''; self.books[10].author = 8"), ""),
+        (migrating("self.authors[7] = ''; self.books[10].author = 8"), "books[10]"),
         (migrating(RETYPE, RETYPED), ""),
+        (migrating("del self.authors[2]"), ""),
         (migrating(f"{RETYPE}; self.remove(1)", RETYPED), "books[10]"),
         (migrating("self.add(12, 7)"), "books[12]"),
         (
@@ -413,17 +414,43 @@ RETYPE = "convert_rows(self.books, lambda it: {'title': b''})"
             "books[5000]",
         ),
     ],
-    ids=range(7),
+    ids=range(8),
 )
-def test_a_migration_may_leave_as_many_broken_references_as_it_found(source, row):
+def test_a_migration_may_leave_the_broken_references_that_it_found(source, row):
     release = Release(UNCHECKED).do(f"{FILL}; self.add(11, 7)").then(source)
     if row:
-        with pytest.raises(MigrationFailed, match=r"leaves 2 broken .* has found 1") as caught:
+        with pytest.raises(MigrationFailed, match="leaves 1 new broken") as caught:
             release.migrate()
         assert caught.value.row.startswith(row)
     else:
         release.migrate()
         assert counted(release) == 1
+
+
+PEOPLE = LIBRARY.replace('references="authors"', 'references="people"').replace(
+    "    books: Table", "    people: Table[int, str]\n    books: Table"
+)
+SHIFTED = "from raft.objects import convert_rows" + LIBRARY.replace("it.author", "it.author + 100")
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        migrating("self.people[2] = 'Bob'", PEOPLE),
+        migrating("convert_rows(self.authors, new_key=lambda at, _: at + 200)", SHIFTED),
+    ],
+    ids=["new target", "new keys"],
+)
+def test_the_new_function_does_not_make_all_former_references_look_broken(source):
+    with pytest.raises(MigrationFailed, match="leaves 1 new broken"):
+        Release(LIBRARY).do(FILL).then(source).migrate()
+
+
+def test_references_are_not_counted_before_the_migration_that_fills_their_target():
+    with Library(upgrades="manual") as cluster:
+        cluster.do(FILL)
+        cluster.deploy_source(migrating("self.people.update(self.authors)", PEOPLE))
+        assert cluster.counts() == [0] * 3
 
 
 @pytest.mark.parametrize(
@@ -525,7 +552,7 @@ def test_the_broken_references_of_a_backup_are_counted(tmp_path):
 def test_the_count_follows_a_migration_and_a_command_in_several_parts(monkeypatch):
     monkeypatch.setattr("raft.objects.node.fork.ENTRY_BYTES", 2000)
     with Library(UNCHECKED) as cluster:
-        cluster.do("for n in range(700): self.add(n, n)")
+        cluster.do("self.authors[0] = ''\nfor n in range(700): self.add(n, n)")
         cluster.deploy_source(migrating("self.authors.update(dict.fromkeys(range(300), ''))"))
         cluster.advance(5)
         assert cluster.counts() == [400] * 3

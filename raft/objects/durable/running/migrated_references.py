@@ -1,10 +1,13 @@
-"""Fails a migration that leaves more broken references than it has found.
+"""Fails a migration that leaves a broken reference which it has not found.
 
-The numbers are compared, and not the rows, because a migration may give every row a new key.
+The missing keys are compared, and not the referring rows, because those may get new keys. Only the
+new function is at hand for the former rows. That says nothing of a target that the migration has
+made or given other keys, so no broken reference to such a one may remain.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
 
@@ -43,19 +46,32 @@ class MigratedReferences:
         left = list(self._broken(definition, unit.store[field.table], unit.store[target.table]))
         if not left:
             return
-        found = set(self._broken(definition, self._former[field], self._former[target]))
-        if len(left) <= len(found):
+        found = Counter[bytes]()
+        if self._keeps_keys(target):
+            former = self._broken(definition, self._former[field], self._former[target])
+            found.update(split(each)[0] for each in former)
+        if not (added := Counter(split(each)[0] for each in left) - found):
             return
-        entry = next(each for each in left if each not in found)
+        entry = next(each for each in reversed(left) if split(each)[0] in added)
         target_key = refusal_for(definition, entry, is_deleted=False).target_key
         unit.last_row = field.name, split(entry)[1]
         unit.last_values = f"{definition.name} refers to {target.name}[{target_key!r:.200}]"
         raise CommandError(
             "bad-value",
-            f"it leaves {len(left):,} broken reference(s) in the index {definition.name}, and has "
-            f"found {len(found):,}; let it store the missing keys in {target.name}, or change or "
-            f"delete the rows of {field.name} that refer to them",
+            f"it leaves {added.total():,} new broken reference(s) in the index {definition.name}; "
+            f"let it store the missing keys in {target.name}, or change or delete the rows of "
+            f"{field.name} that refer to them. An older one counts as new if the migration fills "
+            f"{target.name} or changes its keys, or if this code cannot read the former row",
         )
+
+    def _keeps_keys(self, target: Field) -> bool:
+        """Return whether the target has kept a key, and has not both lost and gained some."""
+        before, after = self._former[target], self._unit.store[target.table]
+        kept_count = 0
+        for key, _ in before.forwards(MISSING):
+            self._unit.touch(target, key)
+            kept_count += after.get(key) is not MISSING
+        return kept_count > 0 and kept_count in (before.count, after.count)
 
     def _broken(
         self, definition: Definition, rows: SortedRows, targets: SortedRows
