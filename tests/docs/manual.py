@@ -54,6 +54,7 @@ PAGES = [
     *sorted((ROOT / "benchmarks").rglob("*.md")),
 ]
 wrapped = runpy.run_path(str(ROOT / "tests/docs/wrapping.py"))["wrapped"]
+SIZES = runpy.run_path(str(ROOT / "tests/docs/package_sizes.py"))
 JSON_API = "with `listen.http_api`, the writes and reads of the JSON API; otherwise 404"
 PART = re.compile(r"(<!-- generated: ([a-z-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
 
@@ -660,6 +661,10 @@ PARTS: Mapping[str, Callable[[], str]] = {
     "workers": lambda: class_beside("Celery", "workers"),
     "durable-figures": lambda: figures("durable"),
     "observer-figures": lambda: figures("observers"),
+    "packages": lambda: table(
+        ("Package", "Lines", "A plain node loads it", "Job"), SIZES["rows"]()
+    ),
+    "sizes": SIZES["summary"],
     "side-by-side": side_by_side,
     "python-clients": python_clients,
 }
