@@ -10,7 +10,7 @@ import pytest
 from raft.tools.release.changes import Changes
 from raft.tools.release.describing import describe, served_from
 from raft.tools.release.description import read
-from tests.compat import constrained_class
+from tests.compat import constrained_class, referring_class
 from tests.compat.described_class import Shop, worker
 
 FIXTURE = Path(__file__).with_name("release-1.json")
@@ -25,6 +25,13 @@ def test_format_1_is_read_as_the_class_that_it_describes():
 def test_format_2_is_read_as_the_class_that_it_describes():
     served = served_from(constrained_class.Shop())
     assert Changes(read(FIXTURE_2.read_bytes()), describe(served, [worker]), served).found == {}
+
+
+def test_a_reference_is_read_and_written_with_the_same_bytes():
+    stored = FIXTURE.with_name("release-2-references.json").read_bytes()
+    served = served_from(referring_class.Library())
+    assert Changes(read(stored), describe(served), served).found == {}
+    assert describe(served).text().encode() == stored
 
 
 def test_a_class_without_constraints_differs_from_format_1_only_in_that_number():

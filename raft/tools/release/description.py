@@ -10,7 +10,8 @@ are those of a `Shape`, except that `back` is 1 + the number of records that hav
 definition. So a class has one entry, however deeply it is nested. A value that JSON cannot hold is
 `{"$msgpack": its encoding in hex}`.
 
-Format 2 adds the `constraints` of fields and arguments. In format 1 they are unknown.
+Format 2 adds the `constraints` of fields and arguments. In format 1 they are unknown. An index
+has the key `references` only if it has a target.
 """
 
 from __future__ import annotations
