@@ -26,6 +26,7 @@ from tests.integration.releases import (
     COMMIT_0_4,
     COMMIT_0_5,
     COMMIT_0_6,
+    COMMIT_0_7,
     FROZEN_COMMIT,
     LAST_COMMIT,
     MACHINES,
@@ -39,7 +40,16 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(12
 
 COORDINATION_COMMIT = "f571513"
 """The release with version 1 of the coordination machine."""
-RELEASES = [LAST_COMMIT, COMMIT_0_6, COMMIT_0_5, COMMIT_0_4, COMMIT_0_3, FROZEN_COMMIT, COMMIT]
+RELEASES = [
+    LAST_COMMIT,
+    COMMIT_0_7,
+    COMMIT_0_6,
+    COMMIT_0_5,
+    COMMIT_0_4,
+    COMMIT_0_3,
+    FROZEN_COMMIT,
+    COMMIT,
+]
 COMPARED_SECONDS = 2.5
 """In that time all servers that can have compared their digests."""
 
