@@ -29,6 +29,7 @@ def test_a_long_paragraph_is_wrapped_and_keeps_its_meaning() -> None:
     long = "x" * 116
     assert wrapped(f"1. {long} `a b`\n2. c\n") == f"1. {long}\n   `a b`\n2. c\n"
     assert wrapped(f"> a {long} - b\n> c\n") == f"> a\n> {long} -\n> b c\n"
+    assert wrapped("a\nb\n\n- c\n  d\n") == "a b\n\n- c d\n"
     assert wrapped(kept := f"```sh\n{long} a b c\n```\n\n| {long} | a |\n") == kept
 
 

@@ -17,15 +17,13 @@ BLOCK = re.compile(r"[-*+=]+$|\d+[.)]$|[#|<>]")
 
 
 def wrapped(page: str) -> str:
-    """Return `page` with each paragraph refilled that has a line of more than WIDTH columns."""
+    """Return `page` with each paragraph refilled to WIDTH columns."""
     parts = FENCED.split(page)
     parts[::2] = [PARAGRAPH.sub(_refilled, part) for part in parts[::2]]
     return "".join(parts)
 
 
 def _refilled(paragraph: re.Match[str]) -> str:
-    if max(map(len, paragraph[0].splitlines())) <= WIDTH:
-        return paragraph[0]
     words: list[str] = []
     for word in WORD.findall(re.sub(r" *\n *(> )?", " ", paragraph["text"])):
         if words and BLOCK.match(word):
