@@ -53,7 +53,9 @@ class NodeConfig:
     encryption: EncryptionTable | None = None
     inherits_upgrades: bool = field(default=False, kw_only=True, eq=False)
     """Whether the file leaves `node.upgrades` out."""
-    _omits_machine: bool = field(default=False, kw_only=True, eq=False, repr=False)
+    _omits_machine: bool = field(
+        default=False, kw_only=True, eq=False, repr=False, alias="_omits_machine"
+    )
     """Whether the file leaves `node.machine` out."""
 
     def read_keys(self) -> Keyring:

@@ -146,7 +146,7 @@ def _config(toml: dict[str, object], path: Path) -> NodeConfig:
         timings=read_section(TimingsTable, toml, "timings", {}),
         limits=read_section(LimitsTable, toml, "limits", {}),
         inherits_upgrades="upgrades" not in cast("dict[str, object]", toml["node"]),
-        omits_machine="machine" not in cast("dict[str, object]", toml["node"]),
+        _omits_machine="machine" not in cast("dict[str, object]", toml["node"]),
     )
     if "tls" in toml:
         credentials = read_section(TlsTable, toml, "tls").credentials(path.parent, node.cluster)

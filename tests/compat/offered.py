@@ -83,7 +83,8 @@ def arguments(each: Any) -> list[list[Any]] | None:
         given = inspect.signature(each).parameters.values()
     except (TypeError, ValueError):
         return None
-    return [[one.name, one.kind.name, one.default is not one.empty] for one in given]
+    public = (one for one in given if one.kind is not one.KEYWORD_ONLY or one.name[0] != "_")
+    return [[one.name, one.kind.name, one.default is not one.empty] for one in public]
 
 
 def command_line() -> dict[str, list[str]]:
