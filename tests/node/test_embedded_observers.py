@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 import pytest_twisted
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, gatherResults, succeed
 from twisted.names import client, dns, server
 
 import raft
@@ -70,6 +70,21 @@ async def test_the_backlog_of_a_slow_observer_counts_as_unapplied(nodes: Nodes) 
     await node.when_ready()
     await node.write_many([["set", "k", n] for n in range(100)], 60.0)
     assert max(ahead) < 40
+
+
+@pytest.mark.slow
+@pytest_twisted.ensureDeferred
+async def test_a_leader_whose_observer_has_become_slow_gives_way(nodes: Nodes) -> None:
+    await nodes.found()
+    slow = nodes.others(leader := await nodes.leader())[0]
+    slow.observe_commands(lambda _, command, __: time.sleep(command[2]), lambda *_: None)
+    await slow.when_ready()
+    slow.components.command_observers.entry_count = 1024
+    await gatherResults([leader.write(["set", "k", 0.02], 8.0) for _ in range(500)])
+    await until(lambda: leader.components.self_check.reports.has_backlog(slow.id))
+    await leader.transfer_leadership(slow.id, 8.0)
+    await until(lambda: slow.leader() not in (None, slow.id))
+    assert slow.components.command_observers.unreported
 
 
 @pytest_twisted.ensureDeferred

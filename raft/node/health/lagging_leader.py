@@ -32,6 +32,7 @@ class LaggingLeader:
     pending: PendingRequests
     outages: Outages
     transfer_leadership: Callable[[str, float], Deferred[str]]
+    last_reported: Callable[[], int]
 
     def fault(self) -> str:
         """Return what this leader has to apply before it can serve, or ""."""
@@ -40,7 +41,7 @@ class LaggingLeader:
         if not isinstance(server.state, Leader) or self.outages.limit.awaits_majority():
             return ""
         count = min(server.state.first_index, server.apply_end) - 1
-        count -= self.context.replica.last_applied
+        count -= self.last_reported()
         return f"it has yet to apply {count:,} entries of earlier leaders" if count > 0 else ""
 
     def can_lead(self, id: str) -> bool:

@@ -240,6 +240,13 @@ def test_other_rows_that_move_or_go_hide_no_reset(change, body, name):
     assert migrated(first, [], *body).see("sum(len(it.keys) for it in self.users.values())") == 1
 
 
-def test_one_of_two_rows_may_be_kept_under_the_key_of_the_other():
+def test_a_rebuilt_row_is_checked_although_it_moves_afterwards():
+    rebuild = "convert_rows(self.members, lambda row: Member(**row))"
+    move = "self.members.update([(at + 9, self.members.pop(at)) for at in [*self.members]])"
+    assert "would change members.pin" in failure(members(), [HASHES], rebuild, move)
+
+
+@pytest.mark.parametrize("pairs", [[], [("= True\n", "= True\n    lang: str = 'en'\n")]])
+def test_one_of_two_rows_may_be_kept_under_the_key_of_the_other(pairs):
     body = "self.members[0] = Member(**dict(self.former('members'))[1]); del self.members[1]"
-    assert [name for _, name, *_ in migrated(members(), [], body).see(ROWS)] == ["m1", "m2"]
+    assert [name for _, name, *_ in migrated(members(), pairs, body).see(ROWS)] == ["m1", "m2"]

@@ -11,8 +11,9 @@ with its former row. Where that is unknown, as after `list(self.former(...))`, t
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Container, Iterable, Iterator
+from contextlib import suppress
 from functools import cached_property, partial
 from typing import Any, Final
 
@@ -25,6 +26,7 @@ from raft.objects.durable.migrations.differences import (
     Comparing,
     Difference,
     Path,
+    as_rewritten,
 )
 from raft.objects.durable.migrations.migration_unit import MigrationUnit
 from raft.objects.durable.migrations.moved_rows import Exchanges, replaced_values
@@ -32,8 +34,9 @@ from raft.objects.durable.migrations.paired_columns import Batch, Values, counts
 from raft.objects.durable.migrations.places import Place
 from raft.objects.durable.reader.named_fields import Named
 from raft.objects.durable.rows.fields import Field
-from raft.objects.durable.values import unpack
+from raft.objects.durable.values import pack, unpack
 from raft.objects.durable.values.nodes import TAG
+from raft.objects.durable.values.shapes import Misfit
 from raft.objects.interfaces import ChangedField
 from raft.objects.table import MISSING, SortedRows
 
@@ -83,16 +86,43 @@ class Review:
 
     def compare(self, field: Field, place: Place, before: SortedRows, rows: Iterable[Row]) -> None:
         """Take the written `rows` that have a former one in `before`, or raise `CommandError`."""
+        self._forget_false_pairs(field, before)
         lost, made = self._unmatched(field, before)
+        if made:
+            self._cancel_rewritten(field, place, lost, made)
         replaced = {key for key in made if lost[before.get(key)]}
         paired, unpaired = self._compare_by_key(field, place, rows, replaced)
         self._refuse(field, paired, has_moved=False)
         is_exchanged = field.is_table and unpaired.exchanges.is_found
         if not is_exchanged:
             self._refuse(field, unpaired, has_moved=False)
-        if lost and (is_exchanged or any(before.get(key) is MISSING for key in made)):
+        if lost.total() and (is_exchanged or any(before.get(key) is MISSING for key in made)):
             as_a_whole = self._compare_as_a_whole(field, place, [*lost.elements()], made.values())
             self._refuse(field, as_a_whole, has_moved=True)
+
+    def _forget_false_pairs(self, field: Field, before: SortedRows) -> None:
+        """Treat a row as unpaired if another step has moved it, before its rebuilding or after."""
+        unit, rebuilt = self._unit, self._unit.rebuilt.get(field, {})
+        after, origin = unit.store[field.table], unit.origins.get(field, {}).get
+        for key, is_paired in rebuilt.items():
+            if is_paired and (before.get(origin(key, key)) is MISSING or after.get(key) is MISSING):
+                rebuilt[key] = False
+
+    def _cancel_rewritten(
+        self, field: Field, place: Place, lost: Counter[Any], made: dict[bytes, bytes]
+    ) -> None:
+        """Drop the rows that differ only in how this code writes them, as with a new field."""
+        keys = defaultdict(list)
+        for key, content in made.items():
+            keys[content].append(key)
+        for content in [*lost.elements()]:
+            self._unit.progress += 1
+            # A row with a field whose type has changed has no such form.
+            with suppress(Misfit, TypeError):
+                (plain,) = as_rewritten(field.node, [place.carried(unpack(content))])
+                if equal := keys.get(pack(plain)):
+                    del made[equal.pop()]
+                    lost[content] -= 1
 
     def _unmatched(
         self, field: Field, before: SortedRows
