@@ -2,8 +2,14 @@
 
 import subprocess
 import sys
+from typing import ClassVar
 
 import pytest
+from twisted.trial import reporter
+from twisted.trial import unittest as trial
+
+from raft.testing import InProcessCluster, RaftClusterMixin
+from tests.contract.disk_mistakes import Tables
 
 CASES = """
 import atexit, os
@@ -41,3 +47,27 @@ def test_each_step_of_a_trial_test_can_use_the_cluster(runner, tmp_path):
     assert done.returncode == 0, done.stdout + done.stderr
     assert "keys: ['cleanup', 'set up', 'test']" in done.stdout
     assert "left: []" in done.stdout
+
+
+class Counted(Tables):
+    made: ClassVar[list[Tables]] = []
+
+    def __init__(self, directory):
+        super().__init__(directory)
+        self.made.append(self)
+
+
+@pytest.mark.real_clock
+def test_the_notes_are_tried_only_after_tear_down():
+    class Case(RaftClusterMixin, trial.TestCase):
+        def make_raft_cluster(self):
+            return InProcessCluster(Counted, nodes=1)
+
+        def test_it(self):
+            pass
+
+        def tearDown(self):
+            assert len(Counted.made) == 1
+
+    Case("test_it").run(result := reporter.TestResult())
+    assert (result.wasSuccessful(), len(Counted.made)) == (True, 3)

@@ -37,8 +37,8 @@ class RaftClusterMixin:
             vars(self)["tearDown"] = partial(self._tear_down_in_time, self.tearDown)
             self._raft_close = self.raft_cluster.close
         else:
-            self.addCleanup(self.raft_cluster.close)
-        self.addCleanup(self._check_raft_machines)
+            self.addCleanup(self._close_and_check_notes)
+        self.addCleanup(self._check_raft_indexes)
         self.addCleanup(pass_time_during_waits(self.raft_cluster.advance))
         return super().setUp()  # type: ignore[misc]
 
@@ -54,9 +54,14 @@ class RaftClusterMixin:
     def _tear_down_in_time(self, tear_down: Callable[[], object]) -> Deferred[object]:
         del vars(self)["tearDown"]
         stop = pass_time_during_waits(self.raft_cluster.advance)
-        return maybeDeferred(tear_down).addBoth(lambda result: stop() or result)
+        ended = maybeDeferred(tear_down).addBoth(lambda result: stop() or result)
+        return ended.addCallback(lambda _: self._close_and_check_notes())
 
-    def _check_raft_machines(self) -> None:
+    def _check_raft_indexes(self) -> None:
         for node in self.raft_cluster.nodes.values():
             check_indexes(node)
+
+    def _close_and_check_notes(self) -> None:
+        """Close first, since the further instances of the trial could disturb the nodes."""
+        vars(self).pop("_raft_close", self.raft_cluster.close)()
         check_notes(self.raft_cluster._machine)
