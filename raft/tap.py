@@ -23,6 +23,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, cast
 
+from attrs import evolve
 from twisted.application.service import IService, MultiService
 from twisted.internet.error import ReactorNotRunning
 from twisted.internet.interfaces import IReactorCore, IReactorTime
@@ -41,7 +42,7 @@ from raft.node.bounds import Bounds
 from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
 from raft.ops.process_log import ProcessLog, check_open_files
-from raft.ops.process_usage import out_of_memory, own_usage
+from raft.ops.process_usage import memory_share, out_of_memory, own_usage
 from raft.ops.supervisor import Supervisor
 from raft.runtime.allocator import reuse_large_buffers
 from raft.runtime.clock import elapsed_seconds
@@ -275,6 +276,11 @@ def session_limits_of(limits: LimitsTable) -> SessionLimits:
 def settings_of(config: NodeConfig, hold: bool = False) -> NodeSettings:
     """Convert `config` to `NodeSettings`; with `hold`, the node applies no entries."""
     timings, limits, listen = config.timings, config.limits, config.listen
+    options = ServerOptions(**config.arguments_for(ServerOptions))
+    is_default = options.max_uncommitted_bytes == ServerOptions().max_uncommitted_bytes
+    if is_default and "uncommitted_bytes" in (config._given_keys or ()) and memory_share() < 1:
+        # A small memory limit shrinks the default size, and only that.
+        options = evolve(options, max_uncommitted_bytes=options.max_uncommitted_bytes + 1)
     return NodeSettings(
         id=config.node.id,
         data_directory=str(config.node.data_directory),
@@ -302,8 +308,8 @@ def settings_of(config: NodeConfig, hold: bool = False) -> NodeSettings:
         upgrades=config.node.upgrades,
         inherits_upgrades=config.inherits_upgrades,
         log_tracebacks=config.node.log_tracebacks,
-        options=ServerOptions(**config.arguments_for(ServerOptions)),
-        bounds=Bounds(queued_bytes=limits.uncommitted_bytes, **config.arguments_for(Bounds)),
+        options=options,
+        bounds=Bounds(queued_bytes=options.max_uncommitted_bytes, **config.arguments_for(Bounds)),
         session_limits=session_limits_of(limits),
         client_limits=ClientLimits(timeout_seconds=timings.request_timeout),
     )
@@ -338,7 +344,11 @@ def make_node(
         config = read_config(config)
         for warning in config.warnings:
             _log.warn("{path}: {warning}", path=str(config.path), warning=warning)
-    has_default_machine = machine is None and config._omits_machine
+    # A held node applies nothing, and a program may have put a machine into the configuration.
+    is_omitted = config._given_keys is not None and "machine" not in config._given_keys
+    has_default_machine = (
+        machine is None and is_omitted and config.node.machine == "kv" and not hold
+    )
     if machine is None:
         machine = make_machine(config)
     node = RaftService(

@@ -53,10 +53,10 @@ class NodeConfig:
     encryption: EncryptionTable | None = None
     inherits_upgrades: bool = field(default=False, kw_only=True, eq=False)
     """Whether the file leaves `node.upgrades` out."""
-    _omits_machine: bool = field(
-        default=False, kw_only=True, eq=False, repr=False, alias="_omits_machine"
+    _given_keys: frozenset[str] | None = field(
+        default=None, kw_only=True, eq=False, repr=False, alias="_given_keys"
     )
-    """Whether the file leaves `node.machine` out."""
+    """The keys that the file has in `[node]` and `[limits]`, or None without a file."""
 
     def read_keys(self) -> Keyring:
         """Load the keys that `[encryption]` names. This blocks, and may raise BadConfiguration."""

@@ -146,7 +146,9 @@ def _config(toml: dict[str, object], path: Path) -> NodeConfig:
         timings=read_section(TimingsTable, toml, "timings", {}),
         limits=read_section(LimitsTable, toml, "limits", {}),
         inherits_upgrades="upgrades" not in cast("dict[str, object]", toml["node"]),
-        _omits_machine="machine" not in cast("dict[str, object]", toml["node"]),
+        _given_keys=frozenset(
+            key for name in ("node", "limits") for key in cast("Any", toml.get(name, ()))
+        ),
     )
     if "tls" in toml:
         credentials = read_section(TlsTable, toml, "tls").credentials(path.parent, node.cluster)

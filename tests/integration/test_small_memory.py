@@ -8,11 +8,13 @@ import sys
 import pytest
 
 from raft.blocking import BlockingClient
+from raft.config import read_config
 from raft.core.options import Options
 from raft.errors import RaftError
 from raft.node.bounds import Bounds
 from raft.node.settings import NodeSettings, fitted
 from raft.ops import process_usage
+from raft.tap import settings_of
 from raft.testing.processes import ProcessCluster
 
 LIMIT_BYTES = 128 << 20
@@ -26,6 +28,17 @@ def test_only_the_default_sizes_follow_the_limit(limit_mib, cache_mib, monkeypat
     assert (sized.bounds.cache_bytes >> 20, sized.bounds.queued_bytes >> 20) == (cache_mib, 99)
     assert sized.options.max_uncommitted_bytes >> 20 == cache_mib
     assert sized.options.election_timeout_seconds == Options().election_timeout_seconds
+
+
+@pytest.mark.parametrize(("line", "size_mib"), [("", 4), ("uncommitted_bytes = 67_108_864", 64)])
+def test_a_size_in_the_file_stays_even_if_it_is_the_default(line, size_mib, tmp_path, monkeypatch):
+    monkeypatch.setattr(process_usage, "memory_limit_bytes", lambda: LIMIT_BYTES)
+    (file := tmp_path / "node.toml").write_text(
+        f'[node]\nid = "a"\ndata_directory = "data"\ncluster = "c"\n[limits]\n{line}\n'
+        f'[listen]\npeers = "unix:{tmp_path}/p"\nclients = "unix:{tmp_path}/c"\n'
+    )
+    sized = fitted(settings_of(read_config(file)), process_usage.memory_share())
+    assert sized.options.max_uncommitted_bytes >> 20 == sized.bounds.queued_bytes >> 20 == size_mib
 
 
 @pytest.mark.integration

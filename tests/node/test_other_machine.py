@@ -6,9 +6,11 @@ import shutil
 from itertools import permutations
 
 import pytest
+from attrs import evolve
 from pytest_twisted import ensureDeferred
 
 from raft import errors, make_node
+from raft.config import read_config
 from raft.coordination import CoordinationMachine
 from raft.machines.kv import KeyValueStore
 from raft.machines.sqlite import SQLiteDatabase
@@ -190,19 +192,21 @@ class Summing(KeyValueStore):
 @pytest.mark.integration
 @ensureDeferred
 async def test_only_a_file_without_a_machine_is_refused_on_the_data_of_a_subclass(tmp_path):
-    async def run(line, machine=None):
+    async def run(line, machine=None, named=None):
         (file := tmp_path / "node.toml").write_text(
             f'[node]\nid = "a"\ndata_directory = "data"\ncluster = "c"\n{line}\n'
             f'[listen]\npeers = "unix:{tmp_path}/p"\nclients = "unix:{tmp_path}/c"\n'
             f'[[members]]\nid = "a"\npeers = "unix:{tmp_path}/p"\nclients = "unix:{tmp_path}/c"\n'
         )
-        (node := make_node(file, machine=machine)).startService()
+        config = read_config(file)
+        config = evolve(config, node=evolve(config.node, machine=named or config.node.machine))
+        (node := make_node(config, machine=machine)).startService()
         await node.write_once(["set", "a", 1], 15)
         await node.stopService()
 
     await run("", Summing())
     with pytest.raises(errors.BadConfiguration, match=r"Summing.* has no node\.machine"):
         await run("")
-    await run("", Summing())
+    await run("", named=f"{__name__}:Summing")
     await run('machine = "kv"')
     await run("")

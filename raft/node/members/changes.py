@@ -20,10 +20,10 @@ from raft.errors import (
     BadConfiguration,
     ConfigurationAbandoned,
     ConfigurationInProgress,
+    ElectionInProgress,
     OutcomeUnknown,
     RaftError,
     Superseded,
-    Timeout,
 )
 from raft.node.context import NodeContext
 from raft.node.members.checks import check_members, check_positions, tidied_members
@@ -31,6 +31,7 @@ from raft.node.requests.core_requests import CoreRequests
 from raft.node.requests.refusals import refusal
 from raft.node.requests.waiters import Waiters
 from raft.transport.peer.network import PeerNetwork
+from raft.transport.rejections import IN_NO_CLUSTER
 
 Edit = Callable[[Members], Members]
 """A function from the current members to the desired members."""
@@ -101,6 +102,9 @@ class Changes:
         That changes nothing, so the caller would count on a copy that does not exist.
         """
         context, deadline = self.context, self.context.clock() + timeout_seconds
+        if self.is_empty:
+            remedy = "To bootstrap a new cluster instead, call set_configuration"
+            raise ElectionInProgress(f"{context.id} {IN_NO_CLUSTER}. {remedy}")
         updated: list[str] = []
 
         def recording(before: Members) -> Members:
@@ -110,7 +114,8 @@ class Changes:
         await self.change(recording, timeout_seconds, None, False)
         for id in set(updated) - {context.id}:
             until = min(deadline, context.clock() + edits.CONNECT_SECONDS)
-            with suppress(Timeout):
+            # The change is committed, whatever ends this wait.
+            with suppress(RaftError):
                 await self._wait(partial(self.network.is_connected, id), until, "")
             found = None if self.network.is_connected(id) else self.network.refusal_of(id)
             if found is not None and found.stale_node(context.id, id) == id:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 
 import pytest
@@ -36,7 +37,7 @@ async def test_only_set_configuration_founds_a_cluster(root):
     site = Site(root / "new", root / "n", root / "n", "a").start_all(is_listed=False)
     node, (member,) = site.all["a"], site.members
     for change in (node.add(member, 1), node.add_learner(member, 1), node.replace("b", member, 1)):
-        assert "belongs to no cluster" in str(await outcome(change))
+        assert re.search("belongs to no cluster.*set_configuration", str(await outcome(change)))
     assert node.status()["members"] == []
     await node.set_configuration([member], 15)
     await site.stop()
