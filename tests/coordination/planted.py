@@ -78,7 +78,7 @@ FAULTS: dict[str, tuple[Any, str, str]] = {
     "way-out-when-full": (Tables.atomically, "count > before[name]", "count != before[name]"),
     "one-singleton": (SingletonService._run_child, "(self._stop_seconds)", "(0)"),
     "stops-by-real-time": (Coordination.__init__, "client.reactor", "client.reactor.reactor"),
-    "singleton-returns": (QueryWaiter._failed, "self.wait(request)", "Deferred()"),
+    "singleton-returns": (QueryWaiter._failed, "self._leave(link)", "return Deferred()"),
     "idle-is-free": (ticking.is_wanted, "not state.head.is_ready", "time > state.head.time + 1"),
 }
 
