@@ -86,7 +86,7 @@ async def test_the_example_runs_under_twistd(tmp_path, monkeypatch):
 def test_the_tests_of_the_example_pass():
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-c", os.devnull]
     done = subprocess.run([*command, BOOKING], capture_output=True, text=True, timeout=60)
-    assert "2 passed" in done.stdout, done.stdout
+    assert "3 passed" in done.stdout, done.stdout
 
 
 def test_the_example_is_short():
