@@ -70,7 +70,7 @@ class WriteOnce:
         hooks = Hooks(
             begin=self._begin,
             refused=self._back_off,
-            delivered=_ignore,
+            delivered=self._forget_error,
             wake=self._wake,
             filled=_ignore,
             seconds=context.clock,
@@ -175,7 +175,10 @@ class WriteOnce:
 
     def _back_off(self, error: RaftError, _link: object) -> None:
         def resume(_: object) -> None:
-            self._backoff = self._last_error = None
+            self._backoff = None
+            # Writes that still wait may time out during the next attempt, and must name the cause.
+            if not self._queue.wanted:
+                self._forget_error()
             self._wake()
 
         self._last_error = error
@@ -183,9 +186,13 @@ class WriteOnce:
             self._backoff = self.retries.pause(math.inf)
             self._backoff.addBoth(resume)
 
+    def _forget_error(self) -> None:
+        self._last_error = None
+
     def _open_session(self, _link: object) -> None:
         def opened(session: OpenedSession) -> None:
             self._is_opening = False
+            self._forget_error()
             self._queue.begin(ClientSession(Numbering(session)))
 
         def failed(failure: Failure) -> None:
