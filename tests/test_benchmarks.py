@@ -184,7 +184,7 @@ def test_the_order_service_gives_the_answers_of_postgresql() -> None:
     with tempfile.TemporaryDirectory() as directory:
         os.chmod(directory, 0o711)
         words = [str(ROOT / "benchmarks/peers/orders.py"), "--rounds=1", "--orders=100"]
-        assert output_of(words, Path(directory)).count("ratio") == 7
+        assert output_of(words, Path(directory)).count("ratio") == 9
 
 
 @pytest.mark.slow

@@ -183,6 +183,8 @@ async def test_a_recovered_node_resets_and_reports_no_old_command(nodes: Nodes) 
     assert heard == ["10.0.0.1", ["set", "www", "10.0.0.2"]]
 
 
+# Twisted 24.11 leaves the socket to the garbage collector if it cannot bind it.
+@pytest.mark.filterwarnings("ignore:unclosed <socket:ResourceWarning")
 @pytest_twisted.ensureDeferred
 async def test_when_ready_fails_if_the_node_never_runs(nodes: Nodes) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
