@@ -657,17 +657,25 @@ class AsyncItem(Generic[V]):
         """Remove the item from the queue; return False if this delivery had already ended."""
         return await self._item.release(Item.done).wait_async()
 
-    async def back(self, delay: float = 0) -> bool:
+    @_marked_as_coroutine_function
+    def back(self, delay: float = 0) -> Coroutine[Any, Any, bool]:
         """Count a failed attempt, and make the item available again after `delay` seconds.
 
         An item without attempts left becomes a failed item instead. Returns False if this delivery
         had already ended.
         """
-        return await self._item.release(lambda item: item.back(delay)).wait_async()
+        self._finishing.unawaited = "back"
+        return self._give_back(lambda item: item.back(delay))
 
-    async def leave(self) -> None:
+    @_marked_as_coroutine_function
+    def leave(self) -> Coroutine[Any, Any, None]:
         """Return the item to the queue without using up an attempt."""
-        await self._item.release(Item.leave).wait_async()
+        self._finishing.unawaited = "leave"
+        return self._give_back(Item.leave)
+
+    async def _give_back(self, release: Callable[[Item[V]], Any]) -> Any:
+        self._finishing.unawaited = ""
+        return await self._item.release(release).wait_async()
 
     async def extend(self, seconds: float) -> bool:
         """Keep the item reserved for `seconds` from now; return False if the delivery has ended."""

@@ -12,10 +12,12 @@ class Finishing:
 
     Attributes:
         running: has an element for each call in flight. Unlike a counter, a list needs no lock.
+        unawaited: "back" or "leave" from that call of an `AsyncItem` until its coroutine starts.
     """
 
     def __init__(self) -> None:
         self.running: list[None] = []
+        self.unawaited = ""
         self._command = ""
         self._error: BaseException | None = None
         self._is_handled: Callable[[], bool] = bool
@@ -42,11 +44,14 @@ class Finishing:
 
     @property
     def is_required(self) -> bool:
-        """Whether only a command may remove the item."""
-        return bool(self.running) or (bool(self._command) and not self._is_handled())
+        """Whether only a command or an explicit `done` may remove the item."""
+        is_open = bool(self.running or self.unawaited)
+        return is_open or (bool(self._command) and not self._is_handled())
 
     def error(self) -> BaseException:
         """Return the reason for which no command has removed the item."""
+        if self.unawaited:
+            return BadConfiguration(f"the job's {self.unawaited}() was not awaited; add `await`")
         call = f"{self._command}() with finishing="
         if self._error is None:
             return BadConfiguration(f"the call of {call} was not completed; call it and await it")

@@ -13,6 +13,7 @@ from contextlib import closing, suppress
 from contextvars import Context, ContextVar
 from dataclasses import dataclass
 from types import SimpleNamespace
+from unittest.mock import create_autospec
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -349,6 +350,52 @@ def test_a_job_is_done_only_with_its_finishing_call(raft_cluster, run, handler, 
         CLEANUPS.pop()()
     assert (app.seen(), counts(raft_cluster)) == (notes, {"failed": 1} if error else {})
     assert error in str(errors(raft_cluster))
+
+
+async def back_never_awaited(job: AsyncItem[Charge]):
+    job.back(60).close()
+
+
+async def leave_never_awaited(job: AsyncItem[Charge]):
+    job.leave().close()
+
+
+async def back_never_awaited_in_block(job: AsyncItem[Charge]):
+    async with job:
+        job.back(60).close()
+
+
+async def back_in_a_task(job: AsyncItem[Charge]):
+    CLEANUPS.append(asyncio.create_task(job.back(60)))
+
+
+def back_in_flight(job: Item[Charge]):
+    job.back(60)
+
+
+@pytest.mark.real_clock
+@pytest.mark.parametrize(
+    ("handler", "error"),
+    [
+        (back_never_awaited, "back() was not awaited"),
+        (leave_never_awaited, "leave() was not awaited"),
+        (back_never_awaited_in_block, "None"),
+        (back_in_a_task, "None"),
+        (back_in_flight, "None"),
+    ],
+)
+def test_a_job_that_is_given_back_without_await_is_not_done(raft_cluster, handler, error):
+    Blocking(raft_cluster).put("Charge", attempts=1)
+    drain(raft_cluster, worker_of(handler))
+    CLEANUPS.clear()
+    assert counts(raft_cluster) == {"failed": 1}
+    assert error in str(errors(raft_cluster))
+
+
+def test_a_mock_of_a_job_can_be_given_back_with_await():
+    job = create_autospec(AsyncItem, instance=True)
+    asyncio.run(job.back(60))
+    job.back.assert_awaited_once_with(60)
 
 
 def test_idle_workers_share_each_burst_of_jobs(raft_cluster):
