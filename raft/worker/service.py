@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, succeed
+from twisted.python.failure import Failure
 
 from raft.aio import AsyncItem
 from raft.client import RaftClient
@@ -27,6 +28,8 @@ from raft.worker.executor import Executor
 from raft.worker.slots import Slots
 
 WARNING_SECONDS: Final = 60.0
+CONNECT_SECONDS: Final = 5.0
+"""How long a starting worker looks for the leader before it warns."""
 LONG_JOB_MINUTES: Final = 10
 
 
@@ -92,6 +95,14 @@ class _Run:
         ]
         for slots in self._slots:
             slots.add()
+        # A request for a job fails only after the client's timeout, which may be a minute.
+        self._client.leader(CONNECT_SECONDS).addErrback(self._warn_of_start)
+
+    def _warn_of_start(self, failure: Failure) -> None:
+        if isinstance(failure.value, RaftError) and not (
+            self._is_stopping or self._client.is_closed
+        ):
+            self._warn(failure.value)
 
     async def _serve(self, dispatcher: Dispatcher, slots: Slots) -> None:
         settled: Deferred[Any] = succeed(None)

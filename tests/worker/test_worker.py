@@ -146,6 +146,16 @@ def test_a_worker_outlasts_a_late_start_and_the_loss_of_its_lease(raft_cluster, 
     assert caplog.text.count("no longer this worker's") == 1
 
 
+@pytest.mark.parametrize("is_down", [False, True])
+def test_a_worker_soon_says_that_it_cannot_reach_the_cluster(raft_cluster, caplog, is_down):
+    if is_down:
+        raft_cluster.crash("n1")
+    client = raft_cluster.client(timeout_seconds=60)
+    worker_of(in_reactor, lease_seconds=120).service(client).startService()
+    raft_cluster.advance(service.CONNECT_SECONDS + 1)
+    assert caplog.text.count("cannot take jobs") == is_down
+
+
 def test_a_stop_waits_for_running_jobs_and_takes_no_other(raft_cluster):
     running, _, attempts = start_slow_worker(raft_cluster, concurrency=3, stop_seconds=3)
     Blocking(raft_cluster).put("Charge", 5, attempts=1)
