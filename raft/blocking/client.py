@@ -91,6 +91,8 @@ class BlockingClient:
     After a fork the child opens its own connections and session.
     """
 
+    _is_blocking = True
+
     def __init__(
         self,
         endpoints: str | Iterable[str],

@@ -114,6 +114,11 @@ class Plan:
     repaired_cells: tuple[tuple[CellType, type], ...]
     migrations: Mapping[int, Any]
 
+    @property
+    def field_names(self) -> frozenset[str]:
+        """See `ClassPlan`."""
+        return frozenset(each.name for each in self.fields if not each.name.startswith("_raft_"))
+
     def refusal_type(self, kind: type[Refusal]) -> RefusalType:
         """Return the `RefusalType` for the class `kind`, even if the schema does not list it."""
         known = (each for each in self.refusals.values() if each.kind is kind)

@@ -46,6 +46,7 @@ class Plan:
         _check_keywords(kind)
         _check_decorators(kind)
         self.fields, self.operations = self.new_fields(), dict[str, Operation]()
+        self.field_names = frozenset(each.name for each in self.fields)
         methods = dict(inspect.getmembers_static(kind, lambda it: issubclass(type(it), Method)))
         for name, method in methods.items():
             try:
