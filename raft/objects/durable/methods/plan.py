@@ -141,6 +141,11 @@ def _check_keywords(kind: Any) -> None:
 
 def _check_decorators(kind: Any) -> None:
     for name, member in inspect.getmembers_static(kind, callable):
+        if issubclass(type(member), Method) and _drops_schedule(member):
+            raise BadConfiguration(
+                f"{kind.__name__}.{name}() has two schedules, and only one would run; give the "
+                "other to a second command, which calls this one"
+            )
         if inspect.getattr_static(member, "__wrapped__", None) is not None:
             inner = inspect.unwrap(member, stop=lambda it: isinstance(it, Method))
             if inner is not member and isinstance(inner, Method) and not inner.name:
@@ -149,6 +154,16 @@ def _check_decorators(kind: Any) -> None:
                     f"{kind.__name__}.{name}(): no proxy can call it, because another decorator is "
                     f"above {mark}; write {mark} first"
                 )
+
+
+def _drops_schedule(method: Method[Any, Any]) -> bool:
+    """Return whether a command wraps one with another schedule, which is in no class itself."""
+    inner: Any = method
+    while (inner := inspect.getattr_static(inner, "__wrapped__", None)) is not None:
+        is_unnamed = isinstance(inner, Method) and not inner.name
+        if is_unnamed and inner.recurrence not in (None, method._raft_recurrence):
+            return True
+    return False
 
 
 def _is_local(kind: type, name: str) -> bool:
