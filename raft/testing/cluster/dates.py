@@ -1,4 +1,7 @@
-"""Lets `datetime.now()` and `time.time()` in a `Durable` class give the simulated date."""
+"""Lets `datetime.now()` and `time.time()` in a `Durable` class give the simulated date.
+
+It also has the checks of indexes and queries that only a cluster for tests makes.
+"""
 
 from __future__ import annotations
 
@@ -79,6 +82,13 @@ def simulate_date(instance: object) -> None:
             return query(*arguments)
 
     commands.begin, commands.end, machine.new.query = begin_at_date, end_at_date, query_at_date
+
+
+def watch_queries(instance: object) -> None:
+    """Warn of each query of `instance` that changes a row in place, if it is `Durable`."""
+    machine: Any = IOutcomeMachine(adapted(instance), None)
+    if machine is not None:
+        machine.commands.served.watch_copies()
 
 
 def check_indexes(node: RaftService) -> None:

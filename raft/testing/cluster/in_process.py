@@ -33,6 +33,7 @@ from raft.testing.cluster.dates import (
     refuse_freezegun,
     simulate_date,
     trust_date,
+    watch_queries,
 )
 from raft.testing.cluster.hosts import SimulatedHost, SimulatedNetwork
 from raft.testing.cluster.idle_time import IdleTime
@@ -373,6 +374,7 @@ class InProcessCluster:
             self._network.on_call = self._idle.note
             self._network.before_run = self._follow_travels
             simulate_date(machine)
+            watch_queries(machine)
         try:
             with self._network.mutex:
                 node.startService()

@@ -24,7 +24,7 @@ from raft.node.bounds import Bounds
 from raft.storage.memory import MemoryStorage
 from raft.testing.cluster.auditor import NAME, Auditor
 from raft.testing.cluster.client import SimClient, serving
-from raft.testing.cluster.dates import simulate_date
+from raft.testing.cluster.dates import simulate_date, watch_queries
 from raft.testing.cluster.node import SWITCH_SECONDS, SimNode
 from raft.testing.cluster.proxy_clients import AsyncCalls, BlockingCalls
 from raft.testing.cluster.storm import Commands, FaultInjector
@@ -456,6 +456,7 @@ class SimCluster(Generic[M]):
         if self._on_disk is None:
             refuse_fixed_files(machine)
         simulate_date(machine)
+        watch_queries(machine)
         # Each start of a node gets a wall clock with a different offset and rate.
         skew, rate = self.rng.uniform(-DAY_SECONDS, DAY_SECONDS), self.rng.uniform(0.5, 2)
         clock = WallClock(lambda: EPOCH + skew + self.seconds * rate, machine)
