@@ -20,6 +20,7 @@ class Coordinated(Replicated):
 
     Its commands can start timers and put jobs into work queues. Both are committed or undone with
     the command. A proxy can make a command depend on a lock, or finish a job with it; see `using`.
+    For a new class, use `Durable`.
     """
 
     # It is no attrs class, so a class that changes its base to this one keeps its `attrs.fields`,

@@ -11,7 +11,8 @@ class Replicated(ClusterObject):
     """The base of an attrs class whose fields are replicated, and changed by its commands.
 
     Each field has a default, and is an immutable value or a `Table` of such values. Give an
-    instance wherever a state machine is wanted, and call it through a proxy.
+    instance wherever a state machine is wanted, and call it through a proxy. For a new class, use
+    `Durable`.
 
     Three keywords of the class statement let it change while its data stays::
 
