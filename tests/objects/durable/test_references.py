@@ -301,7 +301,7 @@ def test_a_refused_schedule_waits_for_its_next_date():
         assert (schedule["error"], cluster.see("len(self.authors)")) == ("BrokenReference", 2)
 
 
-def test_a_pass_skips_the_row_to_which_another_refers():
+def test_a_pass_skips_the_row_to_which_another_refers(logged_texts):
     with Library() as cluster:
         cluster.do("self.authors.update(dict.fromkeys(range(1000), '')); self.add(10, 500)")
         cluster.do("start_pass('purge', self.authors, self.remove)")
@@ -313,6 +313,9 @@ def test_a_pass_skips_the_row_to_which_another_refers():
         cluster.do("self.books.clear()")
         cluster.advance(130)
         assert cluster.see("list(self.authors)") == [500]
+    (text,) = (each for each in logged_texts if "has skipped a row" in each)
+    assert "'purge'" in text
+    assert "the index by_author (BrokenReference)" in text
 
 
 STAFF = """
