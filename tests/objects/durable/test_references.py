@@ -430,6 +430,24 @@ def test_a_migration_may_leave_the_broken_references_that_it_found(source, row):
         assert counted(release) == 1
 
 
+@pytest.mark.parametrize(
+    ("body", "is_refused"),
+    [
+        ("self.authors[3] = 'Cy'", False),
+        ("del self.authors[2]", False),
+        ("self.authors[3] = self.authors.pop(2)", True),
+    ],
+)
+def test_no_broken_reference_may_remain_if_the_target_both_loses_and_gains_keys(body, is_refused):
+    release = Release(UNCHECKED).do(f"{FILL}; self.add(11, 7)").then(migrating(body))
+    if is_refused:
+        with pytest.raises(MigrationFailed, match="leaves 1 new broken"):
+            release.migrate()
+    else:
+        release.migrate()
+        assert counted(release) == 1
+
+
 PEOPLE = LIBRARY.replace('references="authors"', 'references="people"').replace(
     "    books: Table", "    people: Table[int, str]\n    books: Table"
 )

@@ -1,4 +1,4 @@
-"""Fails a migration that leaves a broken reference which it has not found.
+"""Fails a migration that adds a broken reference.
 
 The missing keys are compared, and not the referring rows, because those may get new keys. Only the
 new function is at hand for the former rows. That says nothing of a target that the migration has
