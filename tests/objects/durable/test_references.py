@@ -495,7 +495,7 @@ def imported(cluster, table, rows):
 
 
 def test_corrections_and_imports_are_refused_with_both_keys():
-    missing = r"books\[11\] would refer to the missing authors\[3\], .* first set or import"
+    missing = r"books\[11\] would refer to the missing authors\[3\], .* that row of authors\)"
     with Library() as cluster:
         cluster.do(FILL)
         with pytest.raises(CommandError, match=missing):
@@ -516,9 +516,25 @@ def test_corrections_and_imports_are_refused_with_both_keys():
 def test_the_rows_of_one_import_may_refer_to_each_other():
     with Library(STAFF, nodes=1) as cluster:
         imported(cluster, "staff", {1: {"boss": 2}, 2: {"boss": 1}})
-        with pytest.raises(CommandError, match=r"staff\[4\] would refer to the missing staff\[5\]"):
+        with pytest.raises(CommandError, match=r"staff\[4\] .* missing staff\[5\].* one file"):
             imported(cluster, "staff", {3: {"boss": 4}, 4: {"boss": 5}})
         assert cluster.see("list(self.staff)") == [1, 2]
+
+
+def test_the_advice_for_tables_that_refer_to_each_other_can_be_followed():
+    index = 'by_first = Index[int, int, str]("authors", lambda _, it: int(it), references="books")'
+    source = f"{LIBRARY}    {index}\n"
+    with Library(source, nodes=1) as cluster:
+        advice = "deploy the index by_author without `references`, import books and then the other"
+        with pytest.raises(CommandError, match=advice):
+            imported(cluster, "books", {10: {"author": 1}})
+        cluster.deploy_source(source.replace(KEYWORD, ""))
+        imported(cluster, "books", {10: {"author": 1}})
+        imported(cluster, "authors", {1: "10"})
+        cluster.deploy_source(source)
+        assert cluster.see(ROWS) == ({1: "10"}, {10: 1})
+        with refused("by_author", 10, 1, True):
+            cluster.proxy.remove(1)
 
 
 # Rows from before the keyword.
