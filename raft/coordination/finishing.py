@@ -1,10 +1,10 @@
-"""The progress of the commands that a proxy calls with `finishing=item`."""
+"""The progress of calls that remove an item: `finishing=item`, or a commit with `item.finish`."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from raft.errors import BadConfiguration
+from raft.errors import BadConfiguration, CommandError
 
 
 class Finishing:
@@ -18,14 +18,25 @@ class Finishing:
     def __init__(self) -> None:
         self.running: list[None] = []
         self.unawaited = ""
-        self._command = ""
+        self._call = ""
         self._error: BaseException | None = None
         self._is_handled: Callable[[], bool] = bool
 
     def expect(self, command: str) -> None:
         """Record that the application has called `command`."""
-        self._command = command
+        self._call = f"{command}() with finishing="
         self.forget_error()
+
+    def begin_commit(self) -> None:
+        """Record the start of a commit that stores the item's result, and finishes it."""
+        self._call = "commit() with item.finish"
+        self.begin()
+
+    def end_commit(self, outcome: bool | BaseException) -> None:
+        """Record the error of such a commit, or whether its conditions were true."""
+        if outcome is False:
+            outcome = CommandError("false-condition", "a condition of the commit was false")
+        self.end(None if outcome is True else outcome, bool)
 
     def forget_error(self) -> None:
         """Drop the last call's error, whose traceback keeps the caller's variables."""
@@ -46,13 +57,13 @@ class Finishing:
     def is_required(self) -> bool:
         """Whether only a command or an explicit `done` may remove the item."""
         is_open = bool(self.running or self.unawaited)
-        return is_open or (bool(self._command) and not self._is_handled())
+        return is_open or (bool(self._call) and not self._is_handled())
 
     def error(self) -> BaseException:
         """Return the reason for which no command has removed the item."""
         if self.unawaited:
             return BadConfiguration(f"the job's {self.unawaited}() was not awaited; add `await`")
-        call = f"{self._command}() with finishing="
+        call = self._call
         if self._error is None:
             return BadConfiguration(f"the call of {call} was not completed; call it and await it")
         self._error.add_note(

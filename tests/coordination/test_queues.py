@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 import pytest
 
 from raft import errors
+from raft.coordination import Item
 from raft.testing.cluster.world import Outcome
+from raft.worker import Worker
 from tests.coordination.ticking import Leader
 
 
@@ -76,3 +79,72 @@ def test_of_workers_that_do_not_confirm_only_those_heard_of_cost_attempts(
         leader.restart()
     counts = leader.machine.query(["queue", "q"])
     assert (counts[stage], counts["waiting"]) == (1, 0 if are_dead else 5)
+
+
+FALSE = [["created", "absent", ">", 0]]
+BOOK = ["add", "paid", 1]
+
+
+def stages(queue: Any) -> list[str]:
+    return [stage for stage, count in queue.counts().items() if count]
+
+
+@pytest.mark.parametrize("is_own", [True, False])
+@pytest.mark.parametrize(("conditions", "result"), [(FALSE, BOOK), ([], ["add", "paid", "x"])])
+def test_an_item_comes_again_if_the_commit_of_its_result_did_not_happen(
+    cluster: Any, caplog: Any, conditions: list[Any], result: list[Any], is_own: bool
+) -> None:
+    c = cluster.blocking_coordination()
+    queue, committer = c.queue("q"), c if is_own else cluster.blocking_coordination()
+    queue.put("payment")
+    with queue.get() as item, suppress(errors.CommandError):
+        committer.commit(conditions, [result, item.finish])
+    assert stages(queue) == ["ready"]
+    assert "commit() with item.finish has failed" in caplog.text
+    with queue.get() as item:
+        committer.commit([], [BOOK, item.finish])
+    assert (item.attempt, stages(queue), c.counter("paid").get()) == (2, [], 1)
+
+
+@pytest.mark.parametrize(
+    "work",
+    [
+        lambda c, item: [c.commit(each, [BOOK, item.finish]) for each in (FALSE, [])],
+        lambda c, item: c.commit(FALSE, [BOOK, item.finish], [item.finish]),
+        lambda c, item: (c.commit(FALSE, [BOOK, item.finish]), item.done()),
+        lambda c, item: c.commit([], [BOOK], [item.finish]),
+        lambda c, _: c.commit(FALSE, [BOOK]),
+    ],
+    ids=["again", "otherwise", "done", "true", "without finish"],
+)
+def test_an_item_ends_once_if_its_worker_deals_with_a_false_commit(
+    cluster: Any, caplog: Any, work: Any
+) -> None:
+    c = cluster.blocking_coordination()
+    c.queue("q").put("payment")
+    with c.queue("q").get() as item:
+        work(c, item)
+    assert (stages(c.queue("q")), caplog.text) == ([], "")
+
+
+def test_a_commit_after_the_delivery_is_not_logged_as_put_back(cluster: Any, caplog: Any) -> None:
+    c = cluster.blocking_coordination()
+    c.queue("q").put("payment")
+    item = c.queue("q").get(seconds=1)
+    cluster.advance(2)
+    with pytest.raises(errors.LeaseLost), item:
+        c.commit([item.proof], [BOOK, item.finish])
+    assert not caplog.text
+
+
+def test_a_worker_retries_a_job_whose_commit_was_false(cluster: Any) -> None:
+    c, worker = cluster.coordination(), Worker()
+
+    @worker.handler("q")
+    async def book(item: Item[str]) -> None:
+        await c.commit(FALSE, [BOOK, item.finish])
+
+    cluster.run(c.queue("q").put("payment", attempts=1))
+    with pytest.raises(errors.CommandError, match="a condition of the commit was false"):
+        worker.drain(cluster)
+    assert cluster.run(c.queue("q").counts())["failed"] == 1
