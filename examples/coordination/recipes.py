@@ -1,10 +1,11 @@
 """The recipes of the manual. `c` is a `Coordination`; test_recipes.py runs them."""
 
 import sqlite3
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from typing import Any
 
-from raft.coordination import GONE, Coordination
+from raft.coordination import GONE, Coordination, Hold
 from raft.errors import LeaseInDoubt, LeaseLost, Timeout
 
 
@@ -25,11 +26,15 @@ async def register(c: Coordination, address: str, serve: Callable[[], Awaitable[
         await serve()
 
 
-async def lead(c: Coordination, address: str, serve: Callable[[], Awaitable[None]]) -> None:
+async def lead(
+    c: Coordination, address: str, serve: Callable[[Hold], Coroutine[Any, Any, None]]
+) -> None:
     while True:  # campaign again after an outage
         with suppress(LeaseInDoubt, LeaseLost, Timeout):
-            await c.election("scheduler").lead(value=address).run(serve)
-            return
+            async with c.lease() as lease:
+                hold = await c.election("scheduler", lease=lease).lead(value=address).acquire()
+                lease.when_uncertain().addCallback(lambda _: lease.abandon())
+                return await lease.guard(serve(hold))  # cancels it when the lease ends
 
 
 async def follow(c: Coordination, connect: Callable[[object], None]) -> None:

@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 import recipes
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, succeed
 
+from raft.coordination import Hold
 from raft.testing import InProcessCluster, RaftClusterMixin
 
 
@@ -29,8 +30,13 @@ def test_the_report_is_fenced(raft_cluster: InProcessCluster) -> None:
 def test_a_worker_leads_and_is_listed(raft_cluster: InProcessCluster) -> None:
     c, serving = raft_cluster.coordination(), Deferred[None]()
     seen: list[object] = []
+
+    async def serve(hold: Hold) -> None:
+        hold.check()
+        await serving
+
     ensureDeferred(recipes.follow(c, seen.append))
-    work = ensureDeferred(recipes.register(c, "a", lambda: recipes.lead(c, "a", lambda: serving)))
+    work = ensureDeferred(recipes.register(c, "a", lambda: recipes.lead(c, "a", serve)))
     raft_cluster.until(lambda: "a" in seen)
     assert raft_cluster.run(c.get("workers/a"))
     serving.callback(None)

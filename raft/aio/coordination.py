@@ -6,6 +6,7 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
 from datetime import datetime
+from functools import partial
 from types import CoroutineType
 from typing import Any, Generic, ParamSpec, Self, TypeVar, cast, overload
 from zoneinfo import ZoneInfo
@@ -28,8 +29,9 @@ from raft.coordination.blocks import (
 )
 from raft.coordination.client import Clauses
 from raft.coordination.elections import Succession
+from raft.coordination.locks import doubt_of
 from raft.coordination.queues import V, job_type
-from raft.errors import BadConfiguration, LeaseInDoubt
+from raft.errors import BadConfiguration
 from raft.interfaces import Value
 from raft.machines.coordination.queues import ATTEMPTS
 
@@ -329,7 +331,7 @@ class AsyncLock:
         """Call `function` under the lock, await its result if it is awaitable, and return it.
 
         If the lease comes into doubt or is lost, the work is cancelled once, and the call fails
-        with `LeaseInDoubt` or `LeaseLost`.
+        with `LeaseInDoubt` or `LeaseLost`, however the work ends. If it goes on, that is logged.
         """
         async with self as hold:
             # The lease may have lapsed while the grant waited for a blocked loop.
@@ -338,13 +340,8 @@ class AsyncLock:
             if not inspect.isawaitable(result):
                 return result
             alarm = as_future(hold._hold, lambda each: each.lease.when_uncertain())
-            doubt = LeaseInDoubt(f"the work under {self.name} was cancelled")
-            try:
-                return await recipes.until(alarm, result, doubt)
-            except LeaseInDoubt as error:
-                if error is doubt:
-                    hold.check()
-                raise
+            doubt = partial(doubt_of, self.name, hold._hold.value.lease)
+            return await recipes.until(alarm, result, self.name, doubt)
 
     def _hold(self, hold: Hold) -> AsyncHold:
         return AsyncHold(self._lock.coordination, hold, self._lock.users.claim)

@@ -38,6 +38,7 @@ from raft.coordination.blocks import (
 from raft.coordination.client import Clauses
 from raft.coordination.deferreds import shielded
 from raft.coordination.elections import Succession
+from raft.coordination.locks import report_doubt
 from raft.coordination.queues import V, job_type
 from raft.errors import BadConfiguration
 from raft.interfaces import Value
@@ -382,10 +383,11 @@ class BlockingLock:
     def run(self, function: Callable[P, T], /, *args: P.args, **named: P.kwargs) -> T:
         """Call `function` under the lock, and return its result.
 
-        The function is not interrupted if the lease is lost. `LeaseLost` or `LeaseInDoubt` is
-        raised afterwards if it may have run unprotected.
+        The function is not interrupted if the lease is lost, which is logged. `LeaseLost` or
+        `LeaseInDoubt` is raised afterwards if it may have run unprotected.
         """
-        with self:
+        with self as hold:
+            hold._hold.release_later(report_doubt)
             return function(*args, **named)
 
     def _hold(self, hold: Hold) -> BlockingHold:

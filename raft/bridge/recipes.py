@@ -14,6 +14,7 @@ from raft.bridge.remote import Bound, PerProcess, RemoteClient
 from raft.bridge.thread import Call
 from raft.coordination import Coordination, Elected, Hold, Item, Lease, Lock
 from raft.coordination.blocks import Claim, Conflict, ErrorType, LockUsers, Owner
+from raft.coordination.cancellation import CLEANUP_SECONDS, report_unended
 from raft.coordination.elections import Succession
 from raft.coordination.leases import checked_ttl
 from raft.coordination.locks import READERS
@@ -198,26 +199,39 @@ def as_future(remote: Bound[T], event: Callable[[T], Deferred[None]]) -> asyncio
     return future
 
 
-async def until(alarm: asyncio.Future[None], work: Awaitable[T], error: Exception) -> T:
-    """Await `work` in this task; if `alarm` completes first, cancel it and raise `error`."""
+async def until(
+    alarm: asyncio.Future[None], work: Awaitable[T], name: str, error: Callable[[], Exception]
+) -> T:
+    """Await `work` in this task; if `alarm` completes first, cancel it and raise `error()`.
+
+    That error is raised however the cancelled work ends. `name` is its lock or lease, for the log.
+    """
     limit = asyncio.timeout(None)
+    report: asyncio.TimerHandle | None = None
 
     def expire(_: object) -> None:
+        nonlocal report
         # The work may have ended meanwhile.
         with suppress(RuntimeError):
             limit.reschedule(0)
+            report = alarm.get_loop().call_later(CLEANUP_SECONDS, report_unended, name)
 
     try:
         async with limit:
             alarm.add_done_callback(expire)
-            return await work
-    except TimeoutError:
+            result = await work
+    except Exception as cause:
         if limit.expired():
-            raise error from None
+            raise error() from cause
         raise
     finally:
         alarm.remove_done_callback(expire)
         alarm.cancel()
+        if report is not None:
+            report.cancel()
+    if limit.expired():
+        raise error()
+    return result
 
 
 async def guard(lease: Bound[Lease], work: Awaitable[T]) -> T:
@@ -225,9 +239,9 @@ async def guard(lease: Bound[Lease], work: Awaitable[T]) -> T:
 
     It then raises `LeaseLost`, as `Lease.guard` does.
     """
-    loss = LeaseLost(f"lease {lease.value.id} has ended")
+    name, loss = f"lease {lease.value.id}", lease.value._loss
     if lease.is_inherited or lease.value.is_lost:
         if asyncio.iscoroutine(work):
             work.close()
-        raise loss
-    return await until(as_future(lease, lambda each: each.lost), work, loss)
+        raise loss()
+    return await until(as_future(lease, lambda each: each.lost), work, name, loss)

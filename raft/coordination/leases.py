@@ -18,6 +18,7 @@ from twisted.python.failure import Failure
 from raft.client import RaftClient
 from raft.coordination.access import PAUSE_SECONDS, Access, Work, closed_error
 from raft.coordination.blocks import ErrorType
+from raft.coordination.cancellation import until
 from raft.coordination.deferreds import Signal, shielded, unheard
 from raft.errors import BadConfiguration, CommandError, LeaseInDoubt, LeaseLost, RaftError, cause_of
 from raft.machines.coordination.leases import LONGEST_TTL
@@ -102,7 +103,7 @@ class Lease:
             await self.end()
             return
         self._sent_at = sent_at
-        unheard(self._access.run(self.guard(self._keep())))
+        unheard(self._access.run(self._guard(self._keep())))
         self._opened.fire()
 
     @property
@@ -140,7 +141,7 @@ class Lease:
             while (left := self.seconds_left - margin) > 0.001 and doubts == self._doubts:
                 await self._access.sleep(left)
 
-        counting = Deferred.fromCoroutine(self.guard(count_down()))
+        counting = Deferred.fromCoroutine(self._guard(count_down()))
         return counting.addErrback(lambda failure: failure.trap(LeaseLost) and None)
 
     def end(self) -> Deferred[bool]:
@@ -172,7 +173,15 @@ class Lease:
         await (self.end() if kind is None else self._access.clean_up(self.end, kind))
 
     async def guard(self, work: Work[T]) -> T:
-        """Run a coroutine; if the lease is lost, cancel it and raise `LeaseLost`."""
+        """Run a coroutine; if the lease is lost, cancel it and raise `LeaseLost` when it ends."""
+        if self.is_lost:
+            work.close()
+            raise self._loss()
+        task, name = Deferred.fromCoroutine(work), f"lease {self.id}"
+        return await until(self.lost, task, self._access.clock, name, self._loss)
+
+    async def _guard(self, work: Work[T]) -> T:
+        """The fast path of `guard` for the recipes' own coroutines, which end when cancelled."""
         if self.is_lost:
             work.close()
             raise self._loss()

@@ -51,7 +51,7 @@ class WaitingRequest:
         # A request that is already in the cluster must not wait behind those that are not.
         waits_here = is_limited and not self.is_sent and isinstance(self.name, str)
         try:
-            return await self.lease.guard((self._in_turn if waits_here else self._granted)(words))
+            return await self.lease._guard((self._in_turn if waits_here else self._granted)(words))
         except Exception as error:
             if isinstance(error, LeaseLost):
                 self.lease.abandon()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import runpy
+from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -55,9 +56,17 @@ def test_a_lost_hold_does_not_refuse_the_next_request(cluster: Any, is_in_block:
 def test_the_recipe_for_elections_campaigns_again_after_an_outage(cluster: Any) -> None:
     c, terms = cluster.coordination(2), []
     lead = runpy.run_path(str(EXAMPLES / RECIPES))["lead"]
-    leading = ensureDeferred(lead(c, "here", lambda: terms.append(Deferred()) or terms[-1]))
+
+    async def serve(hold: Any) -> None:
+        hold.check()
+        terms.append(Deferred())
+        with suppress(Exception):
+            await terms[-1]
+
+    leading = ensureDeferred(lead(c, "here", serve))
     cluster.until(lambda: terms)
     cluster.cut_off(c)
+    cluster.until(lambda: terms[0].called, 2)
     cluster.advance(25)
     cluster.heal()
     cluster.until(lambda: len(terms) == 2)
