@@ -13,6 +13,7 @@ What users need, of a child that keeps the contract (see `breach`):
     hangs     a shutdown ends within SHUTDOWN_BOUND
     late      once the child has come to rest, nothing waits for it longer than REST_BOUND
     alarm     `overdue` is not called for a child that has stopped, and the library never raises
+    blamed    no error is logged but those of `is_due`
 
 For any other child, a failed requirement must be logged if anything shows it to the runner.
 """
@@ -64,8 +65,10 @@ CANCELS = [
     "honoured",  # deferLater, a connection
     "thread",  # deferToThread: the Deferred fails, and the preparation goes on
     "unseen",  # gatherResults of threads: the same, but it has a canceller
+    "own error",  # it is honoured, and reported with an exception of a library
     "swallowed",  # the start catches CancelledError, and waits on
 ]
+HONOURS = ("honoured", "own error")
 AWAITS = ["nothing", "loop", "coroutine"]
 """Whether the start is the work. Cancellation ends a coroutine, but not a `LoopingCall`."""
 STOPS = [
@@ -98,7 +101,7 @@ def starts():
         yield 0, False, "first", "-", awaits, call
     for seconds in BRIEF, SLOW, VERY_SLOW:
         for begins, cancel, awaits in itertools.product(BEGINS[1:], CANCELS, AWAITS):
-            has_call = awaits == "coroutine" and cancel in ("honoured", "swallowed")
+            has_call = awaits == "coroutine" and cancel in (*HONOURS, "swallowed")
             yield seconds, False, begins, cancel, awaits, 0.1 * has_call
         for cancel in CANCELS[:2]:
             yield seconds, False, "first", cancel, "nothing", 0
@@ -145,7 +148,7 @@ def breach(c):
         return "2: a stop waits for work that it has missed"  # Like one that waits for a long call.
     if c.fails and c.stop in ("acts after 5 s", "flushes"):
         return "2: a slow stop after a failed start"  # Like one that waits for work never begun.
-    if begins_late and c.cancel != "honoured" and c.prepares == VERY_SLOW:
+    if begins_late and c.cancel not in HONOURS and c.prepares == VERY_SLOW:
         return "3: a start acts after 30 s"  # Like one whose answer was dropped.
     if c.call == VERY_SLOW and c.awaits == "loop" and not waits:
         return "3: a start acts after 30 s"
@@ -157,6 +160,20 @@ def breach(c):
 def can_be_seen(c):
     """Whether a breach shows in anything that the runner gets from the child."""
     return c.stop != "ignored" and c.cancel != "unseen" and c.guard != "its resource"
+
+
+def is_due(c, error):
+    """Whether the manual announces this logged error for a child that keeps the contract."""
+    if "Could not start" in error:
+        return c.fails
+    if "Could not stop" in error:
+        return "raises" in c.guard
+    if "of its stopService" in error:
+        # It waits for the end of work that the failed start has never begun.
+        return c.fails and c.stop == "new Deferred" and c.begins != "first"
+    is_long = c.prepares >= VERY_SLOW or (c.call >= VERY_SLOW and c.awaits != "nothing")
+    ends_if_cancelled = c.cancel in HONOURS or (not c.prepares and c.awaits == "coroutine")
+    return is_long and (c.service == "singleton" or not ends_if_cancelled)
 
 
 class Call:
@@ -269,6 +286,10 @@ class Child(Service):
                 raise ChildError
             if c.awaits != "nothing":
                 await self.work.done
+        except CancelledError:
+            if c.cancel == "own error":
+                raise ChildError from None
+            raise
         finally:
             self.world.start_ended.setdefault(run, self.clock.now)
 
@@ -276,7 +297,7 @@ class Child(Service):
         cancel = self.case.cancel
         if not seconds:
             return then()
-        if cancel == "honoured":
+        if cancel in HONOURS:
             return await deferLater(self.clock, seconds, then)
         waiting = [Deferred(id if cancel != "thread" else None)]
 
@@ -372,7 +393,7 @@ class World:
     def __init__(self, case):
         self.case, self.clock, self.events = case, Clock(), []
         self.starts, self.works, self.start_ended, self.overdue = [], [], {}, []
-        self.flushes = []
+        self.flushes, self.errors = [], []
         self.rival_since = self.released = self.shut_down = NEVER
         self.held, self.is_taken, self.is_loud, self.has_raised = None, False, False, False
         child = Child(self) if case.objects == "one" else lambda _: Child(self)
@@ -389,6 +410,8 @@ class World:
         if event["log_level"] < LogLevel.warn:
             return
         self.trace(event)
+        if event["log_level"] == LogLevel.error:
+            self.errors.append(formatEvent(event))
         if not any(usual in event["log_format"] for usual in ("stops here", "Could not start")):
             self.is_loud = True
         if "log_failure" in event and not event["log_failure"].check(ChildError, CancelledError):
@@ -480,6 +503,7 @@ class World:
             > max(quiet, DUE) + REST_BOUND,
             "alarm": self.has_raised
             or (not may_alarm and any(t > quiet + 1.1 for t in self.overdue)),
+            "blamed": any(not is_due(c, text) for text in self.errors),
         }
 
 
@@ -498,6 +522,10 @@ def first_fault(chosen):
             failed, broken = world.play(), breach(case)
             if failed and not broken:
                 return f"it keeps the contract, but: {failed}\n{world.transcript()}"
-            if set(failed) - {"alarm", "late"} and can_be_seen(case) and not world.is_loud:
+            if (
+                set(failed) - {"alarm", "late", "blamed"}
+                and can_be_seen(case)
+                and not world.is_loud
+            ):
                 return f"nothing is logged of {broken!r} and {failed}\n{world.transcript()}"
     return ""
