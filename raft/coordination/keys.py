@@ -8,7 +8,7 @@ from attrs import define, field, frozen
 from twisted.internet.defer import Deferred
 
 from raft.coordination.access import Access
-from raft.errors import CommandError
+from raft.errors import BadConfiguration, CommandError
 
 
 @frozen
@@ -19,6 +19,19 @@ class KeyEntry:
     revision: int
     created: int
     lease: int | None
+
+
+def entry_of(answer: object) -> KeyEntry | None:
+    """Convert the answer to `get`. The key-value store knows that query too, but gives a value."""
+    match answer:
+        case None:
+            return None
+        case [value, int(revision), int(created), None | int() as lease]:
+            return KeyEntry(value, revision, created, lease)
+    raise BadConfiguration(
+        'this needs a cluster with machine = "coordination", or with a Durable class; to read the '
+        'key-value store, call client.read(["get", key])'
+    )
 
 
 @define(eq=False)
@@ -34,10 +47,10 @@ class SharedCounter:
 
     def get(self) -> Deferred[int]:
         """Fire with the current value."""
-        return self._access.read("get", self.key).addCallback(self._number)
+        return self._access.read("get", self.key, then=entry_of).addCallback(self._number)
 
-    def _number(self, found: Any) -> int:
-        number = 0 if found is None else found[0]
+    def _number(self, found: KeyEntry | None) -> int:
+        number = 0 if found is None else found.value
         if type(number) is not int:
             raise CommandError(
                 "not-a-number", f"the counter's key {self.key} holds a value that is not an int"

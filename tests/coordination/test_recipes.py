@@ -543,3 +543,14 @@ def test_the_end_of_an_item_s_block_is_retried_after_an_outage(cluster, kind, re
     cluster.advance(8)
     counts = cluster.run(queue.counts())
     assert (counts["given"], counts["ready"]) == (0, ready)
+
+
+@pytest.mark.parametrize("value", ["blue", "", 0, [5], ["a", "b", "c", "d"], {"a": 1}])
+def test_a_value_of_the_key_value_store_is_not_taken_for_an_entry(value: object) -> None:
+    with InProcessCluster(KeyValueStore, nodes=1) as cluster:
+        cluster.run(cluster.client().write(["set", "k", value]))
+        c = Coordination(cluster.client())
+        for get in (lambda: c.get("k"), c.counter("k").get):
+            with pytest.raises(errors.BadConfiguration, match='machine = "coordination"'):
+                cluster.run(get())
+        cluster.run(c.close())
