@@ -9,7 +9,8 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from raft import errors
-from raft.machines.coordination import cron, timers
+from raft.machines.coordination import checks, cron, timers
+from raft.ops.problems import problems
 from raft.testing import InProcessCluster
 from tests.coordination.ticking import DAY, HOUR, JOB, START, Leader
 
@@ -203,3 +204,36 @@ def test_dates_that_make_no_sense_are_named(cluster: InProcessCluster) -> None:
             cluster.run(c.schedule("t", operation=JOB, **dates))
     with pytest.raises(errors.CommandError, match="one of: set"):
         cluster.run(c.schedule("t", cron=daily, operation=["launch"]))
+
+
+@pytest.mark.parametrize(
+    ("expression", "zone", "operation"),
+    [
+        ("30 2 * * *", "Europe/Berln", JOB),
+        ("30 2 * *", "UTC", JOB),
+        ("0 0 30 2 *", "UTC", JOB),
+        ("* * * * * *", "UTC", ["add", "text", 1]),
+    ],
+)
+def test_the_status_reports_a_timer_that_cannot_run_until_it_is_corrected(
+    cluster: Any, expression: str, zone: str, operation: list[Any]
+) -> None:
+    def status_after(*command: Any) -> Any:
+        cluster.run(cluster.client().write(list(command)))
+        cluster.advance(3)
+        return cluster.nodes[cluster.leader].status()
+
+    assert status_after("set", "text", "a")["failing_timer_count"] == 0
+    status = status_after("cron", "t", expression, zone, None, operation)
+    (problem,) = (each for each in problems(status) if each["kind"] == "timers")
+    assert status["failing_timer_count"] == 1
+    assert [step["run"] for step in problem["remedy"]] == ["raft coordination timers"]
+    assert status_after("cron", "t", "30 2 * * *", "UTC", None, JOB)["failing_timer_count"] == 0
+
+
+def test_a_timer_without_a_further_date_counts_as_failing_after_a_restart() -> None:
+    leader = Leader()
+    leader.apply("cron", "t", "0 0 1 1 *", "UTC", checks.LAST_DATE, JOB)
+    leader.lead(2)
+    leader.restart()
+    assert (leader.listed()[0][1], leader.machine._failing_timer_count()) == (None, 1)

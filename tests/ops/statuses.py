@@ -44,7 +44,7 @@ PROBLEMS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "timers-held": ({"timers_held": True, "queues": [QUEUE | {"oldest_seconds": 900}]}, {}),
     "limit": ({"limits": [{"name": "items", "used": 75, "limit": 100}]}, {}),
     "backlog": ({"queues": [QUEUE | {"oldest_seconds": None}]}, {}),
-    "timers": ({"failing_timer_count": 2}, {}),
+    "timers": ({"timer_count": 2, "failing_timer_count": 2}, {}),
     "jobs": ({"failed_jobs": {"mail": 2}}, {}),
     "engines": ({}, {"engine": "SQLite 3.54.1"}),
     "other-release": ({}, {"application_release": "6f1c0a52b7de"}),

@@ -180,6 +180,10 @@ class CoordinationMachine:
             found[name := first.queue] = state.counts_of(first.queue).failed
         return found
 
+    def _failing_timer_count(self) -> int:
+        """Return the number of timers that have failed or can never run, for the status."""
+        return self._state.failing_timer_count
+
     def _queue_status(self, date: float) -> dict[str, Any]:
         """Return the status keys of the queues and the limits."""
         return queue_status(self._state, date)

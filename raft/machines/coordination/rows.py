@@ -8,7 +8,7 @@ encoded. `due` is in cluster time, or 0 for never. A date is in seconds since 19
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Final, Literal
 
 from msgspec import Raw, Struct
 
@@ -98,6 +98,10 @@ class NoteRow(TableRow, frozen=True):
     error: str = ""
 
 
+NEVER: Final = 18_000_000_000.0
+"""The planned date of a timer that has no further run. It is beyond every allowed date."""
+
+
 class TimerRow(TableRow, frozen=True):
     """A timer, under its name.
 
@@ -128,6 +132,11 @@ class TimerRow(TableRow, frozen=True):
     def repeats(self) -> bool:
         """Whether the timer runs repeatedly, by an interval or a cron expression."""
         return bool(self.every or self.cron)
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether the timer shows an error, or has a cron expression that matches no date."""
+        return bool(self.error or (self.cron and self.planned == NEVER))
 
     @property
     def dates(self) -> tuple[float, int | None, str, str]:

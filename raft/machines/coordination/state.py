@@ -142,6 +142,7 @@ class Tables:
         agenda: everything that expires by cluster time, in order of expiry.
         calendar: (date, name) of the timers.
         plannings: (date of its planning, name) of the timers that repeat.
+        failing_timer_count: the timers that show an error, or whose expression matches no date.
         finished_dates: (date, key) of the runs of one-shot timers.
         ttls: (ttl, id) of the leases.
         owned: the keys and requests that each lease owns.
@@ -184,6 +185,7 @@ class Tables:
         self.calendar: Blocks[tuple[float, str]] = Blocks()
         self.plannings: Blocks[tuple[float, str]] = Blocks()
         self.timer_names: Blocks[str] = Blocks()
+        self.failing_timer_count = 0
         self.finished_dates: Blocks[tuple[float, str]] = Blocks()
         self.finished_count = 0
         self.ttls: Blocks[tuple[float, int]] = Blocks()
@@ -373,6 +375,7 @@ class Tables:
     def _index_timer(self, name: str, row: rows.TimerRow, sign: int) -> None:
         self.used["timers"] += sign
         self.used["bytes"] += sign * len(row.operation)
+        self.failing_timer_count += sign * row.is_failing
         update_index(self.timer_names, name, sign)
         update_index(self.calendar, (row.retry or row.planned, name), sign)
         if row.planned_on:

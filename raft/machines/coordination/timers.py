@@ -15,11 +15,9 @@ from msgspec.structs import replace
 
 from raft.errors import CommandError
 from raft.machines.coordination import checks, values
-from raft.machines.coordination.rows import FinishedRow, TimerRow
+from raft.machines.coordination.rows import NEVER, FinishedRow, TimerRow
 from raft.machines.coordination.state import Tables
 from raft.machines.coordination.transactions import TIMED
-
-NEVER: Final = 2.0 * checks.LAST_DATE
 
 MOST_RUNS: Final = 250
 RUN_BYTES: Final = 64 << 10

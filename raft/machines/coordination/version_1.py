@@ -14,7 +14,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from raft.machines.coordination import checks, queues, ticking, timers
-from raft.machines.coordination.rows import TimerRow
+from raft.machines.coordination.rows import NEVER, TimerRow
 from raft.machines.coordination.state import Tables
 
 STEP_SECONDS: Final = 3600.0
@@ -91,7 +91,7 @@ def _run(state: Tables, name: str) -> None:
     date = row.planned + missed
     error = timers.perform(state, row, date)
     if row.every or error:
-        planned = date + row.every if row.every else timers.NEVER
+        planned = date + row.every if row.every else NEVER
         state.timers.put(name, replace(row, planned=planned, last=date, error=error))
     else:
         timers.unschedule(state, name)
