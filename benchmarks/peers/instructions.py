@@ -1,6 +1,6 @@
 """Counts the instructions and system calls of one operation in the nodes and the client.
 
-    python benchmarks/peers/instructions.py [W3n W4l W1 command] [--against CHECKOUT]
+    python benchmarks/peers/instructions.py [W3n W4l W4p W4c W1 command] [--against CHECKOUT]
 
 It needs Linux and valgrind. Three nodes and a client run under callgrind. They read the time from a
 file that this program advances, and it lets their reactors run one at a time, in a fixed order. So

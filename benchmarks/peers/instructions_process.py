@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 NEVER_SECONDS = 3600.0
 KEYS = [f"key-{number:012}" for number in range(100)]
 VALUE = "v" * 64
+CONNECTIONS = 100
 
 
 class Workload(NamedTuple):
@@ -36,6 +37,8 @@ class Workload(NamedTuple):
 WORKLOADS = {
     "W3n": Workload("kv", 1, 500),
     "W4l": Workload("kv", 1, 500),
+    "W4p": Workload("kv", 1000, 10),
+    "W4c": Workload("kv", 1000, 10),
     "W1": Workload("kv", 1000, 10),
     "command": Workload("booking_classes:Hall", 1, 500),
 }
@@ -92,7 +95,7 @@ def run_node() -> None:
     run()
 
 
-def operation_of(name: str, client: Any) -> Callable[[], Any]:
+async def operation_of(name: str, client: Any) -> Callable[[], Any]:
     """Return a function that starts one operation of a workload."""
     if name == "command":
         from booking_classes import PRICE, DeferredHall
@@ -100,7 +103,16 @@ def operation_of(name: str, client: Any) -> Callable[[], Any]:
         hall, seats = DeferredHall(client), itertools.count()
         return lambda: hall.book(next(seats), "Ada", PRICE)
     keys = itertools.cycle(KEYS)
-    if name == "W4l":
+    if name == "W4c":
+        from raft.codec import PLAIN
+        from raft.transport.client.dialling import dial
+
+        _, address = await client.leader()
+        made = itertools.cycle(
+            [await dial(client.reactor, address, 60) for _ in range(CONNECTIONS)]
+        )
+        return lambda: next(made).read_batch([PLAIN.encode(["get", next(keys)])], 60_000)
+    if name in ("W4l", "W4p"):
         return lambda: client.read(["get", next(keys)])
     return lambda: client.write(["set", next(keys), VALUE])
 
@@ -117,7 +129,7 @@ async def run_client(reactor: Any) -> None:
             print(leader, flush=True)
             continue
         if name not in operations:
-            operations[name] = operation_of(name, client)
+            operations[name] = await operation_of(name, client)
         for _ in range(WORKLOADS[name].at_once - 1):
             operations[name]().addErrback(abort)
         await operations[name]()
