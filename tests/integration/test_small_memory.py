@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import resource
+import socket
 import sys
+from contextlib import ExitStack
+from selectors import EVENT_READ, DefaultSelector
 
 import pytest
 
 from raft.blocking import BlockingClient
+from raft.codec import PLAIN
 from raft.config import read_config
 from raft.core.options import Options
 from raft.errors import RaftError
@@ -16,6 +20,9 @@ from raft.node.settings import NodeSettings, fitted
 from raft.ops import process_usage
 from raft.tap import settings_of
 from raft.testing.processes import ProcessCluster
+from raft.transport.arguments import pack_commands
+from raft.transport.boxes import BoxParser, encode_box, gather
+from raft.transport.endpoints import parse_dial
 
 LIMIT_BYTES = 128 << 20
 
@@ -67,3 +74,39 @@ def test_three_nodes_with_128_mib(count, size_bytes, is_bulk, tmp_path):
         assert len(cluster.running) == 3
     finally:
         cluster.destroy()
+
+
+@pytest.mark.integration
+@pytest.mark.slow
+@pytest.mark.no_fork
+@pytest.mark.skipif(sys.platform != "linux", reason="only there does the limit cover all memory")
+def test_200_reads_of_a_megabyte_at_once_fit_into_128_mib(tmp_path):
+    cluster = ProcessCluster(tmp_path, 1)
+    value, ((id, node),) = bytes(1_000_000), cluster.nodes.items()
+    queries = pack_commands([PLAIN.encode(["get", "k"])])
+    pairs = {b"_ask": b"1", b"_command": b"Read", b"queries": queries, b"timeout_ms": b"60000"}
+    with ExitStack() as stack:
+        stack.callback(cluster.destroy)
+        node.start(lambda: resource.setrlimit(resource.RLIMIT_DATA, (LIMIT_BYTES,) * 2))
+        client = stack.enter_context(BlockingClient(cluster.addresses, timeout_seconds=60))
+        client.write(["set", "k", value])
+        address, selector = parse_dial(node.address), stack.enter_context(DefaultSelector())
+        for _ in range(200):
+            reader = stack.enter_context(socket.socket())
+            # Otherwise the kernel would take each answer whole, as it does only on loopback.
+            reader.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1400)
+            reader.connect((address.host, address.port))
+            reader.sendall(encode_box(list(pairs.items())))
+            selector.register(reader, EVENT_READ, BoxParser(2 << 20, 100))
+        # The node answers this after it has tried all of those.
+        client.read(["count"])
+        sizes: list[int] = []
+        while len(sizes) < 200 and (ready := selector.select(60)):
+            for key, _ in ready:
+                chunk = key.fileobj.recv(1 << 16)
+                assert chunk
+                key.data.feed(chunk, lambda box: sizes.append(len(gather(box, b"results"))))
+        assert sum(size > len(value) for size in sizes) == 200
+        peak_bytes = client.status(id)["most_resident_bytes"]
+        print(f"The node's peak was {peak_bytes >> 20} MiB.")
+        assert peak_bytes < LIMIT_BYTES

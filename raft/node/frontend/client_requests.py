@@ -248,6 +248,8 @@ class ClientRequests:
             return
         turns, has_limit = self.context.turns, terms.min_index or terms.max_age_seconds is not None
         is_simple = terms.consistency == "local" and not (has_limit or refused) and turns.may_answer
+        # Only a turn keeps an answer within the budget.
+        is_simple = is_simple and not self.context.answer_budget.unsent_bytes
         if is_simple and self.may_read_locally() and turns.answer(accepted, answer):
             return
 

@@ -136,7 +136,7 @@ class ClientService:
 
         deadline = self.requests.context.clock() + timeout_seconds
         terms = ReadTerms("local", min_index) if min_index else PLAIN_TERMS
-        batch = ReadBatch([query], deadline, notify, terms)
+        batch = ReadBatch([query], deadline, notify, terms, caller=answer)
         self.park(batch)
 
     def open_session(self, nonce: bytes, timeout_seconds: float) -> Deferred[OpenedSession]:

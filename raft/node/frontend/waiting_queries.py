@@ -26,7 +26,7 @@ from raft.errors import (
 from raft.interfaces import LONGEST_WAIT_SECONDS, IQueueingStateMachine, IWaitingStateMachine
 from raft.node.context import NodeContext
 from raft.node.requests.answers import Outcome
-from raft.node.requests.reads import ReadBatch
+from raft.node.requests.reads import NO_BUDGET, ReadBatch
 from raft.node.requests.staleness import Staleness
 from raft.node.snapshots.installing import Installing
 from raft.replica.outcomes import where
@@ -36,6 +36,9 @@ SERVE_SECONDS: Final = 0.005
 
 CHECK_SECONDS: Final = 0.25
 """The interval at which deadlines are checked while queries are waiting."""
+
+BUDGET_SECONDS: Final = 0.25
+"""How long after its deadline a query may wait for the budget. Its client waits a second longer."""
 
 STALE_TIMEOUTS: Final = 3
 """After this many election timeouts without a leader, a node refuses its waiting queries."""
@@ -60,6 +63,10 @@ class WaitingQueries:
     _topics: dict[ReadBatch, Topics] = Factory(dict)
     _by_topic: dict[str | None, dict[ReadBatch, None]] = Factory(dict)
     _woken: deque[ReadBatch] = Factory(deque)
+    _held: list[ReadBatch] = Factory(list)
+    """Woken queries whose answers did not fit into the `AnswerBudget`, the oldest first."""
+    _left_bytes: int = 0
+    """How many bytes of answers `_serve` may still give before they must be flushed."""
     _sizes: dict[ReadBatch, int] = Factory(dict)
     """The size of every unanswered query, whether it is parked or woken."""
     _size_bytes: int = 0
@@ -162,12 +169,22 @@ class WaitingQueries:
             )
             return None
 
+    def resume(self) -> None:
+        """Try the queries again whose answers did not fit into the budget."""
+        self._wake_held()
+        self._plan()
+
+    def _wake_held(self) -> None:
+        self._woken.extendleft(reversed(self._held))
+        self._held.clear()
+
     def stop(self) -> None:
         """Fail all waiting queries with `NodeStopped`, and cancel the timers."""
         for call in (self._serving, self._check_call):
             if call is not None:
                 call.cancel()
         self._serving = self._check_call = None
+        self._wake_held()
         self._wake(list(self._topics))
         while self._woken:
             self._finish(self._woken.popleft(), NodeStopped())
@@ -196,7 +213,7 @@ class WaitingQueries:
                 self._wake([batch])
         if self._is_stale(self._age_seconds()):
             self._wake(list(self._topics))
-        self._plan()
+        self.resume()
 
     def _age_seconds(self) -> float:
         context = self.context
@@ -214,6 +231,7 @@ class WaitingQueries:
         # Many callers send the same query, so the state machine answers it only once.
         known: dict[bytes, Outcome] = {}
         awaited: dict[bytes, Topics | Exception] = {}
+        self._left_bytes = context.answer_budget.share_bytes
         for _ in range(len(self._woken)):
             # A caller that gets its answer may write, or stop the node.
             if not self._woken or context.replica.last_applied != applied:
@@ -224,6 +242,8 @@ class WaitingQueries:
                 self._finish(
                     batch, ElectionInProgress("this node has not heard from a leader recently")
                 )
+            elif batch.unsent_bytes and not batch.fits(context.answer_budget, batch.unsent_bytes):
+                self._hold(batch)
             elif is_whole and batch.terms.min_index <= applied:
                 self._ask(batch, batch.deadline <= now, known, awaited)
             elif batch.deadline <= now:
@@ -232,7 +252,7 @@ class WaitingQueries:
                 )
             else:
                 self._park(batch, (_ANY_ENTRY,))
-            if context.clock() - now >= SERVE_SECONDS:
+            if self._left_bytes <= 0 or context.clock() - now >= SERVE_SECONDS:
                 break
         self._plan()
 
@@ -248,7 +268,7 @@ class WaitingQueries:
             awaited[payload] = self._awaited(payload)
         topics = () if is_due else awaited[payload]
         if payload in known:
-            self._finish(batch, [known[payload]])
+            self._give(batch, known[payload])
         elif topics and not isinstance(topics, Exception):
             self._park(batch, topics)
         elif (outcomes := self._answers(payload)) is None:
@@ -259,7 +279,20 @@ class WaitingQueries:
                 outcomes = [self.context.replica.query_outcome(topics)]
             if not is_due:
                 known[payload] = outcomes[0]
-            self._finish(batch, outcomes)
+            self._give(batch, outcomes[0])
+
+    def _give(self, batch: ReadBatch, outcome: Outcome) -> None:
+        if batch.fits(self.context.answer_budget, len(outcome[1])):
+            self._left_bytes -= len(outcome[1])
+            self._finish(batch, [outcome])
+        else:
+            self._hold(batch)
+
+    def _hold(self, batch: ReadBatch) -> None:
+        if self.context.clock() >= batch.deadline + BUDGET_SECONDS:
+            self._finish(batch, Overloaded(NO_BUDGET))
+        else:
+            self._held.append(batch)
 
     def _answers(self, payload: bytes) -> list[Outcome] | None:
         return self.context.calls.run("query", self.context.replica.answers, [payload])

@@ -24,6 +24,7 @@ from raft.runtime.monotonic_reactor import MonotonicReactor
 from raft.transport.connection import Counters, Sweep, finish_all
 from raft.transport.endpoints import server_endpoint
 from raft.transport.handshake import Identity
+from raft.transport.server.answer_budget import AnswerBudget
 from raft.transport.server.authorization import AuthorizingServer
 from raft.transport.server.protocol import ClientLimits, ClientServer
 from raft.transport.server.turns import NodeTurns, ReadingTurns
@@ -68,6 +69,7 @@ class ClientListener:
         limits: ClientLimits | None = None,
         told: Callable[[Identity], Identity] = lambda identity: identity,
         tls: NodeTls | None = None,
+        budget: AnswerBudget | None = None,
     ) -> None:
         """Serve `service`, an `IClientService`. Handshakes are answered with `told(identity)`."""
         self.identity = identity
@@ -91,6 +93,7 @@ class ClientListener:
         self._tick_seconds = min(1.0, self.limits.first_seconds / 4, self.limits.stall_seconds / 4)
         self._sweep = Sweep(reactor, self._tick_seconds, self._tick)
         self._tls = tls
+        self._budget = budget or AnswerBudget()
         self._unauthenticated: dict[ClientServer, str] = {}
         if tls is not None:
             tls.reviews.append(self._review)
@@ -158,6 +161,7 @@ class ClientListener:
             self.counters,
             self._answered,
             turns=self.reading,
+            budget=self._budget,
         )
         self._connections[connection] = host
         if self._tls is not None:

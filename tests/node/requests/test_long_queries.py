@@ -18,7 +18,6 @@ from raft.errors import CommandError, CommandFailed, NodeStopped, Overloaded, Ti
 from raft.interfaces import PLAIN_TERMS, ILongQueryStateMachine, Indexed, IReadView, LongQuery
 from raft.machines.sqlite import SQLiteDatabase
 from raft.node.bounds import Bounds
-from raft.node.requests import long_queries
 from raft.node.service import RaftService
 from raft.testing.cluster.in_process import InProcessCluster
 from raft.transport.arguments import unpack_results
@@ -186,8 +185,8 @@ async def test_a_quick_query_does_not_wait_for_another_callers_long_one(nodes: N
 async def test_the_answers_of_a_box_are_bounded(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(long_queries, "ANSWERS_BYTES", 1500)
     node, _ = await started(nodes)
+    monkeypatch.setattr(node.replica, "answers_bytes", 1500)
     await node.write("x" * 1000)
     told: list[Any] = []
     node.client_service.read_batch([PLAIN.encode("long")] * 4, 20, PLAIN_TERMS, told.append)
