@@ -14,6 +14,8 @@ from raft.interfaces import Context, IStateMachine, Value
 
 @implementer(IStateMachine)
 class Lockers:
+    compare_snapshots = True
+
     def __init__(self) -> None:
         self.free = {f"locker {number}" for number in range(1, 6)}
         self.taken: dict[str, tuple[str, float]] = {}  # owner -> (locker, since when)

@@ -39,6 +39,7 @@ class Reset(msgspec.Struct, tag=True): ...
 
 @implementer(IStateMachine)
 class Total:
+    compare_snapshots = True
     codec = Codec(Add)
     total = 0
 

@@ -19,6 +19,8 @@ log = Logger(namespace="presence")
 
 @implementer(raft.IStateMachine)
 class Presence:
+    compare_snapshots = True
+
     def __init__(self) -> None:
         self.seen: dict[str, float] = {}
 

@@ -17,6 +17,8 @@ import raft
 class Room:
     """The replicated state: the latest 20 lines, each with its number."""
 
+    compare_snapshots = True
+
     def __init__(self) -> None:
         self.count = 0
         self.lines: list[bytes] = []

@@ -44,6 +44,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The nodes' data differ. Run raft status."
+      # A deploy that changes the format of the snapshots makes them differ until it is complete.
+      - alert: RaftSnapshotsDiffer
+        expr: max by (namespace, job) (raft_problems{kind="snapshots-differ"}) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The snapshots of the nodes of {{ $labels.job }} differ. Run raft status."
       - alert: RaftDiskFull
         expr: raft_storage_full == 1
         labels: {severity: critical}

@@ -1,0 +1,64 @@
+"""Carries the cluster time that passes under an idle leader over to the next leader.
+
+Only entries record that time, and an idle cluster appends none. Built-in state machines and
+replicated classes append ticks while they wait for a time, so this is for hand-written ones.
+
+A new leader continues from a time that the former one could have given to a command, so time
+without a leader still does not count.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from attrs import define
+
+from raft.core.outputs import Role
+from raft.errors import RaftError
+from raft.node.context import NodeContext
+from raft.node.frontend.session_entries import SessionEntries
+from raft.node.health.reports import Reports
+from raft.node.log.record_encoding import RecordEncoding
+
+RECORDED_SECONDS: Final = 1.0
+"""A leader that stops records an idle time above this, and waits at most as long for the entry."""
+
+
+@define(eq=False)
+class IdleTime:
+    """Reports the idle time of a leader, and follows it on the other nodes."""
+
+    context: NodeContext
+    encoding: RecordEncoding
+    reports: Reports
+
+    def __attrs_post_init__(self) -> None:
+        """Let each report carry the time at which it is sent."""
+        self.reports.idle = self.own
+
+    def own(self) -> tuple[int, int, int] | None:
+        """On an idle leader, return the index and term of its last entry, and the cluster time."""
+        replica, log = self.context.replica, self.context.server.log
+        is_idle = self.encoding.leads and replica.last_applied == log.last_index
+        if not (is_idle and replica.is_hand_written):
+            return None
+        return log.last_index, log.last_term, self.encoding.now_us()
+
+    def follow(self, heartbeat_at: float) -> None:
+        """On a follower, note the time that the leader had reached at its last heartbeat."""
+        server, report = self.context.server, self.reports.of_leader()
+        if not (report and report.idle and server.role is Role.FOLLOWER and server.leader_id):
+            return
+        index, term, time_us = report.idle
+        if term == server.current_term:
+            seconds = max(0.0, heartbeat_at - self.reports.heard_at(server.leader_id))
+            self.encoding.idle = index, term, time_us + int(seconds * 1_000_000)
+
+    async def record(self, entries: SessionEntries) -> None:
+        """On a leader that stops, append an empty entry, because all others may be stopping too."""
+        if not (self.context.turns.is_open and (own := self.own())):
+            return
+        if own[2] - self.context.replica.last_time_us > RECORDED_SECONDS * 1_000_000:
+            with suppress(RaftError):
+                await entries.keep([], RECORDED_SECONDS)
