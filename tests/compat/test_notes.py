@@ -2,6 +2,7 @@
 
 import pytest
 
+from raft.errors import StateMachineFailed
 from raft.replica import Replica
 from tests.replica.shelf import Disk, Shelf
 
@@ -35,3 +36,14 @@ def test_only_the_sessions_of_the_generation_are_loaded():
 )
 def test_all_are_loaded_once_an_earlier_release_has_committed(written):
     assert sessions(NOTES | written) == {ENDED: [1], LIVE: [3]}
+
+
+def test_the_count_of_the_notes_is_checked_only_at_its_index():
+    assert sessions(NOTES | {b"n": b"\x92\x07\x02"}) == {LIVE: [3]}
+    assert sessions(NOTES | {b"n": b"\x92\x06\x03"}) == {LIVE: [3]}
+    with pytest.raises(StateMachineFailed, match="fewer notes than were committed"):
+        sessions(NOTES | {b"n": b"\x92\x07\x03"})
+
+
+def test_a_note_whose_value_is_none_counts_as_removed():
+    assert sessions(NOTES | {b"r" + LIVE + (3).to_bytes(8): None}) == {LIVE: []}

@@ -336,7 +336,7 @@ class ClientsOfADisk(Clients):
     def nothing_is_noted_that_is_not_remembered(self) -> None:
         for server, replica in (("leader", self.replica), ("follower", self.follower)):
             results = sum(len(each.results) for each in replica.sessions)
-            count = len(self.disks[server].notes.keys() - {b"g", b"k"})
+            count = len(self.disks[server].notes.keys() - {b"g", b"k", b"n"})
             # How far it is, and the digest there.
             assert count in (0, 2 + len(replica.sessions) + results)
 
@@ -355,7 +355,7 @@ def test_after_a_restore_every_note_is_stored_again() -> None:
     meta, chunks = replica.snapshot()
     replica.restore(meta, list(chunks))
     assert {key: value for key, value in disk.notes.items() if key[:1] == b"r"} == before
-    assert len(disk.notes.keys() - {b"g", b"k"}) == 4
+    assert len(disk.notes.keys() - {b"g", b"k", b"n"}) == 4
 
 
 def test_after_a_restart_the_highest_number_is_known_in_whatever_order_notes_come() -> None:
