@@ -36,7 +36,7 @@ from twisted.internet.defer import (
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from raft.codec import ANY_SIZE
+from raft.codec import ANY_SIZE, codec_of
 from raft.core.configuration import Member
 from raft.errors import (
     BadCommand,
@@ -52,6 +52,7 @@ from raft.node import registry
 from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
 from raft.numbering import OpenedSession, SessionCall, checked_session
+from raft.replica.conversions import warning_codec
 from raft.replica.factories import new_machine
 from raft.runtime.clock import elapsed_seconds
 from raft.runtime.monotonic_reactor import monotonic_reactor
@@ -371,7 +372,8 @@ async def _start_cluster(machine: Callable[..., object], size: int) -> tuple[str
                 client_endpoint="tcp:0:interface=127.0.0.1",
             )
             made = new_machine(machine, os.path.join(directory, name, "machine"))
-            nodes.append(await start_node(name, settings, made))
+            codec = warning_codec(made, codec_of(made))
+            nodes.append(await start_node(name, RaftService(settings, made, codec=codec)))
         await set_configuration(names[0], names, timeout=10.0)
         await gatherResults([node.when_leader() for node in nodes])
         deadline = elapsed_seconds() + TIMEOUT_SECONDS

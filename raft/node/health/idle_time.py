@@ -9,6 +9,7 @@ without a leader still does not count.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
@@ -17,7 +18,6 @@ from attrs import define
 from raft.core.outputs import Role
 from raft.errors import RaftError
 from raft.node.context import NodeContext
-from raft.node.frontend.session_entries import SessionEntries
 from raft.node.health.reports import Reports
 from raft.node.log.record_encoding import RecordEncoding
 
@@ -55,10 +55,10 @@ class IdleTime:
             seconds = max(0.0, heartbeat_at - self.reports.heard_at(server.leader_id))
             self.encoding.idle = index, term, time_us + int(seconds * 1_000_000)
 
-    async def record(self, entries: SessionEntries) -> None:
+    async def record(self, keep: Callable[[list[bytes], float], Awaitable[object]]) -> None:
         """On a leader that stops, append an empty entry, because all others may be stopping too."""
         if not (self.context.turns.is_open and (own := self.own())):
             return
         if own[2] - self.context.replica.last_time_us > RECORDED_SECONDS * 1_000_000:
             with suppress(RaftError):
-                await entries.keep([], RECORDED_SECONDS)
+                await keep([], RECORDED_SECONDS)
