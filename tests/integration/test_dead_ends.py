@@ -18,6 +18,8 @@ from tests.integration.releases import COMMIT_0_6, unpacked
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(240)]
 
+ROOT = Path(__file__).parents[2]
+
 CODE = """
 import json, time
 from zope.interface import implementer
@@ -75,10 +77,13 @@ async def refusal(cluster):
 
 
 async def follow_the_steps(cluster, text):
-    """Run the commands that `text` names, and return the names that every node then has."""
-    steps = re.findall(r"`raft ([^`]*)`", text.partition("If no release starts")[2])
+    """Run the steps to which `text` refers, and return the names that every node then has."""
+    assert '"When a node refuses new code"' in text
+    page = (ROOT / "docs/howto/replay.md").read_text("utf-8")
+    section = page.partition("### Accept the new state")[2].partition("\n## ")[0]
+    steps = re.findall(r"`raft ([^`]*)`", " ".join(section.split()))
     assert steps == ["recover --survey DIR", "recover DIR --force", "snapshot"]
-    assert "delete DIR/checkpoint" in text
+    assert "delete the file `checkpoint`" in section
     kept, *others = cluster.nodes.values()
     await typed("recover", "--survey", str(kept.data_directory))
     await typed("recover", str(kept.data_directory), "--force", "--yes")

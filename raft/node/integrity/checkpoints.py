@@ -26,13 +26,7 @@ BURST: Final = 16
 """After an idle period, this many checkpoints may be written without waiting for the period."""
 
 _GUIDE: Final = '"Replay a node\'s log" in the manual'
-_ACCEPT: Final = (
-    "If no release starts, accept the state that this code computes. First save what the nodes "
-    "that still run answer to queries, because their snapshots may lack it. Then stop all nodes, "
-    "and choose the longest log with `raft recover --survey DIR`. On that node, run "
-    "`raft recover DIR --force`, delete DIR/checkpoint, start it, and run `raft snapshot`. Let the "
-    "others join again with empty data directories"
-)
+_STEPS: Final = f'"When a node refuses new code", in {_GUIDE}'
 
 
 class OtherResults(BadConfiguration):
@@ -114,10 +108,8 @@ def _report_difference(context: NodeContext, stored: Checkpoint, first: int) -> 
     """Log that a replay has given another digest, or raise if the node may not start with it."""
     replica, last = context.replica, stored.last_index
     cause = (
-        f"this code replays entries {first} to {last} of the log to other results or another "
-        "state than this node had before: the state machine was changed without a new version, "
-        "or it is not deterministic, or its snapshot() and restore() lose state, which they may "
-        "also have done at an earlier start from a restart snapshot"
+        f"this code replays entries {first} to {last} of the log to other results than this node "
+        "had before"
     )
     if replica.chain is not None:
         raise BadConfiguration(
@@ -127,17 +119,18 @@ def _report_difference(context: NodeContext, stored: Checkpoint, first: int) -> 
         )
     if not may_refuse_start(context, stored):
         _log.error(
-            "The state may be wrong, because {cause}. `raft replay` finds the first command that "
-            "differs; see {guide}",
+            "The state may be wrong, because {cause}. The state machine was changed without a new "
+            "version, is not deterministic, or loses state in its snapshots. `raft replay` finds "
+            "the first command that differs; see {guide}",
             cause=cause,
             guide=_GUIDE,
         )
         return
     raise OtherResults(
-        f"{cause}. The log is unchanged. If a backup was restored while this node was down, delete "
-        "the file checkpoint in its data directory. If the code has changed, start the previous "
-        "code, and find the first command that differs: run `raft replay` with --record on that "
-        f"code, and with --compare on this one. {_ACCEPT}; see {_GUIDE}"
+        f"{cause}. The log is unchanged. If the code has changed, the previous code starts; put "
+        "the change behind a new version of the state machine. If it has not, the state machine is "
+        "not deterministic, its snapshots lose state, or a backup was restored while this node was "
+        f"down. The steps for each are under {_STEPS}"
     )
 
 
