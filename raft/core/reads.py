@@ -24,6 +24,9 @@ R10  A local read reports the index and age of its state. With a minimum index, 
     index is applied, or is refused.
 R11  While no write is in flight, a round for the leader's own reads goes only to the voters that
     confirmed the previous round first. If one of them fails, the next heartbeat confirms it.
+R12  A read that waits for an entry also waits until the node's observers have heard of it, so that
+    an application can wait for them. A first or a failed reset delays no read, since one such
+    observer would stall all reads of the node.
 """
 
 from __future__ import annotations
