@@ -5,7 +5,8 @@
 
 Each system is one node with its defaults, which gets the same writes of 64 bytes to 1,000 keys. The
 read is linearizable, and must return the last write. The systems take turns, and only one runs at a
-time. With `--writes 0`, each start has a new data directory. README.md says what to install.
+time. Each start gets a fresh copy of the killed node's directory, because a start may write a snapshot
+that shortens the next one. With `--writes 0`, it gets none. README.md says what to install.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import argparse
 import base64
 import http.client
 import json
+import os
 import resource
 import shutil
 import socket
@@ -143,11 +145,19 @@ def first_read(node: Node, key: str) -> object:
     raise CannotRun(f"no read within {START_SECONDS:.0f} s")
 
 
+def killed_copy(node: Node) -> Path:
+    """Return the place of the copy of the directory, as the kill after the writes has left it."""
+    return node.data_directory.with_name("killed")
+
+
 def start_once(node: Node, writes: int) -> tuple[float, float]:
     """Start and kill the node; return the seconds until its first read, and its CPU time."""
     key, value = written(writes - 1) if writes else ("key", None)
-    if not writes:
-        shutil.rmtree(node.data_directory)
+    shutil.rmtree(node.data_directory)
+    if writes:
+        shutil.copytree(killed_copy(node), node.data_directory)
+        # Otherwise the start's first fsync would wait for the copy.
+        os.sync()
     before, began = resource.getrusage(resource.RUSAGE_CHILDREN), time.monotonic()
     with node.running():
         found = first_read(node, key)
@@ -173,6 +183,7 @@ def main() -> None:
             with node.running():
                 first_read(node, "key")
                 node.fill(given.writes)
+            shutil.copytree(node.data_directory, killed_copy(node))
         turns = [[start_once(node, given.writes) for node in nodes] for _ in range(given.starts)]
     for column, name in enumerate(("seconds", "cpu_seconds")):
         pairs = [(own[column], theirs[column]) for own, theirs in turns]
