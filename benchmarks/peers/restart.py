@@ -5,8 +5,9 @@
 
 Each system is one node with its defaults, which gets the same writes of 64 bytes to 1,000 keys. The
 read is linearizable, and must return the last write. The systems take turns, and only one runs at a
-time. Each start gets a fresh copy of the killed node's directory, because a start may write a snapshot
-that shortens the next one. With `--writes 0`, it gets none. README.md says what to install.
+time. Each start gets a fresh copy of the killed node's directory, because a start may write a
+snapshot that shortens the next one. With `--writes 0`, it gets none. README.md says what to
+install.
 """
 
 from __future__ import annotations

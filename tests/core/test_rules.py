@@ -8,10 +8,10 @@ from pathlib import Path
 
 RULES = [
     *(f"E{number}" for number in range(1, 13)),
-    *(f"L{number}" for number in range(1, 11)),
+    *(f"L{number}" for number in range(1, 12)),
     *(f"R{number}" for number in range(1, 9)),
     *(f"M{number}" for number in range(1, 8)),
-    *("M10", "R11", "N6", "D1", "O1"),
+    *("E15", "M10", "R11", "N6", "D1", "O1"),
 ]
 """Elections, log replication, reads, membership, snapshots: the core's part of them."""
 

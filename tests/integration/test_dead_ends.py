@@ -154,5 +154,5 @@ async def test_after_the_restart_snapshots_of_0_6(make_cluster, install, release
     for node in cluster.nodes.values():
         node.program = twistd()
     text = await refusal(cluster)
-    assert "from a restart snapshot" in text
+    assert "its snapshots lose state" in text
     assert await follow_the_steps(cluster, text) == ["ada", "bob", "last"]

@@ -127,10 +127,10 @@ def _report_difference(context: NodeContext, stored: Checkpoint, first: int) -> 
         )
         return
     raise OtherResults(
-        f"{cause}. The log is unchanged. If the code has changed, the previous code starts; put "
-        "the change behind a new version of the state machine. If it has not, the state machine is "
-        "not deterministic, its snapshots lose state, or a backup was restored while this node was "
-        f"down. The steps for each are under {_STEPS}"
+        f"{cause}. The log is unchanged. If the code has changed, the previous code starts: put "
+        "the change, which `raft replay` finds, behind a new version. Otherwise the state machine "
+        "is not deterministic, its snapshots lose state, or a backup was restored while this node "
+        f"was down. The steps are under {_STEPS}"
     )
 
 
