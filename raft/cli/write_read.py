@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import sys
+from typing import Any
 
 import click
 
+from raft.blocking import BlockingClient
 from raft.cli.cluster_options import Cluster, cluster_options
+from raft.cli.coordination import usage_of
 from raft.cli.kv import Context
-from raft.codec import LIMIT_OF_NODES
+from raft.codec import LIMIT_OF_NODES, PLAIN
+from raft.errors import RaftError
 from raft.interfaces import CONSISTENCIES
+from raft.machines.json_places import with_places
 
 LIMIT_BYTES = 64 << 20
 """The maximum size of standard input, which is more than any node accepts."""
@@ -28,7 +33,7 @@ def write(cluster: Cluster, command: str, **_: bool) -> int:
     context = Context(cluster, as_json=True)
     value = context.value(text_of(command), "COMMAND")
     with context.connect() as client:
-        click.echo(context.text(client.write(value)))
+        click.echo(context.text(client.write(_with_places(client, value))))
         return 0
 
 
@@ -56,9 +61,22 @@ def read(
     context = Context(cluster, as_json=True)
     value = context.value(text_of(query), "QUERY")
     with context.connect() as client:
+        value = _with_places(client, value)
         answer = client.read(value, consistency=consistency or "", max_age=max_age)
         click.echo(context.text(answer))
         return 0
+
+
+def _with_places(client: BlockingClient, request: Any) -> Any:
+    """Convert the places in a request of coordination from base64, as the JSON API does."""
+    try:
+        encoded = PLAIN.encode(request)
+    except RaftError:
+        # The client may allow more, and otherwise says why it cannot send this.
+        return request
+    converted = with_places(encoded)
+    is_meant = converted != encoded and usage_of(client) is not None
+    return PLAIN.decode_trusted(converted) if is_meant else request
 
 
 def text_of(argument: str) -> str:

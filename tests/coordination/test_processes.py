@@ -421,3 +421,10 @@ def test_the_site_goes_on_without_its_scheduler(files: ProcessCluster, python: A
     first = until(lambda: scheduler("node1"))
     sites.pop(first).kill()
     until(lambda: scheduler(min(sites)) != first)
+
+
+def test_raft_write_takes_a_lock_with_a_place_in_base64(raft: Any) -> None:
+    lease, place = int(raft("write", '["lease", 60]')), "AAECAwQFBgc="
+    token = int(raft("write", json.dumps(["acquire", lease, "by hand", place, 1, 1])))
+    assert int(raft("read", json.dumps(["place", "by hand", place]))) == token
+    assert raft("write", json.dumps(["end", lease])) == "true\n"

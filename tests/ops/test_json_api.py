@@ -6,6 +6,7 @@ import json
 import math
 import socket
 import uuid
+from base64 import b64decode
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
 from http.client import HTTPConnection
@@ -20,6 +21,7 @@ from twisted.internet.threads import deferToThread
 from raft.codec import COMMAND_LIMIT_BYTES, Codec
 from raft.codec.scanning import RUN_BYTES
 from raft.config import parse_config
+from raft.coordination import CoordinationMachine
 from raft.errors import BadConfiguration
 from raft.machines.echo import Echo
 from raft.machines.sqlite import SQLiteDatabase
@@ -357,3 +359,43 @@ async def test_each_request_of_a_burst_is_answered(nodes, monkeypatch, most):
     monkeypatch.setattr("raft.ops.http.GRACE_SECONDS", 30)
     (node,) = await nodes.found("a", **API)
     assert await deferToThread(burst) - {b"503"} == {b"200"}
+
+
+class Jobs(Durable):
+    count: int = 0
+
+
+@pytest.mark.parametrize("make", [CoordinationMachine, Jobs])
+@pytest_twisted.ensureDeferred
+async def test_a_lock_and_an_item_are_taken_with_a_place_in_base64(nodes, make):
+    node = nodes.start("a", make(), **API)
+    await node.set_configuration([nodes.member(node)], 8.0)
+    place = "+/8AAQIDBAU="
+
+    async def call(*words, route="write"):
+        status, answer = await post(node, f"/v1/{route}", words)
+        assert status == 200, answer
+        return answer["result"]
+
+    lease = await call("lease", 60)
+    token = await call("acquire", lease, place, place, 1, 1)
+    assert await node.read(["place", place, b64decode(place)]) == token
+    assert await call("place", place, place, route="read") == token
+    assert await call("tell", lease, place, place, [place] * 9000)
+    conditions = [["value", place, "!=", place], ["held", place, token, place]]
+    assert (await call("commit", conditions, [["put", "q", place]]))[0]
+    delivery = await call("take", lease, "q", place, 60)
+    assert (delivery[1], await call("given", "q", place, route="read")) == (place, delivery)
+    await call("leave", lease, "q", place)
+    assert await call("release", lease, place, place)
+    for bad in (["acquire", lease, "l", "12345678", 1, 1], ["acquire"], ["commit", {"a": 1}, []]):
+        assert (await post(node, "/v1/write", bad))[0] == 409
+
+
+@pytest_twisted.ensureDeferred
+async def test_another_state_machine_gets_what_looks_like_a_place_as_text(nodes):
+    node = nodes.start("a", Echo(), **API)
+    await node.set_configuration([nodes.member(node)], 8.0)
+    # As bytes, it would come back with "A" in place of "B".
+    words = ["take", 1, "q", "AAAAAAAAAAB=", 60]
+    assert await post(node, "/v1/write", words) == (200, {"result": words})
