@@ -91,6 +91,7 @@ raft release check release.json shop:Shop --accept Order.price --json
 raft kv set greeting hello
 raft kv set user/1 '{"name": "Ada"}' --json
 raft kv get greeting
+raft kv get greeting --default hello
 raft kv cas greeting hello goodbye
 raft kv scan user/ --limit 10
 raft kv count

@@ -230,6 +230,50 @@ async def test_cas_stores_only_where_the_value_is_the_expected_one(raft: Any, no
     assert (await raft("kv", "cas", "k", "1", *at))[0] == 2
 
 
+@pytest.mark.parametrize(
+    ("stored", "options", "said"),
+    [
+        (8080, [], "holds that as JSON, so give --json"),
+        ({"a": [True]}, [], "holds that as JSON, so give --json"),
+        ("line\n", [], "ends with a line break, so give --json"),
+        (b"raw", [], "JSON cannot express"),
+        (b"raw", ["--json"], "JSON cannot express"),
+        ({1: 2}, ["--json"], "JSON cannot express"),
+        (None, [], "there is no key"),
+    ],
+)
+async def test_cas_says_why_what_get_printed_is_not_the_value(
+    raft: Any, node: Node, stored: Any, options: list[str], said: str
+) -> None:
+    at = (*options, "-e", node.address)
+    node.store.apply(["set", "k", stored], None)  # type: ignore[arg-type]
+    printed = (await raft("kv", "get", "k", *at))[1].rstrip("\n")
+    code, _, err = await raft("kv", "cas", "k", printed, "1", *at)
+    assert (code, said in err, node.store.query(["get", "k"])) == (1, True, stored), err
+
+
+async def test_a_dash_is_stored_only_as_json(raft: Any, node: Node) -> None:
+    at = ("-e", node.address)
+    for words in (["set", "k"], ["cas", "--absent", "k"]):
+        code, _, err = await raft("kv", *words, "-", *at)
+        assert (code, "not read from standard input" in err) == (2, True)
+    assert node.store.query(["count"]) == 0
+    await raft("kv", "set", "k", '"-"', "--json", *at)
+    assert (await raft("kv", "cas", "k", "-", "new", *at))[0] == 0
+
+
+async def test_a_default_stands_for_an_absent_key_but_not_for_a_failure(
+    raft: Any, node: Node
+) -> None:
+    get = ("kv", "get", "k", "-e", node.address, "--default")
+    assert await raft(*get, "") == (0, "\n", "")
+    assert await raft(*get, "null", "--json") == (0, "null\n", "")
+    await raft("kv", "set", "k", "0", "--json", "-e", node.address)
+    assert await raft(*get, "none") == (0, "0\n", "")
+    node.is_mute = True
+    assert (await raft(*get, "none", "-t", "0.1"))[:2] == (1, "")
+
+
 async def test_scan_pages_through_all_keys(
     raft: Any, node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
