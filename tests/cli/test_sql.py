@@ -419,3 +419,18 @@ def test_the_count_is_the_statements_own_if_there_is_one(
 ) -> None:
     _print([{**result, "rows": []}])
     assert capsys.readouterr().err == said
+
+
+@pytest.mark.integration
+@ensureDeferred
+async def test_a_cutoff_is_a_number_and_json_output_leaves_values_alone(sql: Typed) -> None:
+    await sql("CREATE TABLE sale (release TEXT, price INT, made DEFAULT CURRENT_TIMESTAMP)")
+    await sql("INSERT INTO sale VALUES ('old', 1, '2020-01-01')")
+    insert = "INSERT INTO sale (release, price) VALUES (?, ?) RETURNING release"
+    assert json.loads((await sql(insert, "1.10", "7", "--json-output"))[1])["rows"] == [["1.10"]]
+    delete = "DELETE FROM sale WHERE unixepoch(made) < ?"
+    code, _, said = await sql(delete, "")
+    assert (code, "give a number" in said) == (2, True)
+    assert (await sql(delete, "1600000000"))[2] == "1 row changed.\n"
+    query = "SELECT release FROM sale GROUP BY 1 HAVING max(price) > ?"
+    assert (await sql(query, "6"))[1] == "release\n1.10\n"

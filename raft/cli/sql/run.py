@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+import math
+import re
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import cache, partial
 from itertools import pairwise
 from typing import Any, Final
 
@@ -12,6 +15,7 @@ import click
 from raft.cli.cluster_options import Cluster, cluster_options
 from raft.cli.json_output import to_json
 from raft.cli.kv import Context
+from raft.cli.sql.comparisons import NUMBER, numeric_uses
 from raft.cli.sql.scripts import line_end_of, statements
 from raft.cli.tables import say
 from raft.cli.write_read import text_of
@@ -26,6 +30,9 @@ WIDEST: Final = 60
 
 _READING: Final = frozenset({"select", "values", "explain"})
 _WRITING: Final = frozenset({"insert", "replace", "update", "delete"})
+_COLUMNS: Final = """SELECT t.name, c.name, c.type FROM sqlite_master AS t,
+pragma_table_xinfo(t.name) AS c WHERE t.type IN ('table', 'view')
+AND instr(lower(?), lower(t.name))"""
 _REMEDIES: Final = {
     "too-large": "`raft sql dump` gets all rows",
     "too-long": "--timeout gives a query more time",
@@ -46,6 +53,7 @@ _REMEDIES: Final = {
     metavar="SECONDS",
     help="The maximum staleness in seconds, for --consistency bounded.",
 )
+@click.option("--json-output", is_flag=True, help="Print JSON, but take VALUES as without --json.")
 @cluster_options
 def run(
     cluster: Cluster,
@@ -54,39 +62,85 @@ def run(
     values: tuple[str, ...],
     consistency: str | None,
     max_age: float | None,
+    json_output: bool,
 ) -> int:
     """Run STATEMENT, and print its rows as a table.
 
-    VALUES are bound to its ? placeholders; they are strings, or JSON with --json. Several
-    statements run as one transaction. If STATEMENT is -, it is read from standard input.
+    VALUES are bound to its ? placeholders; they are JSON with --json. Otherwise they are strings,
+    except where they are compared with a numeric expression. Several statements run as one
+    transaction. If STATEMENT is -, it is read from standard input.
     """
     if statement in ("load", "dump"):
         raise click.UsageError(f"put the options after {statement}: raft sql {statement} ...")
     context = Context(cluster, as_json)
-    found = _statements_of(statement)
+    found, json_output = _statements_of(statement), json_output or as_json
     if not found and not values:
-        click.echo("[]" if as_json else "The script has no statement.", err=not as_json)
+        click.echo("[]" if json_output else "The script has no statement.", err=not json_output)
         return 0
     if values and len(found) != 1:
         raise click.UsageError(f"VALUES need a single statement, but STATEMENT has {len(found)}")
     parameters = [context.value(each, "VALUES") for each in values]
     results: list[Any]
     with context.connect() as client, _plain_refusals():
+        read = partial(client.read, consistency=consistency or "", max_age=max_age)
+        if values and not as_json:
+            parameters = with_numbers(found[0], values, cache(partial(_columns, read, found[0])))
         if len(found) > 1:
             answer: Any = client.write(["many", [[each] for each in _without_transaction(found)]])
         elif is_query(found[0]):
-            query = ["query", found[0], parameters]
-            answer = client.read(query, consistency=consistency or "", max_age=max_age)
+            answer = read(["query", found[0], parameters])
         else:
             answer = client.write(["execute", found[0], parameters])
     results = answer if isinstance(answer, list) else [answer]
     if not all(isinstance(each, dict) and "rows" in each for each in results):
         raise not_sqlite()
-    if as_json:
+    if json_output:
         click.echo(to_json(answer))
     else:
         _print(results)
     return 0
+
+
+def with_numbers(
+    sql: str, values: Sequence[str], columns: Callable[[], list[list[str]]]
+) -> list[Any]:
+    """Return `values`, with a number for each that `sql` compares with a numeric expression.
+
+    Raises:
+        click.UsageError: such a comparison would have the same result for every row.
+    """
+    parameters: list[Any] = list(values)
+    for position, use in numeric_uses(sql, columns).items():
+        if not 1 <= position <= len(values):
+            continue
+        number = _number(text := values[position - 1])
+        said = f"value {position} is {text[:60]!r} and is compared with a number"
+        if number is None and use.is_ordered and not use.is_shared:
+            raise click.UsageError(f"{said}, which is less than any text; give a number")
+        if number is not None and use.is_shared:
+            raise click.UsageError(
+                f"{said}, but is also used elsewhere; give each use its own ?, or use --json"
+            )
+        parameters[position - 1] = text if number is None else number
+    return parameters
+
+
+def _number(text: str) -> int | float | None:
+    """Convert `text` as a numeric column would, or return None if it is no finite number."""
+    if not re.fullmatch(rf"\s*[-+]?{NUMBER}\s*", text, re.ASCII):
+        return None
+    with suppress(ValueError):
+        if -(1 << 63) <= (whole := int(text)) < 1 << 63:
+            return whole
+    return number if math.isfinite(number := float(text)) else None
+
+
+def _columns(read: Callable[[Any], Any], sql: str) -> list[list[str]]:
+    """Return the table, name and declared type of each column of the tables in `sql`."""
+    answer = read(["query", _COLUMNS, [sql]])
+    if not (isinstance(answer, dict) and "rows" in answer):
+        raise not_sqlite()
+    return list(answer["rows"])
 
 
 def _statements_of(argument: str) -> list[str]:
