@@ -39,6 +39,7 @@ DEFAULT_ENDPOINTS = ("tcp:127.0.0.1:8001", "tcp:127.0.0.1:8002", "tcp:127.0.0.1:
 
 ENDPOINTS_VARIABLE = "RAFT_ENDPOINTS"
 TIMEOUT_SECONDS = 3.0
+_TIMEOUT_HELP = f"Give up after this many seconds; {TIMEOUT_SECONDS:g} by default."
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
@@ -322,7 +323,9 @@ def wait_option(seconds: float, text: str) -> Decorator:
     )
 
 
-def reach_options(*aliases: str, config: Decorator = _config_option) -> Decorator:
+def reach_options(
+    *aliases: str, config: Decorator = _config_option, timeout_help: str = _TIMEOUT_HELP
+) -> Decorator:
     """Return a decorator that adds the connection options which a named context can store.
 
     `aliases` are additional names for --endpoint.
@@ -344,7 +347,7 @@ def reach_options(*aliases: str, config: Decorator = _config_option) -> Decorato
             "--timeout",
             "timeout_seconds",
             variable="RAFT_TIMEOUT",
-            text=f"Give up after this many seconds; {TIMEOUT_SECONDS:g} by default.",
+            text=timeout_help,
             type=Seconds(),
         ),
         _option(
@@ -358,12 +361,16 @@ def reach_options(*aliases: str, config: Decorator = _config_option) -> Decorato
 
 
 def cluster_options_with(
-    *aliases: str, config: Decorator = _config_option, verifies: bool = True
+    *aliases: str,
+    config: Decorator = _config_option,
+    verifies: bool = True,
+    timeout_help: str = _TIMEOUT_HELP,
 ) -> Decorator:
     """Return a decorator that adds the connection options, and passes the command a `cluster`.
 
     `aliases` are additional names for --endpoint, and `config` replaces the --config option.
-    Without `verifies`, the command must call `Cluster.verified` itself.
+    Without `verifies`, the command must call `Cluster.verified` itself. A command that waits
+    for longer than --timeout says what that limits in `timeout_help`.
     """
 
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -373,7 +380,8 @@ def cluster_options_with(
             return function(cluster=cluster.verified() if verifies else cluster, **given)
 
         own = called.__dict__.pop("__click_params__", [])
-        _together(reach_options(*aliases, config=config), _context_option, json_option)(called)
+        reach = reach_options(*aliases, config=config, timeout_help=timeout_help)
+        _together(reach, _context_option, json_option)(called)
         # Help lists a command's own options first.
         called.__dict__["__click_params__"] += own
         return called

@@ -88,7 +88,10 @@ class LockCommand(click.Command):
     is_flag=True,
     help="Release the lock when COMMAND itself exits, and leave its background processes running.",
 )
-@cluster_options_with(verifies=False)
+@cluster_options_with(
+    verifies=False,
+    timeout_help="The seconds to reach the cluster; 3 by default. For the lock, see --wait.",
+)
 def lock(
     cluster: Cluster,
     as_json: bool,
