@@ -39,7 +39,7 @@ raft member move node2 10.0.1.2:7001 10.0.1.2:8001
 raft join --config node4.toml --endpoint 127.0.0.1:8001
 raft join --config node4.toml --context prod --replace node2
 raft lock report -- make report
-raft lock report --no-wait --ttl 30 -- ./nightly.sh
+raft lock deploy --no-wait --ttl 30 -- ./deploy.sh
 raft watch config/ --reload
 raft watch config/colour --after 1234
 raft coordination leases

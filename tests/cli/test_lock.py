@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pty
+import shlex
 import signal
 import subprocess
 import sys
@@ -280,3 +281,53 @@ def test_a_watch_ends_with_its_reader(shell: Shell) -> None:
         assert watch.stdout.readline()
         watch.stdout.close()
         assert (watch.wait(WAIT_SECONDS), watch.stderr.read()) == (1, b"")
+
+
+@integration
+def test_a_watch_waits_for_nodes_that_start_later(shell: Shell, tmp_path: Path) -> None:
+    cluster = ProcessCluster(tmp_path / "late", 1, machine="coordination")
+    words = ["watch", "config/", "--reload", "-e", cluster.addresses[0]]
+    assert main.run([*words, "--timeout", "0.1"]) == 1
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    watch = shell.start([*RAFT, *words], env=os.environ | {"RAFT_TIMEOUT": "0.5"}, **pipes)
+    try:
+        with watch.stdout, watch.stderr:
+            assert b"Still waiting" in watch.stderr.readline()
+            cluster.start_processes()
+            assert b'"reset": true' in watch.stdout.readline()
+    finally:
+        cluster.destroy()
+
+
+@pytest.mark.parametrize("command", ["lock", "watch"])
+def test_the_help_says_what_the_timeout_limits(command: str) -> None:
+    options = main.raft.get_command(None, command).params
+    (text,) = (each.help for each in options if "--timeout" in each.opts)
+    assert "the cluster" in text
+
+
+@integration
+@pytest.mark.slow
+def test_the_nightly_script_of_the_manual_runs_until_one_host_has_succeeded(shell: Shell) -> None:
+    page = Path(__file__).parents[2] / "docs/howto/coordination/once.md"
+    scripts = {
+        "once": page.read_text().split("```sh\n")[1].split("```")[0],
+        "nightly.sh": "#!/bin/sh\necho $HOST >> runs\n[ $HOST != failing ]\n",
+        "raft": f'#!/bin/sh\nexec {shlex.join(RAFT)} "$@"\n',
+        "date": "#!/bin/sh\necho $NIGHT\n",
+    }
+    for name, text in scripts.items():
+        Path(name).write_text(text)
+        Path(name).chmod(0o755)
+
+    def cron(host: str, night: str) -> subprocess.Popen[bytes]:
+        own = {"HOST": host, "NIGHT": night, "RAFT_ENDPOINTS": shell.address}
+        path = f"{Path.cwd()}:{os.environ['PATH']}"
+        return shell.start(["./once"], env=os.environ | own | {"PATH": path})
+
+    assert cron("failing", "monday").wait(WAIT_SECONDS) == 1
+    together = [cron("punctual", "monday") for _ in range(2)]
+    assert [each.wait(WAIT_SECONDS) for each in together] == [0, 0]
+    assert cron("late", "monday").wait(WAIT_SECONDS) == 0
+    assert cron("next", "tuesday").wait(WAIT_SECONDS) == 0
+    assert Path("runs").read_text().split() == ["failing", "punctual", "next"]
