@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import Final
 
@@ -11,6 +12,9 @@ from raft.transport.endpoints import require_private, tidied
 
 LONGEST_SECONDS: Final = 86_400.0
 """The maximum timeout of a call, which is also the maximum that a node accepts."""
+
+_ADDRESS: Final = re.compile(r"(unix|tcp6?|tls|ssl):|[^/=]+:\d+$")
+_WITH_PATH: Final = re.compile(r"unix:|=")
 
 
 def checked_timeout(seconds: float) -> float:
@@ -36,12 +40,21 @@ def checked_addresses(endpoints: str | Iterable[str], allow_plaintext: bool) -> 
     Raises:
         BadConfiguration: there is no address, or one is invalid or requires encryption.
     """
-    addresses = [endpoints] if isinstance(endpoints, str) else list(endpoints)
+    given = [endpoints] if isinstance(endpoints, str) else endpoints
+    addresses = [address for each in given for address in _listed(each)]
     if not addresses:
         raise BadConfiguration("endpoints is empty: give the address of at least one node")
     for address in addresses:
         require_private(address, allow_plaintext)
     return [tidied(address) for address in addresses]
+
+
+def _listed(text: str) -> list[str]:
+    """Split a string with commas or spaces between its addresses, as `RAFT_ENDPOINTS` has."""
+    parts = re.findall(r"[^\s,]+", text) if isinstance(text, str) else []
+    # The path of a socket or of a certificate may have such characters too.
+    is_cut = any(not _ADDRESS.match(each) for each in parts) and _WITH_PATH.search(text)
+    return [text] if is_cut or not parts else parts
 
 
 def checked_wait(timeout: float, min_index: int) -> float:
