@@ -54,6 +54,13 @@ def test_the_automatic_quota_leaves_room(limit: int, inherited: int, quota: int)
         ("0::/a\n", {"a/memory.max": "5000\n", "a/memory.high": "max\n"}),
         ("0::/\n", {"memory.max": "5000\n"}),
         ("7:cpu:/x\n4:memory:/outside/a\n", {"memory/memory.limit_in_bytes": "5000\n"}),
+        (
+            "4:memory:/hidden/a\n",
+            {
+                "memory/memory.limit_in_bytes": f"{1 << 62}\n",
+                "memory/memory.stat": "cache 0\nhierarchical_memory_limit 5000\nrss 1\n",
+            },
+        ),
     ],
 )
 def test_the_limit_of_a_cgroup_counts(tmp_path: Path, groups: str, files: dict[str, str]) -> None:
