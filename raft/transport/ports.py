@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from typing import Any
+from weakref import WeakSet
 
 from twisted.internet.address import UNIXAddress
 from twisted.internet.defer import Deferred
@@ -11,6 +12,19 @@ from twisted.internet.interfaces import IListeningPort
 from twisted.python.failure import Failure
 
 from raft.errors import BadConfiguration
+
+_ports: WeakSet[IListeningPort] = WeakSet()
+
+
+def _leave_ports_to_parent() -> None:
+    """Close a forked child's copies of the ports, which would stay in use after a node's kill."""
+    for port in list(_ports):
+        # A port that has stopped has no socket. Unlike `stopListening`, this spares the parent's.
+        if (listening := getattr(port, "socket", None)) is not None:
+            listening.close()
+
+
+os.register_at_fork(after_in_child=_leave_ports_to_parent)
 
 
 def address_of(port: IListeningPort) -> str:
@@ -32,6 +46,8 @@ def bound_address(port: IListeningPort) -> str:
 def at_once(listening: Deferred[IListeningPort], key: str) -> IListeningPort:
     """Return the port from a `listen` that completed synchronously, as Twisted's endpoints do.
 
+    Processes that are forked later do not keep the port open.
+
     Raises:
         BadConfiguration: listening failed or is still pending. The message names the setting `key`.
     """
@@ -47,4 +63,5 @@ def at_once(listening: Deferred[IListeningPort], key: str) -> IListeningPort:
         raise BadConfiguration(
             f"{key}: endpoints that start listening asynchronously are not supported"
         )
+    _ports.add(found[0])
     return found[0]

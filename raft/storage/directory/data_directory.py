@@ -336,9 +336,8 @@ class DataDirectory:
 
     def release(self) -> None:
         """Release the lock. A second call does nothing."""
-        if self._lock is not None:
-            os.close(self._lock)
-            self._lock = None
+        lock, self._lock = self._lock, None
+        _close(lock)
 
     def _check(self, server_id: str, cluster_id: str, first_too: bool = False) -> None:
         """Raise `BadConfiguration` if the directory belongs to another node or cluster.
@@ -444,6 +443,7 @@ def _take_lock(path: str) -> int:
             f"{path} is in use by process {holder}: stop that node, or give this one another "
             "data_directory"
         ) from error
+    _held_locks.add(fd)
     return fd
 
 
@@ -481,7 +481,22 @@ def _holder(fd: int) -> str:
 
 def _close(lock: int | None) -> None:
     if lock is not None:
+        _held_locks.discard(lock)
         os.close(lock)
+
+
+def _leave_locks_to_parent() -> None:
+    """Drop a forked child's share of the locks, which would outlast a killed node."""
+    while _held_locks:
+        # The descriptor stays in use, because the child's copy of its owner may still close it.
+        reading, writing = os.pipe()
+        os.dup2(reading, _held_locks.pop(), inheritable=False)
+        os.close(reading)
+        os.close(writing)
+
+
+_held_locks: set[int] = set()
+os.register_at_fork(after_in_child=_leave_locks_to_parent)
 
 
 def _load(files: Files, path: str) -> DirectoryIdentity | None:
