@@ -262,6 +262,16 @@ def test_the_status_names_the_node_with_another_release(is_leader):
         assert cluster.problems() == []
 
 
+def test_the_status_drops_the_release_of_a_node_that_has_restarted_since_its_report():
+    with Deployment(LaterTally) as cluster:
+        cluster.install(id := cluster.follower, Tally)
+        cluster.advance(2.01)
+        leader = cluster.nodes[cluster.leader]
+        assert [each["kind"] for each in leader.status()["problems"]] == ["other-release"]
+        leader.components.reports.reconnected(id)
+        assert leader.status()["problems"] == []
+
+
 def test_only_the_source_makes_a_release(tmp_path, monkeypatch):
     def digest(name, source):
         (path := tmp_path / f"{name}.py").write_bytes(source.encode())
