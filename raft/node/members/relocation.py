@@ -11,6 +11,7 @@ not decide which peers are dialled: a copy that can reach its original may still
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from hashlib import sha256
 from typing import Final
@@ -30,10 +31,17 @@ _log = Logger()
 MOVED: Final = "moved"
 """The hint of a node whose new addresses are not confirmed."""
 
+_LOCALHOST: Final = re.compile(r"(?:^|(?<=^tcp:)|(?<=host=))localhost(?=:)")
+
+
+def _is_same(address: str, other: str) -> bool:
+    """Compare like `is_same`. A node that listens on localhost derives the address 127.0.0.1."""
+    return is_same(*(_LOCALHOST.sub("127.0.0.1", each) for each in (address, other)))
+
 
 def _differs(own: str, logged: str) -> bool:
     """Return whether two addresses are both known, and not the same."""
-    return bool(own and logged) and not is_same(own, logged)
+    return bool(own and logged) and not _is_same(own, logged)
 
 
 def _is_elsewhere(given: Member, logged: Member) -> bool:
@@ -127,7 +135,7 @@ class Relocation:
 
     def _is_confirmed(self, member: Member) -> bool:
         logged = member.client_address
-        return not logged or is_same(self.client_address(member), logged)
+        return not logged or _is_same(self.client_address(member), logged)
 
     def check_change(self, before: Sequence[Member], after: Sequence[Member]) -> None:
         """Refuse a new member while the log has an address that this node knows to be wrong.
@@ -187,9 +195,9 @@ class Relocation:
             return ""
         # It may have connected before this log made it a member.
         announced = (self.network.handshake_of(member.id) or met).client_address
-        if not is_same(found_at, member.peer_address):
+        if not _is_same(found_at, member.peer_address):
             # It has moved too. A node of an earlier release announces no client address.
-            is_as_listed = is_same(found_at, given.peer_address)
+            is_as_listed = _is_same(found_at, given.peer_address)
             return announced or (given.client_address if is_as_listed else "")
         has_own_moved = _differs(self._own.peer_address, self._logged(self._own).peer_address)
         if has_own_moved and _differs(given.peer_address, member.peer_address):

@@ -10,9 +10,10 @@ import pytest
 from pytest_twisted import ensureDeferred
 
 from raft import Member, RaftClient
+from raft.config.addresses import derived
 from raft.core.options import Options
 from raft.errors import BadConfiguration, NotLeader
-from raft.node.members import connections
+from raft.node.members import connections, relocation
 from tests.node.running import Nodes, outcome, until
 
 pytestmark = pytest.mark.integration
@@ -311,3 +312,10 @@ async def test_a_clients_change_keeps_the_logged_addresses_of_the_other_members(
     await client.close()
     assert list(leader.context.server.configuration.members) == before
     await staging.stop()
+
+
+@pytest.mark.parametrize("logged", ["localhost:7001", "tcp:localhost:7001"])
+def test_localhost_is_where_a_node_that_listens_on_it_is(logged):
+    own = Member("a", "", derived(logged.removeprefix("tcp:")))
+    assert not relocation._is_elsewhere(own, Member("a", "", logged))
+    assert relocation._is_elsewhere(own, Member("a", "", "localhost:7002"))
