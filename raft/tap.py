@@ -23,7 +23,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, cast
 
-from attrs import evolve
 from twisted.application.service import IService, MultiService
 from twisted.internet.error import ReactorNotRunning
 from twisted.internet.interfaces import IReactorCore, IReactorTime
@@ -42,7 +41,7 @@ from raft.node.bounds import Bounds
 from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
 from raft.ops.process_log import ProcessLog, check_open_files
-from raft.ops.process_usage import memory_share, out_of_memory, own_usage
+from raft.ops.process_usage import out_of_memory, own_usage
 from raft.ops.supervisor import Supervisor
 from raft.runtime.allocator import reuse_large_buffers
 from raft.runtime.clock import elapsed_seconds
@@ -277,10 +276,7 @@ def settings_of(config: NodeConfig, hold: bool = False) -> NodeSettings:
     """Convert `config` to `NodeSettings`; with `hold`, the node applies no entries."""
     timings, limits, listen = config.timings, config.limits, config.listen
     options = ServerOptions(**config.arguments_for(ServerOptions))
-    is_default = options.max_uncommitted_bytes == ServerOptions().max_uncommitted_bytes
-    if is_default and "uncommitted_bytes" in (config._given_keys or ()) and memory_share() < 1:
-        # A small memory limit shrinks the default size, and only that.
-        options = evolve(options, max_uncommitted_bytes=options.max_uncommitted_bytes + 1)
+    is_given = "uncommitted_bytes" in (config._given_keys or ())
     return NodeSettings(
         id=config.node.id,
         data_directory=str(config.node.data_directory),
@@ -312,6 +308,7 @@ def settings_of(config: NodeConfig, hold: bool = False) -> NodeSettings:
         bounds=Bounds(queued_bytes=options.max_uncommitted_bytes, **config.arguments_for(Bounds)),
         session_limits=session_limits_of(limits),
         client_limits=ClientLimits(timeout_seconds=timings.request_timeout),
+        _given_sizes=("max_uncommitted_bytes", "queued_bytes") if is_given else (),
     )
 
 

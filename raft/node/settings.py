@@ -114,6 +114,10 @@ class NodeSettings:
     log_tracebacks: bool | None = field(default=None, kw_only=True)
     call_timeout_seconds: float | None = field(default=None, kw_only=True)
     priority: int = field(default=PRIORITY, kw_only=True)
+    _given_sizes: tuple[str, ...] = field(
+        default=(), kw_only=True, eq=False, repr=False, alias="_given_sizes"
+    )
+    """The sizes that a configuration file sets, even if to their defaults."""
 
 
 def check_settings(settings: NodeSettings) -> None:
@@ -200,14 +204,15 @@ def client_limits(settings: NodeSettings, command_bytes: int) -> ClientLimits:
 def fitted(settings: NodeSettings, share: float) -> NodeSettings:
     """Return `settings` with caches and queues of a `memory_share` of their default sizes.
 
-    A size that is not the default stays.
+    A size that is not the default, or that the node's file sets, stays.
     """
     if share == 1:
         return settings
 
     def scaled(part: Any, *names: str) -> Any:
         default = type(part)()
-        unset = (name for name in names if getattr(part, name) == getattr(default, name))
+        usual = (name for name in names if getattr(part, name) == getattr(default, name))
+        unset = (name for name in usual if name not in settings._given_sizes)
         return evolve(part, **{name: int(getattr(part, name) * share) for name in unset})
 
     queues = "queued_bytes", "unapplied_bytes", "forwarded_bytes", "early_bytes"

@@ -46,6 +46,7 @@ def test_a_size_in_the_file_stays_even_if_it_is_the_default(line, size_mib, tmp_
     )
     sized = fitted(settings_of(read_config(file)), process_usage.memory_share())
     assert sized.options.max_uncommitted_bytes >> 20 == sized.bounds.queued_bytes >> 20 == size_mib
+    assert not line or sized.options.max_uncommitted_bytes == 67_108_864
 
 
 @pytest.mark.integration
