@@ -57,6 +57,17 @@ async def test_a_wiped_node_answers_no_local_read_and_clients_ask_another(root, 
 
 
 @ensureDeferred
+async def test_one_refusal_does_not_stop_the_local_reads_of_a_node_with_a_leader(root, monkeypatch):
+    site = await original(root)
+    node = site.others(await site.leader())[0]
+    assert await node.read(["get", "k"], consistency="linearizable") == "paid"
+    monkeypatch.setattr(node.network, "stale_refusal", lambda: ("c", "it has run without it"))
+    assert await node.read(["get", "k"], **LOCAL) == "paid"
+    monkeypatch.undo()
+    await site.stop()
+
+
+@ensureDeferred
 async def test_a_local_read_on_a_new_node_waits_for_the_state(root):
     site = await original(root, "a")
     new = Site(root / "new", root / "n", root / "n", "b").start_all(is_listed=False)
