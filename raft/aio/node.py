@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Coroutine, Iterable
-from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from twisted.internet.asyncioreactor import AsyncioSelectorReactor
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import Deferred
 from twisted.logger import ILogObserver, LogEvent, STDLibLogObserver, globalLogPublisher
-from twisted.python.failure import Failure
 from zope.interface import provider
 
 from raft.aio.bulk import REMEDY
@@ -19,6 +18,7 @@ from raft.codec import Codec
 from raft.errors import NodeStopped
 from raft.runtime.clock import elapsed_seconds
 from raft.runtime.monotonic_reactor import MonotonicReactor
+from raft.runtime.observer_calls import start_task
 
 if TYPE_CHECKING:
     from raft.config import NodeConfig
@@ -26,29 +26,15 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_observer_tasks: set[asyncio.Task[Any]] = set()
-"""The loop refers to its tasks only weakly."""
-
 
 class _LoopReactor(AsyncioSelectorReactor):
     """A reactor that is never installed, and that neither runs nor stops its loop."""
 
     seconds = staticmethod(elapsed_seconds)
+    start_coroutine = staticmethod(start_task)
 
     def installWaker(self) -> None:
         """Do nothing, because the asyncio loop has its own waker."""
-
-    def start_coroutine(self, coroutine: Coroutine[Any, Any, T]) -> Deferred[T]:
-        """Run an observer's coroutine as a task of the loop."""
-        task = asyncio.get_running_loop().create_task(coroutine)
-        _observer_tasks.add(task)
-        task.add_done_callback(_observer_tasks.discard)
-        return Deferred.fromFuture(task).addErrback(_as_twisted_cancellation)
-
-
-def _as_twisted_cancellation(failure: Failure) -> NoReturn:
-    failure.trap(asyncio.CancelledError)
-    raise CancelledError
 
 
 @provider(ILogObserver)
