@@ -22,6 +22,7 @@ from raft.coordination.blocks import GRACE_SECONDS, ErrorType
 from raft.interfaces import Indexed
 from raft.numbering import SavedSession
 from raft.security.keys import NO_KEYS, Keyring
+from raft.transport.client.history import History
 
 if TYPE_CHECKING:
     from raft.formats.backup_file import Backup
@@ -40,6 +41,10 @@ class AsyncClient:
         """Create the client without connecting; raise `BadConfiguration` for a bad argument."""
         self._remote = bulk.BulkClient(endpoints, options)
         self._may_resume = options.get("session") is not None
+
+    @property
+    def _history(self) -> History:
+        return self._remote.history
 
     async def __aenter__(self) -> Self:
         return self

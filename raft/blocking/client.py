@@ -126,8 +126,10 @@ class BlockingClient:
         self._timeout_seconds = checked_setting("timeout_seconds", timeout_seconds)
         connect_seconds = checked_setting("connect_timeout_seconds", connect_timeout_seconds)
         token = checked_token(token) if token else ""
+        found = FoundCluster()
+        self._history = found.history
         self._new_channels = partial(
-            Channels, addresses, sockets, connect_seconds, cluster_id, token, FoundCluster()
+            Channels, addresses, sockets, connect_seconds, cluster_id, token, found
         )
         self._codec = ClientCodec(codec)
         self._has_sessions = sessions

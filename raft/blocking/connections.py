@@ -145,6 +145,7 @@ class Channels:
                 # The indexes of a recovered cluster may be lower than those already seen.
                 self.seen = 0
                 self._close_all("the cluster was recovered without this node")
+            self._found.history.learn(said.get("incarnations", "").split())
         except BaseException as error:
             channel.close()
             if isinstance(error, PeerRefused):

@@ -54,6 +54,7 @@ from raft.interfaces import PLAIN_TERMS, Indexed, ReadTerms
 from raft.runtime.monotonic_reactor import check_thread, monotonic_reactor
 from raft.security.credentials import Credentials
 from raft.security.keys import NO_KEYS, Keyring
+from raft.transport.client.history import History
 from raft.transport.tls.client_side import client_tls
 
 if TYPE_CHECKING:
@@ -118,7 +119,7 @@ class RaftClient:
 
         Args:
             endpoints: the client addresses of some nodes, such as `tcp:127.0.0.1:8001`. The other
-                nodes are discovered. A single address need not be in a list.
+                nodes are discovered. A string may have several, with commas as in `RAFT_ENDPOINTS`.
             reactor: the reactor to use; the default is the global one.
             timeout_seconds: the default timeout of calls.
             connect_timeout_seconds: how long to wait for a connection, or for one of the small
@@ -163,6 +164,7 @@ class RaftClient:
         self._codec = ClientCodec(codec)
         self._rng = chance or random.Random()
         dial = dial or OneCluster(reactor, cluster_id, self._moved_to, secured)
+        self._history = dial.found.history if isinstance(dial, OneCluster) else History()
         limits = self._timeout_seconds, self._connect_seconds
         self._links = NodeLinks(reactor, dial, anywhere, *limits, self._link_lost)
         self._search = NodeSearch(self._links, addresses, self._rng, self._connect_seconds)
@@ -716,6 +718,7 @@ class RaftClient:
             dial=dial,
         )
         twin._search.share_members(self._search)
+        twin._history = self._history
         self._twins = [*(each for each in self._twins if not each.is_closed), twin]
         if self.is_closed:
             twin.close()

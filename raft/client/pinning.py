@@ -42,7 +42,7 @@ class OneCluster:
     cluster_id: str = ""
     moved: Callable[[str], object] = _nothing
     tls: TlsDialler | None = None
-    _found: FoundCluster = Factory(FoundCluster)
+    found: FoundCluster = Factory(FoundCluster)
 
     def __call__(
         self, address: str, timeout_seconds: float, early: Early = None
@@ -54,13 +54,15 @@ class OneCluster:
     def _checked(self, connection: ClientConnection) -> ClientConnection:
         handshake = connection.handshake
         try:
-            if handshake is not None and self._found.meet(
+            if handshake is not None and self.found.meet(
                 handshake.cluster_id, handshake.recovered_at
             ):
                 self.moved(handshake.cluster_id)
         except PeerRefused:
             connection.close()
             raise
+        if handshake is not None:
+            self.found.history.learn(handshake.incarnations)
         return connection
 
 

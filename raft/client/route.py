@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from raft.errors import BadConfiguration, NotFound, PeerRefused
+from raft.transport.client.history import History
 
 HOPS: Final = 8
 """The maximum number of redirects that are followed in one round."""
@@ -118,6 +119,7 @@ class FoundCluster:
 
     def __init__(self) -> None:
         """Start without a cluster."""
+        self.history = History()
         self._found = ""
         # Whether the cluster was recovered, and the time of the recovery if the node reported it.
         self._generation = False, 0

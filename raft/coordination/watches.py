@@ -55,6 +55,9 @@ class Watch:
         self._access = access
         self._after = after
         self._reloads = reload
+        self._history = access.client._history
+        self._incarnations = self._history.incarnations
+        """They identify the history to which `_after` belongs."""
         self._ready: deque[KeyChange] = deque()
         self._asking: Deferred[None] | None = None
         self._is_closed = False
@@ -105,7 +108,7 @@ class Watch:
 
         One change may wake thousands of watches, so the cost of each matters.
         """
-        if self._after is None:
+        if self._after is None or self._history.may_have_begun_anew(self._incarnations):
             return Deferred.fromCoroutine(self._fetch())
         turn = self._access.rate_limiter.wait()
         return self._try() if turn is None else turn.addCallback(self._try)
@@ -117,6 +120,10 @@ class Watch:
         return self._access.client.wait(["changes", self.key, self._after, PAGE], anywhere=True)
 
     def _take(self, answer: Any) -> None:
+        if self._history.may_have_begun_anew(self._incarnations):
+            # The answer may be from another history. The next step finds that out.
+            return
+        self._incarnations = self._history.incarnations
         self._after, found = answer
         self._ready += [KeyChange(revision, _pairs(items)) for revision, items in found]
 
@@ -126,16 +133,30 @@ class Watch:
 
     async def _fetch(self) -> None:
         try:
-            if self._after is not None:
+            if self._after is not None and self._history.may_have_begun_anew(self._incarnations):
+                await self._check_history(self._after)
+            elif self._after is not None:
                 self._take(await self._access.retry(self._wait))
             elif self._reloads:
                 await self._load()
             else:
                 self._after = await self._revision()
+                self._incarnations = self._history.incarnations
         except HistoryGone:
             if not self._reloads:
                 raise
             self._after = None
+
+    async def _check_history(self, after: int) -> None:
+        """Raise `HistoryGone` for a cluster that may have begun anew.
+
+        A needless reload is harmless. Any other watch ends only if its revision proves the loss.
+        """
+        if self._reloads:
+            raise HistoryGone(after)
+        if (revision := await self._revision()) < after:
+            raise HistoryGone(revision)
+        self._incarnations = self._history.incarnations
 
     async def _load(self) -> None:
         """Read all watched keys, and queue them for the reader as one `KeyChange` with `reset`.
@@ -143,6 +164,7 @@ class Watch:
         Changes that were made while the pages were being read are merged in.
         """
         after = await self._revision()
+        self._incarnations = self._history.incarnations
         values = await self._values()
         end = await self._revision()
         while after < end:

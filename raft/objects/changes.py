@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from attrs import field, frozen
 from twisted.logger import Logger
 
-from raft.runtime.observer_calls import call_observer
+from raft.errors import BadConfiguration
+from raft.runtime.observer_calls import call_observer, running_clock
 
 _log = Logger()
 
@@ -30,13 +31,54 @@ class Change:
     Attributes:
         revision: the log index of the last of them; the same on every node.
         keys: pairs of a field's name and a key of that table, or None for a field that is no table.
-            It is None if anything may have changed: at the beginning, after a restore, or after
-            more than 10,000 changes.
+            It is None if anything may have changed: at the beginning, after a restore, when the
+            cluster has begun anew, or after more than 10,000 changes.
     """
 
     revision: int
     keys: tuple[Key, ...] | None
     _history: int = field(default=0, repr=False, eq=False)
+    _incarnations: frozenset[str] = field(default=frozenset(), repr=False, eq=False)
+
+
+class AsyncChanges(AsyncGenerator[Change, None]):
+    """A proxy's changes. Unlike a generator function, it goes on after a step is cancelled."""
+
+    def __init__(self, next_change: Callable[[Change | None], Awaitable[Change]]) -> None:
+        self._next_change, self._is_closed = next_change, False
+        self._last: Change | None = None
+
+    async def asend(self, value: None, /) -> Change:
+        """Return the next change."""
+        if self._is_closed:
+            raise StopAsyncIteration
+        self._last = await self._next_change(self._last)
+        return self._last
+
+    async def athrow(self, kind: Any, error: Any = None, traceback: Any = None, /) -> NoReturn:
+        """End the iteration, as `aclose` does."""
+        self._is_closed = True
+        raise error or kind
+
+
+class BlockingChanges(Generator[Change, None, None]):
+    """The same for threads. It goes on after a step is interrupted, as by `gevent.Timeout`."""
+
+    def __init__(self, next_change: Callable[[Change | None], Change]) -> None:
+        self._next_change, self._is_closed = next_change, False
+        self._last: Change | None = None
+
+    def send(self, value: None, /) -> Change:
+        """Return the next change."""
+        if self._is_closed:
+            raise StopIteration
+        self._last = self._next_change(self._last)
+        return self._last
+
+    def throw(self, kind: Any, error: Any = None, traceback: Any = None, /) -> NoReturn:
+        """End the iteration, as `close` does."""
+        self._is_closed = True
+        raise error or kind
 
 
 class ChangeLog:
@@ -97,6 +139,11 @@ class ChangeLog:
 
     def observe(self, clock: Any, callback: Callable[[Change], object]) -> Callable[[], None]:
         """See `Replicated.observe`."""
+        if not hasattr(clock, "callLater"):
+            raise BadConfiguration(
+                f"observe() takes a Twisted reactor first, and not a {type(clock).__name__}; that "
+                "of an AsyncNode is node.service.reactor"
+            )
         observer = _Observer(self, clock, callback)
         self._observers.append(observer)
 
@@ -117,10 +164,11 @@ class _Observer:
 
     def wake(self) -> None:
         if self.call is None:
-            self.call = self._clock.callLater(0, self._notify)
+            clock = running_clock(self._clock)
+            self.call = clock.callLater(0, self._notify, clock)
 
-    def _notify(self) -> None:
+    def _notify(self, clock: Any) -> None:
         self.call = None
         self.last = self._changes.since(self.last.revision, self.last._history)
         log = partial(_log.failure, "An observer of a replicated object has failed")
-        call_observer(self._clock, self._callback, self.last, log)
+        call_observer(clock, self._callback, self.last, log)

@@ -256,6 +256,8 @@ class Hello(Question):
     - `command_bytes`: the largest command that the node accepts from clients; 4 MiB if missing.
     - `recovered_at`: when the cluster was recovered from a single survivor, in seconds since 1970.
       Of two clusters whose ids have the same prefix, a client uses the later one.
+    - `incarnations`: for a client, those of the node and of up to nine members, separated by
+      spaces. A cluster that was deleted and begun anew has none of the former ones.
     """
 
     arguments: ClassVar = [
@@ -319,6 +321,7 @@ class Hello(Question):
         (b"ends_disputes", _OPTIONAL_BOOLEAN),
         (b"machine", _OPTIONAL_UNICODE),
         (b"client_address", _OPTIONAL_UNICODE),
+        (b"incarnations", _OPTIONAL_UNICODE),
     ]
 
 

@@ -4,20 +4,27 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import multiprocessing
 import os
+import shutil
 import signal
 import threading
+from concurrent.futures import ProcessPoolExecutor
+from types import SimpleNamespace
 
 import pytest
 from twisted.application.internet import TimerService
 
 from raft import LeaderService
-from raft.aio import AsyncNode
+from raft.aio import AsyncClient, AsyncNode
+from raft.blocking import BlockingClient
+from raft.config import read_config
 from raft.errors import BadConfiguration, NodeStopped, RaftError, StateMachineFailed
 from raft.machines.echo import Echo
+from raft.storage.directory.data_directory import DataDirectory
 from raft.testing.processes import ProcessCluster
 from tests.contract.callers import until
-from tests.objects.shop import AsyncShop, OutOfStock, Shop
+from tests.objects.shop import AsyncShop, BlockingShop, OutOfStock, Shop
 
 pytestmark = pytest.mark.integration
 
@@ -155,5 +162,62 @@ def test_a_timer_of_the_leader_runs_on_the_loop(run, tmp_path):
         async with AsyncNode(path, Echo()) as node:
             LeaderService(node.service, TimerService(0.01, tick)).startService()
             assert [await ticks.get() for _ in range(3)] == ["tick"] * 3
+
+    run(main)
+
+
+def test_the_observer_of_an_instance_runs_on_the_loop_if_its_reactor_does_not_run(run, tmp_path):
+    (path,), instance, heard = files(tmp_path, 1), Shop(), asyncio.Queue()
+
+    async def observer(change):
+        await asyncio.sleep(0.001)
+        heard.put_nowait(change.keys)
+
+    async def main():
+        instance.observe(SimpleNamespace(running=False, callLater=None), observer)
+        async with AsyncNode(path, instance) as node:
+            for wrong in (node, asyncio.get_running_loop()):
+                with pytest.raises(BadConfiguration, match=r"node\.service\.reactor"):
+                    instance.observe(wrong, observer)
+            await AsyncShop(node).add("a")
+            while ("stock", "a") not in (await heard.get() or ()):
+                pass
+
+    run(main)
+
+
+def test_remote_proxies_notice_that_the_cluster_has_begun_anew(run, tmp_path):
+    cluster = ProcessCluster(tmp_path, 1, settings={"request_timeout": 30})
+    (path,) = (node.config_path for node in cluster.nodes.values())
+
+    async def main():
+        with BlockingClient(cluster.addresses, timeout_seconds=30) as blocking:
+            async with AsyncClient(cluster.addresses, timeout_seconds=30) as client:
+                one, other = AsyncShop(client).changes(), BlockingShop(blocking).changes()
+                for count in (1, 20):
+                    async with AsyncNode(path, Shop()) as node:
+                        await asyncio.gather(*(AsyncShop(node).add("a") for _ in range(count)))
+                        await AsyncShop(node).add("b")
+                        assert (await anext(one)).keys is None
+                        assert (await asyncio.to_thread(next, other)).keys is None
+                    shutil.rmtree(read_config(path).node.data_directory)
+
+    run(main)
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_a_forked_worker_keeps_neither_the_directory_nor_the_ports(run, tmp_path):
+    (path,) = files(tmp_path, 1)
+
+    async def main():
+        with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
+            async with AsyncNode(path) as node:
+                await asyncio.wrap_future(pool.submit(os.getpid))
+                with pytest.raises(BadConfiguration, match="is in use"):
+                    DataDirectory.open(node.service.settings.data_directory, "node1", "")
+                async with AsyncClient(read_config(path).advertise.clients) as client:
+                    await client.write(["set", "k", 1], 30)
+            async with AsyncNode(path) as node:
+                assert await node.read(["get", "k"]) == 1
 
     run(main)

@@ -55,6 +55,7 @@ def test_the_text_of_a_released_node_gives_the_kind(text, kind):
 
 def test_every_field_of_the_handshake_is_declared_in_hello_and_comes_back():
     samples = {
+        "incarnations": ("0123", "4567"),
         "withheld": ("switch", "upgrade"),
         "skipped": ((4, 2), (9, 0)),
         "versions": (2, 3),

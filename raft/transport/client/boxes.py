@@ -47,7 +47,9 @@ CHANGING_REQUESTS: Final = frozenset(
 )
 """The requests whose outcome is unknown if there is no response."""
 
-TEXT_KEYS: Final = frozenset({"address", "cluster_id", "leader", "name", "server_id"})
+TEXT_KEYS: Final = frozenset(
+    {"address", "cluster_id", "incarnations", "leader", "name", "server_id"}
+)
 INTEGER_KEYS: Final = frozenset(
     "command_bytes index recovered_at results results_bytes switched timeout_us version".split()
 )
