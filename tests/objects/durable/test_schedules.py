@@ -142,3 +142,19 @@ def test_a_leader_with_a_wrong_clock_repeats_and_loses_no_run(ahead, nodes, seco
             cluster.advance(1)
         ahead.clear()
         assert cluster.runs_within(24) == ["03 03:00"]
+
+
+@pytest.mark.parametrize(
+    ("other", "expected"), [(NIGHTLY, ["02 03:00"]), ('cron="0 3 2 * *"', ["02 03:00"] * 2)]
+)
+def test_a_rollback_repeats_no_date_for_which_a_renamed_schedule_has_run(
+    other, expected, logged_texts
+):
+    with Calendar(NIGHTLY) as cluster:
+        cluster.advance(HOUR)
+        cluster.release(source(other).replace("nightly", "daily"))
+        cluster.advance(14.5 * HOUR)
+        cluster.release(source(NIGHTLY))
+        assert cluster.runs_within(1) == expected
+        assert cluster.runs_within(24) == ["03 03:00"]
+    assert any("nightly() does not make up" in it for it in logged_texts) == (other == NIGHTLY)

@@ -11,6 +11,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple
 
 from attrs import frozen
+from twisted.logger import Logger
 
 from raft.errors import BadCommand, BadConfiguration
 from raft.machines.coordination.cron import CronDates
@@ -19,6 +20,8 @@ from raft.objects.durable.methods.operations import Operation
 from raft.objects.durable.timers.dated_timers import DatedTimers
 from raft.objects.methods import Recurrence
 from raft.objects.table import Table
+
+_log = Logger()
 
 PLAN: Final = "$plan-schedules"
 SCHEDULE: Final = "$schedule"
@@ -30,6 +33,10 @@ CHECK_SECONDS: Final = 1.0
 KEPT_RUNS: Final = 8
 LONGEST_SECONDS: Final = 3660 * 86_400
 _SAMPLE_DATE: Final = datetime(2000, 1, 1, tzinfo=UTC)
+_NOT_MADE_UP: Final = (
+    "The schedule of {name}() does not make up its last date, for which a deleted command with the "
+    "same schedule has run; if that was not {name}() under another name, call {name}() yourself"
+)
 
 
 class ScheduleRow(NamedTuple):
@@ -167,8 +174,10 @@ class Schedules:
 
     def plan(self, date: float) -> None:
         """Make the timers agree with the declarations."""
+        ended: list[ScheduleRow] = []
         for name, former in self.rows.items():
             if name not in self.declared:
+                ended.append(former)
                 self._timers.cancel(TIMER_PREFIX + name)
                 self.rows[name] = former._replace(text="")
         for name, schedule in self.declared.items():
@@ -180,6 +189,10 @@ class Schedules:
                 continue
             missed = schedule.until(date)
             is_back = not row.text and missed >= max(row.due, date - RETURN_SECONDS)
+            # The command may have been renamed, and have run for that date under its other name.
+            if is_back and any(it.text == schedule.text and missed in it.runs for it in ended):
+                is_back = False
+                _log.warn(_NOT_MADE_UP, name=schedule.operation.name)
             self._start(name, row, missed if is_back else self._following(name, date))
 
     def _start(self, name: str, row: ScheduleRow, due: float) -> None:
