@@ -6,15 +6,21 @@ import sys
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from raft.tools.release.changes import Changes
 from raft.tools.release.describing import describe, served_from
 from raft.tools.release.description import read
-from tests.compat import constrained_class, referring_class
+from tests.compat import constrained_class, initial_class, referring_class
 from tests.compat.described_class import Shop, worker
 
 FIXTURE = Path(__file__).with_name("release-1.json")
 FIXTURE_2 = Path(__file__).with_name("release-2.json")
+FIXTURE_3 = Path(__file__).with_name("release-3.json")
+
+
+def in_format(number, description):
+    return replace(description, format=number, initial={}).text().encode()
 
 
 def test_format_1_is_read_as_the_class_that_it_describes():
@@ -31,17 +37,22 @@ def test_a_reference_is_read_and_written_with_the_same_bytes():
     stored = FIXTURE.with_name("release-2-references.json").read_bytes()
     served = served_from(referring_class.Library())
     assert Changes(read(stored), describe(served), served).found == {}
-    assert describe(served).text().encode() == stored
+    assert in_format(2, describe(served)) == stored
 
 
-def test_a_class_without_constraints_differs_from_format_1_only_in_that_number():
-    found = describe(served_from(Shop()), [worker]).text()
-    assert found.replace('"format": 2', '"format": 1').encode() == FIXTURE.read_bytes()
+def test_a_class_without_constraints_differs_from_format_1_only_in_its_defaults():
+    assert in_format(1, describe(served_from(Shop()), [worker])) == FIXTURE.read_bytes()
+
+
+def test_format_3_is_read_and_written_with_the_same_bytes():
+    served = served_from(initial_class.Shop())
+    assert Changes(read(FIXTURE_3.read_bytes()), describe(served), served).found == {}
+    assert describe(served).text().encode() == FIXTURE_3.read_bytes()
 
 
 def test_the_class_is_described_with_the_same_bytes():
     found = describe(served_from(constrained_class.Shop()), [worker])
-    assert found.text().encode() == FIXTURE_2.read_bytes()
+    assert in_format(2, found) == FIXTURE_2.read_bytes()
 
 
 @pytest.mark.integration
@@ -56,4 +67,4 @@ def test_the_bytes_do_not_depend_on_the_hash_seed_or_the_locale(seed):
         capture_output=True,
         check=True,
     )
-    assert found.stdout == FIXTURE_2.read_bytes()
+    assert in_format(2, read(found.stdout)) == FIXTURE_2.read_bytes()

@@ -170,7 +170,7 @@ def test_types_that_can_be_read_but_not_compared_exit_with_2(raft, depth):
         (None, "No such file"),
         ("", "write it with `raft release describe`"),
         ("[]", "no description of a release"),
-        ('{"format": 3}', "it has format 3, and this txraft reads up to 2; upgrade txraft"),
+        ('{"format": 4}', "it has format 4, and this txraft reads up to 3; upgrade txraft"),
         ('{"format": 1, "name": "A", "version": 1, "fields": {"a": {"type": "B"}}}', "'B' is not"),
         ('{"format": 1, "name": "A", "version": 1, "fields": {"a": {"type": "list["}}}', "no desc"),
     ],

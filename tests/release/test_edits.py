@@ -123,7 +123,7 @@ ROWS = {
             "nodes", "The index by_price is new", "by_name", "by_price", "it.customer", "it.price"
         ),
         case("nodes", "has changed", "Index[str", "Index[int", "it.customer", "len(it.customer)"),
-        case("nodes", "The timer of a new schedule ends by itself", *SWEEP),
+        case("nodes", "sweep() is new, with a schedule", *SWEEP),
     ],
     "Add a table, or a field with a constant default": [
         case("nodes", "tags is new", "    by_name", "    tags: Table[str, str]\n    by_name"),
@@ -337,7 +337,14 @@ OTHERS = [
         ),
         *("Sms(1)", "Sms('ada')"),
     ),
-    case("nodes", "No caller calls sweep()", "sweep", "tidy", before=SWEEP),
+    case(
+        "nodes",
+        "No caller calls sweep()",
+        "sweep",
+        "tidy",
+        *keywords("retired=['sweep']"),
+        before=SWEEP,
+    ),
     case("nodes", "Its schedule ends by itself", *SWEEP[::-1], before=SWEEP),
     case("callers", "Until the nodes are deployed, no caller calls sweep()", *SWEEP, *NO_COUNT),
     case("nodes", "New callers need the new nodes", "size: int", "size: float", before=SIZE),

@@ -109,6 +109,7 @@ class Changes:
         self._stored_before, self._stored = StoredRecords(old), StoredRecords(new)
         self._compare_versions()
         self._compare_fields()
+        self._compare_defaults()
         self._compare_indexes()
         self._compare_methods()
         self._compare_refusals()
@@ -201,6 +202,25 @@ class Changes:
                     change.say(f"The previous release cannot read {listed(values)} there.")
                     change.postponed.append((f"store {listed(values)}", edit.label))
 
+    def _compare_defaults(self) -> None:
+        """Find the edited defaults of the class's own fields, which only a new cluster gets."""
+        for field in self.served.fields if self.old.format > 2 else ():
+            key = field.stored_name
+            old, new = (each.initial.get(key) for each in self._both)
+            if old == new or key not in self.old.fields or field.problem:
+                continue
+            before, after = (it.parts({key: it.fields[key]})[key] for it in self._both)
+            edits = edits_in(Edit("", "", before, after), self._retired)
+            # An edit of a record's class changes the bytes of the same default too.
+            if any(each.records for each in edits) or not (field.is_table or (old and new)):
+                continue
+            constant = "" if field.is_table else ", or make it a constant with an upper-case name"
+            self._change(
+                field.name,
+                f"The default of {field.name} has changed, but an existing cluster keeps what it "
+                f"has stored. To change that, use a command or `raft data set`{constant}.",
+            )
+
     @property
     def _both(self) -> tuple[Description, Description]:
         return self.old, self.new
@@ -239,10 +259,11 @@ class Changes:
             if old.scheduled:
                 change.say("Its schedule ends by itself.")
                 change.assume(Condition.NOT_CALLED, f"{name}()")
+                self._judge_lost_schedule(change, [at for at, it in added.items() if it.scheduled])
             else:
                 change.fails_older.add(name)
             renamed = _renamed(name, [at for at, it in added.items() if it.kind == old.kind])
-            change.remedy = (
+            change.remedy = change.remedy or (
                 "To avoid that, delete it in a release of its own. If it was renamed, write "
                 f"{renamed} in the class statement."
             )
@@ -250,12 +271,24 @@ class Changes:
                 other = " apart from its schedule" * old.scheduled
                 change.assume(Condition.NO_TIMER, f"{name}(){other}")
         for name, new in sorted(added.items()):
-            change = self._change(name, f"{name}() is new.")
+            change = self._change(name, f"{name}() is new{', with a schedule' * new.scheduled}.")
             (self.new_schedules if new.scheduled else change.fails_newer).add(name)
             if new.kind == "command":
                 self.new_commands.add(name)
 
+    def _judge_lost_schedule(self, change: Change, new_schedules: list[str]) -> None:
+        """Refuse what may be a renamed schedule, since a cluster keeps its dates by its name."""
+        if new_schedules and change.name not in self._retired:
+            others = listed([f"{each}()" for each in sorted(new_schedules)], "or")
+            change.refuse(
+                f"If it is now {others}, a deploy or a rollback can miss or repeat a run.",
+                f"In the class statement, write {_renamed(change.name, new_schedules)}, or "
+                f"retired=['{change.name}'] if that is another command.",
+            )
+
     def _compare_method(self, name: str, old: Method, new: Method) -> None:
+        if old.scheduled != new.scheduled:
+            self._change(name, f"The schedule of {name}() {'ends' if old.scheduled else 'is new'}.")
         if old.kind != new.kind:
             change = self._change(name, f"{name}() was a {old.kind}, and is a {new.kind}.")
             change.assume(Condition.MAY_WRITE, f"{name}()")

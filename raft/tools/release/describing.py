@@ -5,8 +5,9 @@ from __future__ import annotations
 import dataclasses
 import re
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from hashlib import sha256
 from itertools import count
 from types import GenericAlias
 from typing import Any
@@ -20,11 +21,13 @@ from raft.objects.durable.indexes.definition import Definition
 from raft.objects.durable.methods.operations import Operation
 from raft.objects.durable.methods.refusals import RefusalType
 from raft.objects.durable.queues.job_classes import enqueued_by
+from raft.objects.durable.rows.declaration import decorated_defaults
 from raft.objects.durable.rows.fields import Field
+from raft.objects.durable.rows.shared_fields import unforwarded
 from raft.objects.durable.serving.served import Served
 from raft.objects.durable.state.store import Store
 from raft.objects.durable.timers.timer_claims import HiddenFields
-from raft.objects.durable.values import unpack
+from raft.objects.durable.values import pack, unpack
 from raft.objects.durable.values.annotations import node_of
 from raft.objects.durable.values.job_names import all_names
 from raft.objects.durable.values.marks import without_marks
@@ -32,6 +35,7 @@ from raft.objects.durable.values.nodes import Node
 from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.shapes import Misfit, Part, Shape
 from raft.objects.methods import Refusal as RefusalError
+from raft.objects.table import MISSING, Table
 from raft.tools.release import constraints
 from raft.tools.release.description import (
     FORMAT,
@@ -75,7 +79,20 @@ def describe(served: Served, workers: Sequence[Worker] = ()) -> Description:
         {name: _refusal(each, kind._renamed, writer) for name, each in refusals},
         _queues(kind, workers, writer),
         writer.types,
+        dict(_initial_digests(served)),
     )
+
+
+def _initial_digests(served: Served) -> Iterator[tuple[str, str]]:
+    """Yield the declared defaults. Those of a factory or `__init__` may vary by process."""
+    defaults = decorated_defaults(served.kind)
+    for field in served.plan.new_fields():
+        value = defaults.get(field.name, getattr(served.kind, field.name, MISSING))
+        with suppress(Misfit):
+            field.begin_with(unforwarded(value) if isinstance(value, Table) else value)
+            if writes := field.initial_writes():
+                content = pack([(key * field.is_table, row) for _, key, row in writes])
+                yield field.stored_name, sha256(content).hexdigest()[:8]
 
 
 def _shape(node: Node, own: Shape | None = None) -> Shape:

@@ -12,6 +12,9 @@ definition. So a class has one entry, however deeply it is nested. A value that 
 
 Format 2 adds the `constraints` of fields and arguments. In format 1 they are unknown. An index
 has the key `references` only if it has a target.
+
+Format 3 adds `initial`, which has a digest of each default that the class body gives to one of its
+own fields, except for empty tables. It has no values, since a default may be a secret.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ from raft.objects.durable.values.annotations import MOST_RECORDS
 from raft.objects.durable.values.shapes import Part, Shape
 from raft.tools.release.constraints import Constraints
 
-FORMAT: Final = 2
+FORMAT: Final = 3
 KINDS: Final = frozenset(
     "None bool int float str bytes Decimal UUID date time datetime timedelta ZoneInfo any "
     "list set deque tuple dict pairs table tagged".split()
@@ -127,6 +130,7 @@ class Description(Struct, omit_defaults=True):
     refusals: dict[str, Refusal] = {}
     queues: dict[str, Queue] = {}
     types: dict[str, Type] = {}
+    initial: dict[str, str] = {}
 
     @property
     def has_workers(self) -> bool:
