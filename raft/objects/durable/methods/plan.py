@@ -156,9 +156,9 @@ def _check_decorators(kind: Any) -> None:
                 )
 
 
-def _drops_schedule(method: Method[Any, Any]) -> bool:
+def _drops_schedule(method: Any) -> bool:
     """Return whether a command wraps one with another schedule, which is in no class itself."""
-    inner: Any = method
+    inner = method
     while (inner := inspect.getattr_static(inner, "__wrapped__", None)) is not None:
         is_unnamed = isinstance(inner, Method) and not inner.name
         if is_unnamed and inner.recurrence not in (None, method._raft_recurrence):
