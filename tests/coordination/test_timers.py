@@ -10,6 +10,7 @@ import pytest
 
 from raft import errors
 from raft.machines.coordination import checks, cron, timers
+from raft.objects import Durable
 from raft.ops.problems import problems
 from raft.testing import InProcessCluster
 from tests.coordination.ticking import DAY, HOUR, JOB, START, Leader
@@ -237,3 +238,14 @@ def test_a_timer_without_a_further_date_counts_as_failing_after_a_restart() -> N
     leader.lead(2)
     leader.restart()
     assert (leader.listed()[0][1], leader.machine._failing_timer_count()) == (None, 1)
+
+
+def test_the_status_of_a_class_counts_the_failing_timers_of_its_clients() -> None:
+    class Shop(Durable):
+        count: int = 0
+
+    with InProcessCluster(Shop, nodes=1) as cluster:
+        cluster.run(cluster.client().write(["cron", "t", "0 2 * * *", "Nowhere", None, JOB]))
+        cluster.advance(3)
+        (problem,) = problems(cluster.nodes[cluster.leader].status())
+    assert problem["remedy"][-1]["run"] == "raft coordination timers"
