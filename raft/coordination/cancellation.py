@@ -26,6 +26,15 @@ def report_unended(name: str) -> None:
     )
 
 
+def _report_hidden(name: str) -> None:
+    # A Deferred that stands for no work at all looks the same, so this is no error.
+    logger(__name__).warning(
+        "The work under %s was cancelled while it awaited a Deferred without a canceller. A thread "
+        "or a LoopingCall behind that has not ended, and may overlap with the next holder's work",
+        name,
+    )
+
+
 async def until(
     alarm: Deferred[None], work: Deferred[T], clock: Any, name: str, error: Callable[[], Exception]
 ) -> T:
@@ -46,7 +55,9 @@ async def until(
         if ended.called:
             return
         is_cancelled = True
-        report = clock.callLater(CLEANUP_SECONDS, report_unended, name)
+        report = clock.callLater(
+            CLEANUP_SECONDS, lambda: (_report_hidden if ended.called else report_unended)(name)
+        )
         # A thread or a `LoopingCall` goes on although its Deferred has failed.
         hidden = cancel_and_watch(work)
         ended.addCallback(lambda _: hidden).addCallback(

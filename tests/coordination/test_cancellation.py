@@ -63,7 +63,8 @@ def test_cancelled_work_fails_however_it_ends(
     with pytest.raises(LeaseLost):
         cluster.run(running)
     cluster.advance(2)
-    assert len(caplog.records) == caplog.text.count("has not ended") == (work in (goes_on, loops))
+    levels = [each.levelname for each in caplog.records if "has not ended" in each.message]
+    assert levels == {goes_on: ["ERROR"], loops: ["WARNING"]}.get(work, [])
 
 
 def test_work_that_catches_its_cancellation_fails_although_the_lease_survives(cluster: Any) -> None:
