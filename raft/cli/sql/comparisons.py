@@ -18,7 +18,6 @@ from attrs import Factory, define
 from raft.machines.sqlite.tokens import COMMENT, LETTER, QUOTED, SPACE, folded, unquoted
 
 NUMBER: Final = r"(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][-+]?[0-9]+)?"
-MOST_DEPTH: Final = 100
 
 _TOKEN: Final = re.compile(
     rf"{SPACE}|{COMMENT}|(?P<token>[xX]?{QUOTED}|{NUMBER}{LETTER}*+|\?[0-9]{{0,9}}|[:@]?{LETTER}++"
@@ -52,19 +51,8 @@ class _Operand:
 
 
 _Item = _Operand | str
-
-
-@define
-class Use:
-    """How a statement uses a parameter that it compares with a number.
-
-    Attributes:
-        is_ordered: whether one of those comparisons is `<`, `>` or the like.
-        is_shared: whether the parameter also stands somewhere else.
-    """
-
-    is_ordered: bool
-    is_shared: bool
+_Use = tuple[bool, bool]
+"""Whether a parameter stands in a comparison by order, and whether it also has other uses."""
 
 
 def is_numeric_type(declared: str) -> bool:
@@ -72,14 +60,14 @@ def is_numeric_type(declared: str) -> bool:
     return bool(re.search("int|real|floa|doub|numeric|decimal|bool", folded(declared)))
 
 
-def numeric_uses(sql: str, columns: Callable[[], list[list[str]]]) -> dict[int, Use]:
+def numeric_uses(sql: str, columns: Callable[[], list[list[str]]]) -> dict[int, _Use]:
     """Return the parameters that `sql` compares with a number, by their position from 1.
 
     `columns` returns the table, name and declared type of all columns. It is called only if needed.
     """
     words = list(_numbered(sql))
     try:
-        groups = list(_groups(_parse(iter(words), "", 0)))
+        groups = list(_groups(_parse(iter(words), "")))
     except RecursionError:
         return {}
     types = _Types(words, groups, columns)
@@ -91,7 +79,7 @@ def numeric_uses(sql: str, columns: Callable[[], list[list[str]]]) -> dict[int, 
                 uses[id(side)] = uses.get(id(side), False) or sign in _ORDERINGS
     counts = Counter(words)
     return {
-        number: Use(any(uses.values()), counts[f"?{number}"] > len(uses))
+        number: (any(uses.values()), counts[f"?{number}"] > len(uses))
         for number, uses in found.items()
     }
 
@@ -111,10 +99,8 @@ def _numbered(sql: str) -> Iterator[str]:
         yield f"?{number}"
 
 
-def _parse(words: Iterator[str], closer: str, depth: int) -> list[_Item]:
+def _parse(words: Iterator[str], closer: str) -> list[_Item]:
     """Read operands and the words between them, up to `closer`."""
-    if depth > MOST_DEPTH:
-        raise RecursionError
     items: list[_Item] = []
     for word in words:
         if word == closer:
@@ -128,9 +114,9 @@ def _parse(words: Iterator[str], closer: str, depth: int) -> list[_Item]:
         if isinstance(last, str):
             items.append(last := _Operand())
         if word == "case":
-            last.parts += [word, _parse(words, "end", depth + 1)]
+            last.parts += [word, _parse(words, "end")]
         else:
-            last.parts.append(_parse(words, ")", depth + 1) if word == "(" else word)
+            last.parts.append(_parse(words, ")") if word == "(" else word)
     return items
 
 

@@ -110,14 +110,14 @@ def with_numbers(
         click.UsageError: such a comparison would have the same result for every row.
     """
     parameters: list[Any] = list(values)
-    for position, use in numeric_uses(sql, columns).items():
+    for position, (is_ordered, is_shared) in numeric_uses(sql, columns).items():
         if not 1 <= position <= len(values):
             continue
         number = _number(text := values[position - 1])
         said = f"value {position} is {text[:60]!r} and is compared with a number"
-        if number is None and use.is_ordered and not use.is_shared:
+        if number is None and is_ordered and not is_shared:
             raise click.UsageError(f"{said}, which is less than any text; give a number")
-        if number is not None and use.is_shared:
+        if number is not None and is_shared:
             raise click.UsageError(
                 f"{said}, but is also used elsewhere; give each use its own ?, or use --json"
             )
