@@ -14,7 +14,7 @@ from raft.cli.kv import Context
 from raft.codec import LIMIT_OF_NODES, PLAIN
 from raft.errors import RaftError
 from raft.interfaces import CONSISTENCIES
-from raft.machines.json_places import with_places
+from raft.machines.json_places import with_place
 
 LIMIT_BYTES = 64 << 20
 """The maximum size of standard input, which is more than any node accepts."""
@@ -33,7 +33,7 @@ def write(cluster: Cluster, command: str, **_: bool) -> int:
     context = Context(cluster, as_json=True)
     value = context.value(text_of(command), "COMMAND")
     with context.connect() as client:
-        click.echo(context.text(client.write(_with_places(client, value))))
+        click.echo(context.text(client.write(_with_place(client, value))))
         return 0
 
 
@@ -61,20 +61,20 @@ def read(
     context = Context(cluster, as_json=True)
     value = context.value(text_of(query), "QUERY")
     with context.connect() as client:
-        value = _with_places(client, value)
+        value = _with_place(client, value)
         answer = client.read(value, consistency=consistency or "", max_age=max_age)
         click.echo(context.text(answer))
         return 0
 
 
-def _with_places(client: BlockingClient, request: Any) -> Any:
-    """Convert the places in a request of coordination from base64, as the JSON API does."""
+def _with_place(client: BlockingClient, request: Any) -> Any:
+    """Convert the place in a request of coordination from base64, as the JSON API does."""
     try:
         encoded = PLAIN.encode(request)
     except RaftError:
         # The client may allow more, and otherwise says why it cannot send this.
         return request
-    converted = with_places(encoded)
+    converted = with_place(encoded)
     is_meant = converted != encoded and usage_of(client) is not None
     return PLAIN.decode_trusted(converted) if is_meant else request
 

@@ -382,7 +382,7 @@ async def test_a_lock_and_an_item_are_taken_with_a_place_in_base64(nodes, make):
     assert await node.read(["place", place, b64decode(place)]) == token
     assert await call("place", place, place, route="read") == token
     assert await call("tell", lease, place, place, [place] * 9000)
-    conditions = [["value", place, "!=", place], ["held", place, token, place]]
+    conditions = [["value", place, "!=", place], ["held", place, token]]
     assert (await call("commit", conditions, [["put", "q", place]]))[0]
     delivery = await call("take", lease, "q", place, 60)
     assert (delivery[1], await call("given", "q", place, route="read")) == (place, delivery)

@@ -36,7 +36,7 @@ from raft.machines.coordination.state import LIMITS, Queued, Tables
 from raft.machines.coordination.status import queue_status
 from raft.machines.coordination.wall_clock import WallClockCheck
 from raft.machines.encoded import normalizing
-from raft.machines.json_places import with_places
+from raft.machines.json_places import with_place
 from raft.machines.overlaid import POUR_KEYS
 
 NAMED_QUEUES: Final = 100
@@ -183,7 +183,7 @@ class CoordinationMachine:
 
     def _raft_from_json(self, request: bytes) -> bytes:
         """Return an encoded request of the JSON API, with bytes where it had to use base64."""
-        return with_places(request)
+        return with_place(request)
 
     def _failing_timer_count(self) -> int:
         """Return the number of timers that have failed or can never run, for the status."""
