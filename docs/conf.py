@@ -1,11 +1,12 @@
 """Sphinx configuration: `tox -e docs` builds the site from the root of the repository.
 
-The pages are plain Markdown. The navigation comes from the table under "Manual" in the README, and
-the API pages from docs/api.
+The pages are plain Markdown. The navigation comes from the last table of docs/index.md, and the
+API pages from docs/api.
 """
 
 from __future__ import annotations
 
+import posixpath
 import re
 import shutil
 from pathlib import Path
@@ -28,7 +29,7 @@ extensions = [
     "repoze.sphinx.autointerface",
 ]
 root_doc = "README"
-include_patterns = ["*.md", "docs/**", "benchmarks/peers/README.md"]
+include_patterns = ["*.md", "docs/**", "benchmarks/peers/README.md", "examples/README.md"]
 exclude_patterns = [".*", "*-venv", "build", "raft", "tests"]
 myst_heading_anchors = 3
 highlight_language = "python"
@@ -64,14 +65,16 @@ def toctree(pages: list[str], option: str) -> str:
     return "\n".join(["", "```{toctree}", option, "", *pages, "```", ""])
 
 
-def add_navigation(_: Sphinx, name: str, source: list[str]) -> None:
+def add_navigation(app: Sphinx, name: str, source: list[str]) -> None:
     """Append the navigation to the pages that lead to others."""
     if name == root_doc:
-        manual = source[0].partition("\n## Manual\n")[2]
+        manual = Path(app.srcdir, "docs/index.md").read_text("utf-8").partition("## All pages")[2]
+        source[0] += toctree(["docs/index"], ":hidden:")
         for part, links in re.findall(r"^\| (.+?) \| (\[.*) \|$", manual, re.MULTILINE):
-            pages = re.findall(r"\]\((.+?)\.md\)", links)
+            paths = re.findall(r"\]\((.+?)\.md\)", links)
+            pages = [posixpath.normpath(f"docs/{each}") for each in paths]
             source[0] += toctree(pages, f":hidden:\n:caption: {part}")
-    elif name.endswith("/index"):
+    elif name.endswith("/index") and name != "docs/index":
         pages = re.findall(r"^\| \[.+?\]\((.+?)\.md\)", source[0], re.MULTILINE)
         source[0] += toctree(pages, ":hidden:")
     elif name == "docs/reference/api":

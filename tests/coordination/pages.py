@@ -26,6 +26,8 @@ EXCERPTS = {
     "sqlite-publisher": ("sqlite_publisher.py", "publish_sales"),
     "cache": ("cache.py", "Cache"),
     "ledger": ("ledger.py",),
+    "django-view": ("tickets/shop/views.py", "answer", "pay"),
+    "django-test": ("tickets/test_views.py", "test_a_seat_is_sold_once"),
     "lock": (RECIPES, "report"),
     "election": (RECIPES, "lead", "follow"),
     "watch": (RECIPES, "mirror"),

@@ -81,3 +81,9 @@ def test_the_messages_by_which_a_refused_node_is_looked_up_are_those_of_the_code
     assert len(rows) >= 13
     for message in re.findall(r"`(.*?)`", " ".join(rows)):
         assert message in joined, message
+
+
+def test_the_list_of_examples_is_complete() -> None:
+    listed = re.findall(r"`([\w.]+)/?`[ ,]", (ROOT / "examples/README.md").read_text("utf-8"))
+    found = {each.name for each in (ROOT / "examples").iterdir() if each.name[0] not in "._"}
+    assert found - set(listed) == {"README.md"}

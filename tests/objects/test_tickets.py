@@ -32,6 +32,8 @@ def test_the_service_has_at_most_55_lines():
 def test_the_tests_of_an_example_pass(name):
     directory = TICKETS.with_name(name)
     words = ["-c", os.devnull, "--rootdir", directory, "-p", "no:cacheprovider", "-W", "error"]
+    if not find_spec("django"):
+        words += ["--ignore", directory / "test_views.py"]
     command = [sys.executable, "-m", "pytest", *words, directory]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -127,7 +127,10 @@ def main() -> int:
         directory = Path(path)
         for example in (ROOT / "examples").rglob("*"):
             # Django has no annotations.
-            is_django = example.name == "manage.py" or "shop" in example.relative_to(ROOT).parts
+            is_django = (
+                example.name in ("manage.py", "test_views.py")
+                or "shop" in example.relative_to(ROOT).parts
+            )
             if example.suffix in (".py", ".tac") and not is_django:
                 name = example.stem if example.suffix == ".py" else f"{example.stem}_tac"
                 is_taken = (directory / f"{name}.py").exists()
