@@ -115,6 +115,7 @@ def test_a_watch_reloads(count, resumes):
             assert cluster.run(anext(watch)).items == [("old", 9)]
         step = Deferred.fromCoroutine(anext(watch))
         cluster.advance(0.1)
+        assert not step.called
         cluster.pause(coordination)
         begin_anew(cluster)
         set_keys(cluster, "new", count)

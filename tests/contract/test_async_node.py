@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import multiprocessing
 import os
@@ -205,6 +206,11 @@ def test_remote_proxies_notice_that_the_cluster_has_begun_anew(run, tmp_path):
     run(main)
 
 
+def inode_of(descriptor):
+    with contextlib.suppress(OSError):
+        return os.fstat(descriptor).st_ino
+
+
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_a_forked_worker_keeps_neither_the_directory_nor_the_ports(run, tmp_path):
     (path,) = files(tmp_path, 1)
@@ -212,7 +218,8 @@ def test_a_forked_worker_keeps_neither_the_directory_nor_the_ports(run, tmp_path
     async def main():
         with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
             async with AsyncNode(path) as node:
-                await asyncio.wrap_future(pool.submit(os.getpid))
+                port = node.service.client_port.fileno()
+                assert await asyncio.wrap_future(pool.submit(inode_of, port)) != inode_of(port)
                 with pytest.raises(BadConfiguration, match="is in use"):
                     DataDirectory.open(node.service.settings.data_directory, "node1", "")
                 async with AsyncClient(read_config(path).advertise.clients) as client:

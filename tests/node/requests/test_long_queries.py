@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 from threading import Event
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -214,3 +215,22 @@ def test_a_report_is_answered_in_a_cluster_without_threads(tmp_path: Path) -> No
         report = ["query", f"{numbers} SELECT x % 2, count(*) FROM n GROUP BY 1"]
         found: Any = cluster.run(cluster.client().read(report, 30))
         assert found["rows"] == [[0, 50_000], [1, 50_000]]
+
+
+@ensureDeferred
+async def test_a_long_query_starts_only_once_the_budget_for_answers_has_space(nodes: Nodes) -> None:
+    node, views = await started(nodes)
+    budget, told = node.components.context.answer_budget, []
+
+    def answer(result: Any) -> None:
+        told.append(result)
+
+    answer.connection = SimpleNamespace(is_open=True, is_paused=False, queued_bytes=0)
+    budget.unsent_bytes = budget.limit_bytes
+    node.client_service.read_batch([PLAIN.encode("long")] * 2, 20, PLAIN_TERMS, answer)
+    await node.read("quick", 20)
+    assert not views
+    budget.unsent_bytes = 0
+    budget.relieved()
+    await until(lambda: told)
+    assert unpack_results(told[0].results) == [0, 0]
