@@ -148,6 +148,7 @@ def test_the_members_may_all_be_replaced_one_by_one():
     history = History()
     history.learn("abc")
     former = history.incarnations
+    assert not history.may_have_begun_anew(frozenset())
     for named in ("bcd", "cde", "", "def"):
         history.learn(named)
         assert not history.may_have_begun_anew(former)
