@@ -112,6 +112,7 @@ class HttpConnection(ProtocolWrapper):
         self._is_reading = True
         self._was_used = False
         self._is_paused = self._has_unread_answers = self._is_lost = False
+        self._sent: list[Deferred[None]] = []
         self._is_scheduled = False
         """Whether `catch_up` is running, or is waiting for its turn."""
 
@@ -211,7 +212,18 @@ class HttpConnection(ProtocolWrapper):
     def _set_unread(self, has_unread_answers: bool) -> None:
         self._has_unread_answers = has_unread_answers
         if not has_unread_answers:
+            self._report_sent()
             self._proceed()
+
+    def fire_when_sent(self, sent: Deferred[None]) -> None:
+        """Fire `sent` once the client has taken most of what was written, or is gone."""
+        self._sent.append(sent)
+        if self._is_lost or not self._has_unread_answers:
+            self._report_sent()
+
+    def _report_sent(self) -> None:
+        while self._sent:
+            self._sent.pop().callback(None)
 
     def loseConnection(self) -> None:
         """Close once the client has read everything, or at the deadline."""
@@ -245,6 +257,7 @@ class HttpConnection(ProtocolWrapper):
 
     def _forget(self) -> None:
         self._is_lost, self._process = True, None
+        self._report_sent()
         self._end_deadline()
         self.factory.forget(self)
 

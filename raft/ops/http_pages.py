@@ -224,11 +224,16 @@ def _render_later(request: Request, api: Api) -> int:
             request.write(answer[1])
             request.finish()
 
+    def ended(result: object) -> object:
+        connection.fire_when_sent(sent)
+        return result
+
     gone = request.notifyFinish().addErrback(lambda _: None)
     connection: Any = request.transport
     in_steps = partial(in_turns, connection.factory.turns)
-    answering = api.answer(request, partial(_caller, request, logs=True), in_steps)
-    Deferred.fromCoroutine(answering).addCallback(respond)
+    sent: Deferred[None] = Deferred()
+    answering = api.answer(request, partial(_caller, request, logs=True), in_steps, sent)
+    Deferred.fromCoroutine(answering).addCallback(respond).addBoth(ended)
     return NOT_DONE_YET
 
 

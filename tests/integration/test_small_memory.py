@@ -5,6 +5,7 @@ from __future__ import annotations
 import resource
 import socket
 import sys
+from collections import Counter
 from contextlib import ExitStack
 from selectors import EVENT_READ, DefaultSelector
 
@@ -22,9 +23,19 @@ from raft.tap import settings_of
 from raft.testing.processes import ProcessCluster
 from raft.transport.arguments import pack_commands
 from raft.transport.boxes import BoxParser, encode_box, gather
-from raft.transport.endpoints import parse_dial
+from raft.transport.endpoints import parse_dial, parse_listen
 
 LIMIT_BYTES = 128 << 20
+
+
+def send(stack, address, request):
+    """Send `request` on a new connection, and return its socket."""
+    reader = stack.enter_context(socket.socket())
+    # Otherwise the kernel would take each answer whole, as it does only on loopback.
+    reader.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1400)
+    reader.connect((address.host, address.port))
+    reader.sendall(request)
+    return reader
 
 
 @pytest.mark.parametrize(("limit_mib", "cache_mib"), [(64, 2), (128, 4), (512, 64), (9999, 64)])
@@ -93,11 +104,7 @@ def test_200_reads_of_a_megabyte_at_once_fit_into_128_mib(tmp_path):
         client.write(["set", "k", value])
         address, selector = parse_dial(node.address), stack.enter_context(DefaultSelector())
         for _ in range(200):
-            reader = stack.enter_context(socket.socket())
-            # Otherwise the kernel would take each answer whole, as it does only on loopback.
-            reader.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1400)
-            reader.connect((address.host, address.port))
-            reader.sendall(encode_box(list(pairs.items())))
+            reader = send(stack, address, encode_box(list(pairs.items())))
             selector.register(reader, EVENT_READ, BoxParser(2 << 20, 100))
         # The node answers this after it has tried all of those.
         client.read(["count"])
@@ -108,6 +115,41 @@ def test_200_reads_of_a_megabyte_at_once_fit_into_128_mib(tmp_path):
                 assert chunk
                 key.data.feed(chunk, lambda box: sizes.append(len(gather(box, b"results"))))
         assert sum(size > len(value) for size in sizes) == 200
+        peak_bytes = client.status(id)["most_resident_bytes"]
+        print(f"The node's peak was {peak_bytes >> 20} MiB.")
+        assert peak_bytes < LIMIT_BYTES
+
+
+@pytest.mark.integration
+@pytest.mark.slow
+@pytest.mark.no_fork
+@pytest.mark.skipif(sys.platform != "linux", reason="only there does the limit cover all memory")
+def test_200_such_reads_over_http_fit_too_even_if_some_callers_leave(tmp_path):
+    cluster = ProcessCluster(tmp_path, 1, settings={"http_api": True})
+    value, ((id, node),) = "v" * 1_000_000, cluster.nodes.items()
+    request = (
+        b"POST /v1/read?timeout=60 HTTP/1.0\r\nContent-Type: application/json\r\n"
+        b'Content-Length: 11\r\n\r\n["get","k"]'
+    )
+    with ExitStack() as stack:
+        stack.callback(cluster.destroy)
+        node.start(lambda: resource.setrlimit(resource.RLIMIT_DATA, (LIMIT_BYTES,) * 2))
+        client = stack.enter_context(BlockingClient(cluster.addresses, timeout_seconds=60))
+        client.write(["set", "k", value])
+        address = parse_listen(read_config(node.config_path).listen.http)
+        readers = [send(stack, address, request) for _ in range(220)]
+        client.read(["count"])
+        for reader in readers[:20]:
+            reader.close()
+        sizes, selector = Counter(), stack.enter_context(DefaultSelector())
+        for reader in readers[20:]:
+            selector.register(reader, EVENT_READ)
+        while selector.get_map() and (ready := selector.select(60)):
+            for key, _ in ready:
+                sizes[key.fd] += len(chunk := key.fileobj.recv(1 << 16))
+                if not chunk:
+                    selector.unregister(key.fileobj)
+        assert sum(size > len(value) for size in sizes.values()) == 200
         peak_bytes = client.status(id)["most_resident_bytes"]
         print(f"The node's peak was {peak_bytes >> 20} MiB.")
         assert peak_bytes < LIMIT_BYTES

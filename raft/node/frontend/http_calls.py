@@ -8,7 +8,7 @@ from contextlib import nullcontext
 from functools import partial
 from typing import Any, TypeVar
 
-from attrs import frozen
+from attrs import define, frozen
 from twisted.internet.defer import Deferred, maybeDeferred
 
 from raft.codec import WIDE_BYTES, collector_paused
@@ -23,9 +23,31 @@ from raft.numbering import OpenedSession, SessionCall
 from raft.replica.outcomes import is_refusal
 from raft.replica.session_commands import stored_in
 from raft.security.names import RANKS, Principal
+from raft.transport.server.answer_budget import SMALL_BYTES, AnswerBudget
 from raft.transport.tls.node_side import NodeTls
 
 T = TypeVar("T")
+
+
+@define(eq=False)
+class _Response:
+    """The answer to one read, which counts in the node's budget until its caller has taken it."""
+
+    budget: AnswerBudget
+    is_open: bool = True
+    is_paused: bool = False
+    queued_bytes: int = 0
+
+    def hold(self, result: bytes) -> bytes:
+        if len(result) > SMALL_BYTES:
+            self.is_paused, self.queued_bytes = True, len(result)
+            self.budget.count(self)
+        return result
+
+    def end(self, _: None) -> None:
+        self.is_open, self.queued_bytes = False, 0
+        if self.is_paused:
+            self.budget.freed(self)
 
 
 @frozen
@@ -93,13 +115,17 @@ class HttpCalls:
 
         return self._retried(timeout, lambda left: write(left).addCallback(answer))
 
-    def read(self, payload: bytes, timeout: float | None, consistency: str) -> Deferred[bytes]:
+    def read(
+        self, payload: bytes, timeout: float | None, consistency: str, sent: Deferred[None]
+    ) -> Deferred[bytes]:
         """Fire with the encoded answer to an encoded query, retrying through an election.
 
-        Cancelling interrupts a long query.
+        Cancelling interrupts a long query. `sent` fires when the response is no longer in memory.
         """
         once = self.once
         once.codec.check(payload)
+        response = _Response(once.context.answer_budget)
+        sent.addCallback(response.end)
 
         def read(seconds: float) -> Deferred[bytes]:
             needs_leader = consistency == "lease" and once.forwarder.follows
@@ -109,8 +135,9 @@ class HttpCalls:
                 lambda _: batch.finish(NotAppended("the caller has disconnected"))
             )
             batch = ReadBatch([payload], deadline, answered.callback, terms, is_limited=False)
+            batch.receiver = response
             self.read_batch(batch)
-            return answered.addCallback(_only)
+            return answered.addCallback(_only).addCallback(response.hold)
 
         return once.serving.call(timeout, partial(once.retries.retried, read))
 

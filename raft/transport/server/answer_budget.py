@@ -9,11 +9,11 @@ another client's large reads. The results of writes count, but cannot be repeate
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, Protocol
 
 from attrs import Factory, define
 
-from raft.transport.connection import WRITE_BYTES, BoxConnection
+from raft.transport.connection import WRITE_BYTES
 
 MEMORY_PARTS: Final = 16
 """A node's budget is its memory limit divided by this. Answers are copied while they are packed."""
@@ -21,6 +21,14 @@ SMALL_BYTES: Final = 16 << 10
 """The kernel takes this much at once from a connection that is not paused."""
 PATIENT_TICKS: Final = 3
 """For how many ticks a connection may leave its answers unread while others wait for the budget."""
+
+
+class Receiver(Protocol):
+    """What an answer is sent to: a `BoxConnection`, or a request of the JSON API."""
+
+    is_open: bool
+    is_paused: bool
+    queued_bytes: int
 
 
 def _nothing() -> None:
@@ -43,7 +51,7 @@ class AnswerBudget:
     share_bytes: int = 16 << 20
     relieved: Callable[[], None] = _nothing
     unsent_bytes: int = 0
-    _counted: dict[BoxConnection, int] = Factory(dict)
+    _counted: dict[Receiver, int] = Factory(dict)
     _is_awaited: bool = False
 
     @classmethod
@@ -57,7 +65,7 @@ class AnswerBudget:
         """Whether answers are waiting because the whole budget is used."""
         return self._is_awaited and self.unsent_bytes >= self.limit_bytes
 
-    def fits(self, connection: BoxConnection | None, size_bytes: int) -> bool:
+    def fits(self, connection: Receiver | None, size_bytes: int) -> bool:
         """Return whether an answer may be sent now. If not, `relieved` is called later.
 
         `connection` is None for a caller in the node's own process.
@@ -75,7 +83,7 @@ class AnswerBudget:
             self._relieve()
         return False
 
-    def count(self, connection: BoxConnection) -> None:
+    def count(self, connection: Receiver) -> None:
         """Count again what `connection` holds, after it has paused, resumed, grown or closed."""
         self.unsent_bytes -= self._counted.pop(connection, 0)
         if connection.is_paused and connection.is_open:
@@ -84,7 +92,7 @@ class AnswerBudget:
             self._counted[connection] = size_bytes
             self.unsent_bytes += size_bytes
 
-    def freed(self, connection: BoxConnection) -> None:
+    def freed(self, connection: Receiver) -> None:
         """Count `connection` again after it has sent or dropped bytes, and let answers follow."""
         self.count(connection)
         # Each relief goes through all answers that wait, so it should admit many of them.
