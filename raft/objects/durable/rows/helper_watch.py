@@ -8,7 +8,7 @@ from __future__ import annotations
 import inspect
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from operator import is_
 from typing import Any, Final
@@ -22,8 +22,10 @@ COMPARED_ITEMS: Final = 200
 """Of a larger collection, only the length is compared."""
 _COLLECTIONS: Final = frozenset({dict, defaultdict, OrderedDict, Counter, list, set, deque})
 
-State = dict[str, tuple[int, list[object]]]
-"""For each attribute, its length if it is a collection, and its value followed by its items."""
+Items = tuple[int, list[object]]
+"""The length of a collection, and its items unless it is large."""
+State = list[tuple[str, object, Items | None]]
+"""The name and the value of each attribute, and its items if it is a collection."""
 
 
 class Helper:
@@ -37,20 +39,26 @@ class Helper:
 
     def state(self) -> State:
         """Return the state of the attributes that were not reported yet."""
-        return {at: _state_of(it) for at, it in self._attributes() if at not in self._reported}
+        return [
+            (name, each, _items_of(each) if type(each) in _COLLECTIONS else None)
+            for name, each in self._attributes().items()
+            if name not in self._reported
+        ]
 
-    def _attributes(self) -> Iterator[tuple[str, object]]:
-        if type(self._helper).__dictoffset__:
-            yield from object.__getattribute__(self._helper, "__dict__").copy().items()
+    def _attributes(self) -> dict[str, object]:
+        helper, found = self._helper, {}
+        if type(helper).__dictoffset__:
+            found = object.__getattribute__(helper, "__dict__").copy()
         for name, slot in self._slots.items():
             with suppress(AttributeError):
-                yield name, slot.__get__(self._helper)
+                found[name] = slot.__get__(helper)
+        return found
 
     def report_changes(self, before: State) -> None:
         """Log each attribute that differs. A new one is taken for a cached property."""
-        for name, (length, parts) in self.state().items():
-            former_length, former_parts = before.get(name, (length, parts))
-            if length != former_length or not all(map(is_, parts, former_parts)):
+        now = self._attributes()
+        for name, value, items in before:
+            if now.get(name, value) is not value or (items and not _has_items(value, items)):
                 self._reported.add(name)
                 report_once(
                     f"A command has changed {self._path}.{name}, which is not stored, so a restart "
@@ -58,15 +66,17 @@ class Helper:
                 )
 
 
-def _state_of(value: Any) -> tuple[int, list[object]]:
-    if type(value) not in _COLLECTIONS:
-        return 0, [value]
+def _items_of(value: Any) -> Items:
     if len(value) > COMPARED_ITEMS:
-        return len(value), [value]
-    if isinstance(value, dict):
-        # The methods of an `OrderedDict` would hash the keys, which may run the application's code.
-        return len(value), [value, *dict.keys(value), *dict.values(value)]
-    return len(value), [value, *value]
+        return len(value), []
+    # The methods of an `OrderedDict` would hash the keys, which may run the application's code.
+    items = [*dict.keys(value), *dict.values(value)] if isinstance(value, dict) else [*value]
+    return len(value), items
+
+
+def _has_items(value: Any, items: Items) -> bool:
+    length, found = _items_of(value)
+    return length == items[0] and all(map(is_, found, items[1]))
 
 
 def helpers_among(attributes: Mapping[str, object], owner: type) -> list[Helper]:
