@@ -367,3 +367,7 @@ def test_the_recipes_of_the_guide_run_with_each_kind_of_row(row, edits):
             assert "lacks the stored key" in refusal
         else:
             assert refusal is None, steps
+
+
+def test_an_incomplete_dict_is_not_taken_for_changes_of_a_row_that_was_edited():
+    assert "it is missing" in outcome(World("TypedDict"), ["edit", "forgets"])
