@@ -46,6 +46,18 @@ def test_a_table_whose_type_has_changed_denies_no_row(look):
     assert "first call convert_rows" in failure(members(), [PINS], look, NUMBERS)
 
 
+def test_an_index_of_such_a_table_denies_no_row():
+    index = "    by_name = Index[str, int, Member]('members', lambda _, it: it.name)\n"
+    pairs = [PINS, ("    members:", f"{index}    members:")]
+    assert "first call convert_rows" in failure(members(), pairs, "self.by_name.find('')", NUMBERS)
+
+
+def test_new_keys_alone_do_not_decide_what_becomes_of_the_rows_that_a_loop_has_left_out():
+    some = "[self.members.update({at: Member(**row)}) for at, row in self.former('members') if at]"
+    rekey = "convert_rows(self.members, new_key=lambda at, _: at + 10)"
+    assert "stored only some" in failure(members(), [("bool = True", "int = 1")], some, rekey)
+
+
 def test_changes_do_not_go_to_a_row_that_has_moved():
     changes = convert("{'pin': row['pin'] + '!'}", "members")
     assert "by their former keys" in failure(
@@ -90,7 +102,10 @@ def test_dropped_rows_do_not_hide_that_the_moved_ones_lose_a_field():
     "body",
     [
         "self.members[at // 2 + 100] = replace(self.members.get(at // 2 + 100, it), pin='')",
-        "at % 3 or self.members.update({at + 100: it, at + 200: Member(**others[at + 1])})",
+        (
+            "at % 3 or self.members.update("
+            "(at + n + 100, Member(**others[at + n] | {'pin': ''})) for n in (0, 1))"
+        ),
     ],
     ids=["merged", "split"],
 )

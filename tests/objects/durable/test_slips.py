@@ -21,6 +21,7 @@ from raft.objects import (
     query,
 )
 from raft.objects.durable.values.nodes import report_once
+from raft.replica.machine import adapted
 from raft.testing import InProcessCluster, SimCluster
 from tests.objects.durable.bench import Bench
 from tests.objects.durable.releases import Release, refusal
@@ -208,11 +209,12 @@ def test_a_class_with_fields_within_another_is_refused():
 
 
 def test_a_class_may_keep_a_proxy_or_an_object_that_another_node_serves():
-    other = Bench(Gate)
+    other, earlier = Bench(Gate), EarlierGate()
+    adapted(earlier)
 
     class Front(Durable):
         def __init__(self):
-            self.gate, self.remote = other.instance, other.proxy
+            self.gate, self.remote, self.earlier = other.instance, other.proxy, earlier
 
         @query
         def both(self) -> list[int]:
