@@ -208,6 +208,36 @@ def test_a_class_with_fields_within_another_is_refused():
     assert "App.rules is a Billing, whose fields no node stores; let App inherit" in text
 
 
+PART = """
+class Billing(Durable):
+    invoices: Table[int, int]
+    def __init__(self, invoices): self.invoices, self.last = invoices, 0
+class App(Durable):
+    invoices: Table[int, int]
+    limit: int = 0
+    def __init__(self): self.billing = Billing(self.invoices)
+"""
+
+
+def test_a_class_within_another_may_get_all_its_tables_from_that_one(caplog):
+    release = Release(PART).do("self.billing.invoices[1] = 2")
+    assert release.then(PART).see("dict(self.billing.invoices)") == {1: 2}
+    assert caplog.messages == []
+
+
+@pytest.mark.parametrize("field", ["limit: int = 0", "refunds: Table[int, int]"])
+def test_a_class_that_gets_a_table_has_no_further_field(field):
+    source = PART.replace("Billing(Durable):", f"Billing(Durable):\n    {field}")
+    assert "App.billing is a Billing, whose fields no node stores" in refusal(source)
+
+
+@pytest.mark.parametrize("source", [PART, PART.replace("invoices: Table[int, int]", "", 1)])
+def test_a_class_within_another_is_watched_like_a_helper(caplog, source):
+    Release(source).do("self.billing.last += 1")
+    (text,) = caplog.messages
+    assert "changed App.billing.last, which is not stored" in text
+
+
 def test_a_class_may_keep_a_proxy_or_an_object_that_another_node_serves():
     other, earlier = Bench(Gate), EarlierGate()
     adapted(earlier)

@@ -16,6 +16,7 @@ from typing import Any, Final
 from raft.objects.base import ClusterObject
 from raft.objects.durable.values.nodes import report_once
 from raft.objects.isolation.libraries import is_application
+from raft.objects.methods import Remote
 from raft.objects.table import Table
 
 COMPARED_ITEMS: Final = 200
@@ -84,8 +85,15 @@ def helpers_among(attributes: Mapping[str, object], owner: type) -> list[Helper]
     return [
         Helper(f"{owner.__name__}.{name}", each)
         for name, each in attributes.items()
-        if _is_helper_class(type(each), owner.__module__)
+        if is_unserved(each) or _is_helper_class(type(each), owner.__module__)
     ]
+
+
+def is_unserved(value: Any) -> bool:
+    """Return whether a value is a replicated object without a node of its own."""
+    kind = type(value)
+    is_object = issubclass(kind, ClusterObject) and not issubclass(kind, Remote)
+    return is_object and value._machine is None
 
 
 def _is_helper_class(kind: type, own_module: str) -> bool:
