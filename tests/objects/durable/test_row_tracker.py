@@ -67,6 +67,18 @@ def test_changes_do_not_go_to_a_row_that_has_moved():
     assert "would change members.name" in failure(members(), [], reverse, changes)
 
 
+@pytest.mark.parametrize(
+    "adding",
+    [
+        "[self.members.update({at + 10: Member('x', 0)}) for at, _ in self.former('members')]",
+        "assert any(self.former('members')); self.members[10] = Member('x', 0)",
+    ],
+)
+def test_the_advice_for_rows_that_a_loop_has_added_works(adding):
+    assert "call convert_rows() before that loop" in failure(members(), [PINS], adding, NUMBERS)
+    assert keys_after([PINS], NUMBERS, adding)[:4] == [0, 1, 2, 10]
+
+
 def test_a_loop_may_merge_rows_under_the_key_of_a_later_one():
     steps = (
         "rows = self.former('members'); self.members.clear()",

@@ -88,8 +88,9 @@ class RowTracker:
             raise CommandError(
                 "bad-command",
                 f"convert_rows() finds the rows of {self.name} by their former keys, which this "
-                "migration has already changed; give the function and new_key in one call, or make "
-                "all changes in the loop",
+                "migration may have changed already; give the function and new_key in one call, or "
+                "make all changes in the loop over former(). If rows were only added, call "
+                "convert_rows() before that loop",
             )
         if not (self.is_written or self.missed):
             return set()
