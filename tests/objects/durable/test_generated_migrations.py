@@ -28,6 +28,7 @@ from tests.objects.durable.migration_programs import (
     migrated,
     second_source,
 )
+from tests.objects.durable.releases import Release, with_keywords
 from tests.tiers import ci_and_deep
 
 
@@ -371,3 +372,45 @@ def test_the_recipes_of_the_guide_run_with_each_kind_of_row(row, edits):
 
 def test_an_incomplete_dict_is_not_taken_for_changes_of_a_row_that_was_edited():
     assert "it is missing" in outcome(World("TypedDict"), ["edit", "forgets"])
+
+
+NESTED = """
+{decorator}
+class Address({base}):
+    street: str
+    postcode: int
+{decorator}
+class Line({base}):
+    article: str
+    price: str
+{decorator}
+class Invoice({base}):
+    customer: str
+    address: Address
+    lines: list[Line]
+def invoice(postcode, price):
+    address = Address(street="Elm", postcode=postcode)
+    return Invoice(customer="Ada", address=address, lines=[Line(article="pen", price=price)])
+class App(Durable):
+    invoices: Table[int, Invoice]
+"""
+NESTED_RECIPE = """
+    @migration(2)
+    def convert_invoices(self):
+        convert_rows(self.invoices, lambda row: {
+            "address": {"postcode": f"{row['address']['postcode']:05}"},
+            "lines": [{"price": Decimal(line["price"])} for line in row["lines"]],
+        })
+"""
+
+
+@pytest.mark.parametrize(
+    "kind", ["@dataclass", "@define", "pydantic.BaseModel", "Struct", "NamedTuple", "TypedDict"]
+)
+def test_the_recipe_for_nested_records_runs_with_each_kind_of_row(kind):
+    decorator, base = (kind, "") if kind.startswith("@") else ("", kind)
+    first = NESTED.format(decorator=decorator, base=base)
+    second = first.replace("postcode: int", "postcode: str").replace("price: str", "price: Decimal")
+    release = Release(first).do("self.invoices[1] = invoice(123, '9.50')")
+    (release := release.then(with_keywords(second + NESTED_RECIPE, version=2))).migrate()
+    assert release.see("self.invoices[1]") == release.value("invoice('00123', Decimal('9.50'))")
