@@ -28,6 +28,7 @@ n % 7 NOT IN (1, ?)
 n % 7 NOT BETWEEN 1 AND ?
 ? BETWEEN n AND n + 5
 n > 0 AND coalesce(t.n, 0) < ?
+iif(name = 'a', n, 0) < ?
 max(CAST(name AS INTEGER), 0) < ?
 (SELECT count(*) FROM t WHERE name = 'a?') > ?
 CASE WHEN name = 'a' THEN n ELSE 0 END > ?
@@ -57,6 +58,7 @@ length(name) = ? || 'x'
 length(name) LIKE ?
 length(name) IN (SELECT n FROM t WHERE name = ?)
 coalesce(name, 0) = ?
+iif(n > 0, name, 0) = ?
 json_extract(name, '$.a') = ?
 CASE WHEN n THEN 1 ELSE name END = ?
 (SELECT name FROM t ORDER BY n + 1) = ?
@@ -104,7 +106,7 @@ def test_a_number_is_read_as_a_numeric_column_reads_it(text: str, number: float)
 
 @pytest.mark.parametrize("text", ["", "2020-01-01", "1_000", "nan", "1e999"])
 def test_text_is_refused_where_every_number_would_be_less(text: str) -> None:
-    with pytest.raises(click.UsageError, match=r"value 1 is .* give a number"):
+    with pytest.raises(click.UsageError, match=r"value 1 is .* give a number, or use --json"):
         bound("DELETE FROM t WHERE unixepoch(made) < ?", text)
     assert bound("DELETE FROM t WHERE length(name) = ?", text) == [text]
 

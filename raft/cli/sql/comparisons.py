@@ -217,6 +217,9 @@ class _Types:
                 results = [it for word, it in pairwise(arguments) if word in ("then", "else")]
                 # A result that goes on with a comparison is a number too.
                 return all(self.is_number(each, True) for each in _operands(results))
+            case "iif", _ if arguments.count(",") == 2:
+                results = arguments[arguments.index(",") :]
+                return all(self.is_number(each, True) for each in _operands(results))
         if name in _CHOOSING:
             return all(self.is_number(each, True) for each in _operands(arguments))
         return name in _NUMERIC

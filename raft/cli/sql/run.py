@@ -116,7 +116,9 @@ def with_numbers(
         number = _number(text := values[position - 1])
         said = f"value {position} is {text[:60]!r} and is compared with a number"
         if number is None and is_ordered and not is_shared:
-            raise click.UsageError(f"{said}, which is less than any text; give a number")
+            raise click.UsageError(
+                f"{said}, which is less than any text; give a number, or use --json"
+            )
         if number is not None and is_shared:
             raise click.UsageError(
                 f"{said}, but is also used elsewhere; give each use its own ?, or use --json"
