@@ -7,6 +7,7 @@ a deadline, and it is not served while earlier responses on its connection are u
 from __future__ import annotations
 
 import resource
+from collections import deque
 from collections.abc import Callable
 from itertools import islice
 from typing import Any, Final, TypeVar
@@ -15,12 +16,15 @@ from attrs import frozen
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IAddress, IPushProducer
 from twisted.internet.protocol import connectionDone
+from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from raft.codec.scanning import Steps
+from raft.runtime.twisted_internals import write_offset
+from raft.transport.server.answer_budget import PATIENT_TICKS
 from raft.transport.server.listener import OTHER_FILES, ClientLimits, most_connections
 from raft.transport.server.turns import READ_SECONDS, ReadingTurns
 
@@ -215,11 +219,26 @@ class HttpConnection(ProtocolWrapper):
             self._report_sent()
             self._proceed()
 
-    def fire_when_sent(self, sent: Deferred[None]) -> None:
-        """Fire `sent` once the client has taken most of what was written, or is gone."""
+    def fire_when_sent(self, sent: Deferred[None], is_blocked: Callable[[], bool]) -> None:
+        """Fire `sent` once the client has taken most of what was written, or is gone.
+
+        A client that takes nothing is disconnected if `is_blocked` says that other answers wait.
+        """
         self._sent.append(sent)
         if self._is_lost or not self._has_unread_answers:
             self._report_sent()
+            return
+        offsets: deque[int] = deque(maxlen=PATIENT_TICKS + 1)
+
+        def check() -> None:
+            offsets.append(write_offset(self.transport))
+            if offsets.count(offsets[0]) > PATIENT_TICKS and is_blocked():
+                self.abort()
+
+        checks = LoopingCall(check)
+        checks.clock = self.factory.reactor
+        checks.start(1)
+        sent.addCallback(lambda _: checks.stop())
 
     def _report_sent(self) -> None:
         while self._sent:

@@ -225,7 +225,7 @@ def _render_later(request: Request, api: Api) -> int:
             request.finish()
 
     def ended(result: object) -> object:
-        connection.fire_when_sent(sent)
+        connection.fire_when_sent(sent, api.calls.are_reads_blocked)
         return result
 
     gone = request.notifyFinish().addErrback(lambda _: None)

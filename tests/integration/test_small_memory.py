@@ -153,3 +153,26 @@ def test_200_such_reads_over_http_fit_too_even_if_some_callers_leave(tmp_path):
         peak_bytes = client.status(id)["most_resident_bytes"]
         print(f"The node's peak was {peak_bytes >> 20} MiB.")
         assert peak_bytes < LIMIT_BYTES
+
+
+@pytest.mark.integration
+@pytest.mark.slow
+@pytest.mark.no_fork
+@pytest.mark.skipif(sys.platform != "linux", reason="only there does the limit cover all memory")
+def test_http_callers_that_do_not_read_give_their_budget_to_others(tmp_path):
+    cluster = ProcessCluster(tmp_path, 1, settings={"http_api": True})
+    value, (node,) = "v" * 1_000_000, cluster.nodes.values()
+    request = (
+        b"POST /v1/read HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
+        b'Content-Length: 11\r\n\r\n["get","k"]'
+    )
+    with ExitStack() as stack:
+        stack.callback(cluster.destroy)
+        node.start(lambda: resource.setrlimit(resource.RLIMIT_DATA, (LIMIT_BYTES,) * 2))
+        client = stack.enter_context(BlockingClient(cluster.addresses, timeout_seconds=60))
+        client.write(["set", "k", value])
+        address = parse_listen(read_config(node.config_path).listen.http)
+        # Four of these answers nearly fill the budget.
+        for _ in range(5):
+            assert send(stack, address, request).recv(1) == b"H"
+        assert client.read(["get", "k"], timeout=20) == value

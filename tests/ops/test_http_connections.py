@@ -153,3 +153,19 @@ def test_work_that_waits_again_gets_one_budget_in_each_turn() -> None:
     done = Deferred.fromCoroutine(in_turns(ReadingTurns(clock), steps()))
     clock.advance(0)
     assert (done.called, scheduled) == (True, [0] * 20)
+
+
+@pytest.mark.parametrize("is_blocked", [False, True])
+@pytest.mark.parametrize("step_bytes", [0, 1000])
+def test_only_a_caller_that_reads_nothing_and_blocks_others_is_cut_off(
+    step_bytes: int, is_blocked: bool
+) -> None:
+    visit = Visit(has_api=True)
+    sent: Deferred[None] = Deferred()
+    visit.transport.offset = 0
+    visit.transport.producer.pauseProducing()
+    visit.connection.fire_when_sent(sent, lambda: is_blocked)
+    for _ in range(4):
+        visit.transport.offset += step_bytes
+        visit.clock.advance(1)
+    assert visit.transport.disconnected == sent.called == (is_blocked and not step_bytes)

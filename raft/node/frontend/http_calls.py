@@ -141,6 +141,10 @@ class HttpCalls:
 
         return once.serving.call(timeout, partial(once.retries.retried, read))
 
+    def are_reads_blocked(self) -> bool:
+        """Return whether answers are waiting for clients to take earlier ones."""
+        return self.once.context.answer_budget.is_blocked
+
     def open(self, timeout: float | None, name: Principal | None) -> Deferred[OpenedSession]:
         """Open a session that belongs to the caller."""
         caller, nonce = self._writer(name, "OpenSession"), secrets.token_bytes(NONCE_BYTES)
