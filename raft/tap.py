@@ -38,6 +38,7 @@ from raft.core.server import Options as ServerOptions
 from raft.errors import BadConfiguration, RaftError
 from raft.formats.records import SessionLimits
 from raft.node.bounds import Bounds
+from raft.node.integrity.machine_check import machine_files
 from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
 from raft.ops.process_log import ProcessLog, check_open_files
@@ -346,6 +347,7 @@ def make_node(
     has_default_machine = (
         machine is None and is_omitted and config.node.machine == "kv" and not hold
     )
+    files = machine_files(config.node.data_directory)
     if machine is None:
         machine = make_machine(config)
     node = RaftService(
@@ -356,6 +358,7 @@ def make_node(
     )
     node.components.advertised_client_address = config.advertise.clients
     node.components.has_default_machine = has_default_machine
+    node.components.machine_files = files
     return node
 
 
