@@ -41,7 +41,7 @@ class _LoopClock:
 def running_clock(reactor: Any) -> Any:
     """Return `reactor`, or the asyncio loop that runs in its place, as for an `AsyncNode`."""
     # Twisted's asyncio reactor works whenever its loop runs, even if it was never started.
-    if getattr(reactor, "running", True) or hasattr(reactor, "_asyncioEventloop"):
+    if getattr(reactor, "running", True) or type(reactor).__module__.endswith(".asyncioreactor"):
         return reactor
     try:
         return _LoopClock(asyncio.get_running_loop())

@@ -60,7 +60,8 @@ def test_every_name_takes_the_arguments_that_it_took(offered: tuple[Any, Any]) -
                 broken.append(f"{name} does not take {argument[0]} any more")
         known = {argument[0] for argument in arguments or ()}
         for argument in now[name] or ():
-            if arguments is not None and argument[0] not in known and not argument[2]:
+            is_optional = argument[2] or argument[1].startswith("VAR_")
+            if arguments is not None and argument[0] not in known and not is_optional:
                 broken.append(f"{name} wants {argument[0]}")
     assert not broken
 
