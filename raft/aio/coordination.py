@@ -34,6 +34,7 @@ from raft.coordination.queues import V, job_type
 from raft.errors import BadConfiguration
 from raft.interfaces import Value
 from raft.machines.coordination.queues import ATTEMPTS
+from raft.runtime.arguments import refuse_generator
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -333,6 +334,7 @@ class AsyncLock:
         If the lease comes into doubt or is lost, the work is cancelled once, and the call fails
         with `LeaseInDoubt` or `LeaseLost`, however the work ends. If it goes on, that is logged.
         """
+        refuse_generator(function)
         async with self as hold:
             # The lease may have lapsed while the grant waited for a blocked loop.
             hold.check()

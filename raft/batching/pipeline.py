@@ -21,6 +21,7 @@ import msgspec
 from attrs import Factory, define, field, frozen
 
 from raft.errors import (
+    BadCommand,
     BadConfiguration,
     BulkWriteStopped,
     NotApplied,
@@ -97,6 +98,11 @@ class Pipeline:
     _not_applied: list[int] = field(factory=list, init=False)
     _failure: RaftError | None = field(default=None, init=False)
     _raised: Exception | None = field(default=None, init=False)
+
+    def __attrs_post_init__(self) -> None:
+        """Refuse a string, each of whose characters would be written as a command."""
+        if isinstance(self._commands, str | bytes):
+            raise BadCommand("commands is one string; give a list of commands, or call write")
 
     @property
     def unknown(self) -> list[int]:

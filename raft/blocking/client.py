@@ -17,7 +17,13 @@ from raft.blocking.session_writes import SessionWrites, Write, writes_of
 from raft.blocking.shared_reads import ALONE, SharedReads
 from raft.blocking.sockets import Sockets
 from raft.client import member_changes
-from raft.client.checks import checked_addresses, checked_setting, checked_timeout, checked_wait
+from raft.client.checks import (
+    check_options,
+    checked_addresses,
+    checked_setting,
+    checked_timeout,
+    checked_wait,
+)
 from raft.client.cluster_requests import (
     BACKUP_SECONDS,
     RESTORE_SECONDS,
@@ -113,6 +119,7 @@ class BlockingClient:
         Raises:
             BadConfiguration: an argument, or one of the files in `tls`, is invalid.
         """
+        check_options(cluster_id, session)
         if session is not None and not sessions:
             raise BadConfiguration("session: resuming a session requires sessions=True")
         if token and tls is None:

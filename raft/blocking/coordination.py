@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from concurrent.futures import Future
 from datetime import datetime
 from functools import partial
+from inspect import iscoroutine
 from typing import Any, Generic, ParamSpec, Self, TypeVar, Unpack, overload
 from zoneinfo import ZoneInfo
 
@@ -43,6 +44,7 @@ from raft.coordination.queues import V, job_type
 from raft.errors import BadConfiguration
 from raft.interfaces import Value
 from raft.machines.coordination.queues import ATTEMPTS
+from raft.runtime.arguments import refuse_generator
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -386,9 +388,13 @@ class BlockingLock:
         The function is not interrupted if the lease is lost, which is logged. `LeaseLost` or
         `LeaseInDoubt` is raised afterwards if it may have run unprotected.
         """
+        refuse_generator(function)
         with self as hold:
             hold._hold.release_later(report_doubt)
-            return function(*args, **named)
+            if iscoroutine(result := function(*args, **named)):
+                result.close()
+                raise TypeError("a BlockingLock cannot run a coroutine; use an AsyncCoordination")
+            return result
 
     def _hold(self, hold: Hold) -> BlockingHold:
         return BlockingHold(self._lock.coordination, hold, self._lock.users.claim)

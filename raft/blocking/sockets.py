@@ -12,6 +12,7 @@ from raft.blocking.interrupts import pass_on
 from raft.blocking.lookups import Lookups
 from raft.errors import BadConfiguration, PeerRefused, RaftError
 from raft.runtime.address_rotation import AddressRotation
+from raft.runtime.arguments import refuse_plain
 from raft.transport.client.failures import cannot_connect, plain_address
 from raft.transport.endpoints import parse_dial, require_private
 
@@ -24,6 +25,7 @@ class Sockets:
 
     def __init__(self, tls: Credentials | None, allow_plaintext: bool, has_token: bool) -> None:
         """Load the files in `tls`; raise `BadConfiguration` if they are invalid."""
+        refuse_plain("tls", tls, "raft.Credentials(FILE)")
         self._allow_plaintext = allow_plaintext
         self._rotation = AddressRotation()
         self.lookups = Lookups()

@@ -36,6 +36,13 @@ _directory = click.argument("directory", type=click.Path(path_type=Path, file_ok
 _DAYS: Final = click.IntRange(1, AUTHORITY_DAYS)
 
 
+def without_dash(_context: object, _parameter: object, file: Path) -> Path:
+    """Refuse `-`, which would put a secret into a file of that name."""
+    if file.name == "-":
+        raise click.BadParameter("a secret is not written to standard output; name a file")
+    return file
+
+
 @click.group()
 def certs() -> None:
     """Create, renew and inspect certificates and tokens.
@@ -165,7 +172,7 @@ def show(file: Path, as_json: bool) -> None:
 
 @certs.command()
 @click.argument("name")
-@click.argument("file", type=_FILE)
+@click.argument("file", type=_FILE, callback=without_dash)
 @json_option
 def token(name: str, file: Path, as_json: bool) -> None:
     """Create a token for NAME in FILE, and print the line to add to [tokens]."""

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from raft.cli.certs import unused
+from raft.cli.certs import unused, without_dash
 from raft.cli.cluster_options import NODE_FILE, json_option
 from raft.cli.json_output import print_result
 from raft.cli.progress import progress
@@ -25,7 +25,11 @@ def keys() -> None:
 
 
 @keys.command()
-@click.argument("file", type=click.Path(path_type=Path, dir_okay=False, resolve_path=True))
+@click.argument(
+    "file",
+    type=click.Path(path_type=Path, dir_okay=False, resolve_path=True),
+    callback=without_dash,
+)
 @json_option
 def new(file: Path, as_json: bool) -> None:
     """Add a new key at the top of FILE; previous keys stay below it.

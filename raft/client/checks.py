@@ -8,6 +8,7 @@ from typing import Final
 
 from raft.errors import BadCommand, BadConfiguration
 from raft.interfaces import LONGEST_WAIT_SECONDS, ReadTerms
+from raft.runtime.arguments import refuse_plain, require_text
 from raft.transport.endpoints import require_private, tidied
 
 LONGEST_SECONDS: Final = 86_400.0
@@ -34,12 +35,20 @@ def checked_setting(name: str, seconds: float) -> float:
         raise BadConfiguration(f"{name}: {error.args[0]}") from error
 
 
+def check_options(cluster_id: object, session: object) -> None:
+    """Raise `BadConfiguration` if one of these arguments of a client has the wrong type."""
+    require_text("cluster_id", cluster_id)
+    refuse_plain("session", session, "a raft.SavedSession")
+
+
 def checked_addresses(endpoints: str | Iterable[str], allow_plaintext: bool) -> list[str]:
     """Validate the client's initial addresses, given as one string or several, and list them.
 
     Raises:
         BadConfiguration: there is no address, or one is invalid or requires encryption.
     """
+    if not isinstance(endpoints, Iterable):
+        raise BadConfiguration(f"endpoints is a {type(endpoints).__name__}; give the addresses")
     given = [endpoints] if isinstance(endpoints, str) else endpoints
     addresses = [address for each in given for address in _listed(each)]
     if not addresses:

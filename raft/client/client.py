@@ -21,7 +21,13 @@ from raft.batching.pipeline import Pipeline, require_session
 from raft.batching.request_queues import Hooks, ReadQueue, RequestQueue, WriteQueue
 from raft.batching.slots import Slots
 from raft.client import member_changes
-from raft.client.checks import checked_addresses, checked_setting, checked_timeout, checked_wait
+from raft.client.checks import (
+    check_options,
+    checked_addresses,
+    checked_setting,
+    checked_timeout,
+    checked_wait,
+)
 from raft.client.cluster_requests import (
     BACKUP_SECONDS,
     RESTORE_SECONDS,
@@ -152,6 +158,7 @@ class RaftClient:
                 positive, or `session` is given with `sessions=False`.
             OSError: the file of `record` cannot be opened.
         """
+        check_options(cluster_id, session)
         secured = client_tls(tls, token, allow_plaintext)
         anywhere = allow_plaintext or secured is not None
         addresses = checked_addresses(endpoints, anywhere)
@@ -174,9 +181,6 @@ class RaftClient:
         )
         self._seen: int | None = 0 if monotonic else None
         self._write_options = AnswerOptions() if monotonic else None
-        self._turn: Any = None
-        self._pause: Any = None
-        self._is_seeking = False
         self._tasks: set[Deferred[Any]] = set()
         self._closed: NotAppended | None = None
         self._make_queues(limit_bytes, sessions, session, dial)
@@ -186,6 +190,9 @@ class RaftClient:
     def _make_queues(
         self, limit_bytes: int, sessions: bool, session: SavedSession | None, dial: Dial
     ) -> None:
+        self._turn: Any = None
+        self._pause: Any = None
+        self._is_seeking = False
         self._numbers = count()
         self._pauses = self._search.pauses
         self._probes = Probes(self._reactor, self._links, self._search, self._is_needed, self._run)

@@ -22,6 +22,7 @@ from raft.errors import (
     Timeout,
     cause_of,
 )
+from raft.runtime.arguments import require_text
 
 BACKUP_SECONDS: Final = 60.0
 RESTORE_SECONDS: Final = 600.0
@@ -87,6 +88,7 @@ class ClusterRequests:
 
     async def transfer_leadership(self, remaining: Remaining, target: str) -> str:
         """Transfer the leadership; return the new leader's id."""
+        require_text("target", target)
         return str((await self._order(remaining, "TransferLeadership", target=target))["leader"])
 
     async def skip(self, remaining: Remaining, index: int) -> int:
@@ -189,6 +191,7 @@ class ClusterRequests:
 
     async def _ask_member(self, server: str, name: str, remaining: Remaining) -> dict[str, Any]:
         """Send a request to `server`, an id or an address, directly or through another node."""
+        require_text("server", server)
         search = self.search
 
         async def find(link: Link, seconds: float) -> tuple[Link, str]:

@@ -12,6 +12,7 @@ import attrs
 from raft.core import member_edits as edits
 from raft.core.configuration import Member
 from raft.errors import BadConfiguration
+from raft.runtime.arguments import refuse_plain
 from raft.transport.arguments import BadValue, pack_members, pack_plain, unpack_members
 from raft.transport.endpoints import tidied
 
@@ -67,13 +68,18 @@ def members_of(status: dict[str, object]) -> edits.Members:
     return unpack_members(packed_members(kept))
 
 
+def _fields_of(member: MemberLike) -> dict[str, Any]:
+    refuse_plain("a member", member, "a raft.Member, or a dict with its id and addresses")
+    return dict(member) if isinstance(member, Mapping) else attrs.asdict(member)
+
+
 def packed_members(members: Iterable[MemberLike]) -> bytes:
     """Validate `members` and return them in their wire format.
 
     Raises:
         BadConfiguration: a member is invalid; the message names the key.
     """
-    maps = [dict(each) if isinstance(each, Mapping) else attrs.asdict(each) for each in members]
+    maps = [_fields_of(each) for each in members]
     for fields in maps:
         unknown = sorted(set(fields) - MEMBER_KEYS, key=str)
         if unknown:

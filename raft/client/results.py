@@ -7,6 +7,7 @@ from typing import Any, TypeVar, cast
 from raft.codec import ANY_SIZE, PLAIN, Codec
 from raft.errors import ResultDropped
 from raft.interfaces import Indexed
+from raft.runtime.arguments import refuse_plain
 
 T = TypeVar("T")
 
@@ -20,6 +21,7 @@ class ClientCodec:
     """
 
     def __init__(self, codec: Codec) -> None:
+        refuse_plain("codec", codec, "a raft.codec.Codec")
         # Without a custom codec, the client leaves the size limit to the nodes.
         self.encode = (ANY_SIZE if codec is PLAIN else codec).encode
         self.is_typed = codec.has_result_type

@@ -13,6 +13,7 @@ from raft.core.server import Options
 from raft.errors import BadConfiguration
 from raft.formats.records import SessionLimits
 from raft.node.bounds import Bounds
+from raft.runtime.arguments import refuse_plain, require_seconds, require_text
 from raft.runtime.defaults import (
     HIGHEST_PRIORITY,
     PRIORITY,
@@ -130,6 +131,10 @@ def check_settings(settings: NodeSettings) -> None:
         raise BadConfiguration(
             f"Twisted {twisted.__version__} is too old; run: pip install --upgrade 'twisted[tls]'"
         )
+    require_seconds("timeout_seconds", settings.timeout_seconds)
+    require_text("cluster_id", settings.cluster_id)
+    for member in settings.first_members:
+        refuse_plain("a member of first_members", member, "a raft.Member")
     endpoints = (settings.peer_endpoint, settings.client_endpoint, settings.http_endpoint)
     for endpoint in filter(None, endpoints):
         _check_endpoint(settings, endpoint)

@@ -23,6 +23,8 @@ def new_machine(factory: Callable[..., Any], directory: str) -> Any:
     Raises:
         BadConfiguration: a function wants an argument, but makes no on-disk state machine.
     """
+    if not callable(factory):
+        raise BadConfiguration(f"machine is a {type(factory).__name__} instance; give its class")
     if not takes_directory(factory):
         refuse_missing_argument(factory)
         return factory()

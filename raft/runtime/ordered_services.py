@@ -13,6 +13,7 @@ from twisted.internet import defer
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.logger import Logger
 
+from raft.runtime.arguments import require_seconds
 from raft.runtime.monotonic_reactor import monotonic_reactor
 
 PATIENCE_SECONDS: Final = 30.0
@@ -35,6 +36,7 @@ class OrderedServices(MultiService):
     def __init__(self, patience_seconds: float = PATIENCE_SECONDS) -> None:
         """Wait at most `patience_seconds` for each service to stop, then continue with the next."""
         super().__init__()  # type: ignore[no-untyped-call]
+        require_seconds("patience_seconds", patience_seconds)
         self.patience_seconds = patience_seconds
 
     if TYPE_CHECKING:  # Twisted does not annotate these, so strict programs could not call them.

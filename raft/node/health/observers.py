@@ -10,6 +10,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raft.core import outputs as out
+from raft.errors import BadConfiguration
 from raft.runtime.observer_calls import call_observer
 
 _log = Logger()
@@ -37,6 +38,8 @@ class Observers:
 
     def add(self, observer: Observer) -> Callable[[], None]:
         """Register `observer`, and return a function that unregisters it."""
+        if not callable(observer):
+            raise BadConfiguration(f"observer is a {type(observer).__name__}; give a function")
         self._observers.append(observer)
         return lambda: self._observers.remove(observer) if observer in self._observers else None
 

@@ -9,11 +9,18 @@ from attrs import evolve
 
 from raft.core.configuration import Member
 from raft.errors import BadConfiguration
+from raft.runtime.arguments import refuse_plain
 from raft.transport.endpoints import is_same, parse_dial, tidied
 
 NAME_BYTES = 255
 
 _BY_KEYWORD = "give the addresses by keyword: Member(id, peer_address=..., client_address=...)"
+
+
+def check_types(members: Iterable[object]) -> None:
+    """Raise `BadConfiguration` if an id or an address stands for a `Member`."""
+    for member in members:
+        refuse_plain("a member", member, "a raft.Member")
 
 
 def check_positions(members: Iterable[Member]) -> None:

@@ -40,6 +40,7 @@ from raft.testing.machine_fault import (
     first_difference,
     refuse_undeclared,
     table,
+    warn_if_all_refused,
 )
 from raft.testing.on_disk import disks_for, explained, first_tested, own_object, refuse_fixed_files
 from raft.testing.restore_check import RestoreCheck
@@ -415,6 +416,8 @@ class SimCluster(Generic[M]):
                 self._raise()
         storm.recover()
         self._raise()
+        answers = self._ledger.answers.values()
+        warn_if_all_refused(own_object(self._auditor.machine), self._ledger.words, answers)
         return storm.counts
 
     def close(self) -> None:
