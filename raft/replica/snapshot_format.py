@@ -189,7 +189,7 @@ def _wrapped(
                 yield from _cut(_LENGTH.pack(len(part)) + part)
             yield _LENGTH.pack(0)
         for chunk in chunks:
-            if isinstance(chunk, str) and chunk:
+            if type(chunk) is str and chunk:  # type: ignore[comparison-overlap,unreachable]
                 raise TypeError("snapshot() has given a str as a chunk; encode it as bytes")
             yield from _cut(chunk)
     except GivenUp:
