@@ -94,6 +94,8 @@ class Restorations:
     in_thread: Callable[..., Deferred[object]]
     ends_dispute: Callable[[], bool]
     """Returns whether the digests must start again at a restore that is appended now."""
+    other_releases: Callable[[], list[str]]
+    """Returns the members that are up, and run another release of the application."""
     _current: Current | None = None
 
     def begin(self, id: bytes, meta_bytes: bytes, replace: bool, holds: bool = False) -> None:
@@ -114,6 +116,13 @@ class Restorations:
         meta = decode_meta(meta_bytes)
         replica.check_backup(meta)
         self.versions.check_backup(meta)
+        # One release's `restore` may raise where another's succeeds. A dispute needs its way out.
+        others = self.other_releases() if replica.is_hand_written else []
+        if others and not self.ends_dispute():
+            raise BadBackup(
+                f"the state machine's source on {', '.join(others)} differs from the leader's, so "
+                "only some nodes might take it; finish the deploy, or roll it back"
+            )
         # A staging copy stays held if its next restore lacks the option.
         if (chain := replica.chain) is not None and chain.machine.logs_outcomes:
             holds |= chain.machine.holds_timers()
