@@ -13,7 +13,8 @@ async def main(_reactor: object, directory: str) -> None:
         peers, clients = f"unix:{directory}/{name}.peers", f"unix:{directory}/{name}.clients"
         settings = raft.NodeSettings(name, f"{directory}/{name}", peers, clients)
         nodes.append(await raft.start_node(name, settings))
-    await raft.set_configuration("a", ["a", "b", "c"], timeout=30)
+    if not raft.status("a")["members"]:  # Bootstrap once, on one node.
+        await raft.set_configuration("a", ["a", "b", "c"], timeout=30)
     await nodes[0].when_leader()
 
     await raft.write(raft.leader("a"), ["set", "colour", "green"], timeout=30)

@@ -178,6 +178,7 @@ def _check_priority(settings: NodeSettings) -> None:
 
 
 def _check_endpoint(settings: NodeSettings, endpoint: str) -> None:
+    require_text("an endpoint", endpoint)
     address = parse_listen(endpoint)
     if settings.tls is not None:
         if address.kind not in ("tcp", "tcp6", "unix", "systemd"):

@@ -62,7 +62,8 @@ class Changes:
         await self._wait(
             lambda: server.commit_index >= server.log.configuration_index > 0,
             self.context.clock() + timeout_seconds,
-            "no majority of the members has answered yet; the node keeps trying",
+            "no majority of the members has answered yet; the node keeps trying, and the "
+            "leaderless_reason of its status says why",
         )
 
     async def change(

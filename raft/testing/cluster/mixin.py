@@ -44,6 +44,14 @@ class RaftClusterMixin:
 
     if not TYPE_CHECKING:  # Its signature is that of the other base class.
 
+        def __getattr__(self, name):
+            if name == "raft_cluster":
+                raise AttributeError(
+                    "raft_cluster is not started; list RaftClusterMixin before TestCase, and call "
+                    "super().setUp()"
+                )
+            return getattr(super(), "__getattr__", self.__getattribute__)(name)
+
         def run(self, *arguments, **named):
             """Run the test, and close its cluster."""
             try:
