@@ -62,8 +62,7 @@ class Changes:
         await self._wait(
             lambda: server.commit_index >= server.log.configuration_index > 0,
             self.context.clock() + timeout_seconds,
-            "no majority of the members has answered yet; the node keeps trying, and the "
-            "leaderless_reason of its status says why",
+            "no majority of the members has answered yet; the node keeps trying. See its status",
         )
 
     async def change(
