@@ -16,14 +16,9 @@ async def report(
         rows = await build()
         hold.check()
         update = "UPDATE report SET rows = ?, fence = ? WHERE fence <= ?"
-        db.execute(update, (rows, hold.token, hold.token))
+        with db:
+            db.execute(update, (rows, hold.token, hold.token))
         await c.commit([hold.proof], then=[["set", "report/rows", rows]])
-
-
-async def register(c: Coordination, address: str, serve: Callable[[], Awaitable[None]]) -> None:
-    async with c.lease(seconds=30) as lease:
-        await c.set(f"workers/{address}", "ready", lease=lease)
-        await serve()
 
 
 async def lead(

@@ -27,26 +27,22 @@ def test_the_report_is_fenced(raft_cluster: InProcessCluster) -> None:
     database.close()
 
 
-def test_a_worker_leads_and_is_listed(raft_cluster: InProcessCluster) -> None:
-    c, serving = raft_cluster.coordination(), Deferred[None]()
-    seen: list[object] = []
+def test_a_worker_leads(raft_cluster: InProcessCluster) -> None:
+    c, serving, seen = raft_cluster.coordination(), Deferred[None](), list[object]()
 
     async def serve(hold: Hold) -> None:
         hold.check()
         await serving
 
     ensureDeferred(recipes.follow(c, seen.append))
-    work = ensureDeferred(recipes.register(c, "a", lambda: recipes.lead(c, "a", serve)))
+    work = ensureDeferred(recipes.lead(c, "a", serve))
     raft_cluster.until(lambda: "a" in seen)
-    assert raft_cluster.run(c.get("workers/a"))
     serving.callback(None)
     raft_cluster.until(lambda: work.called and seen[-1] is None)
-    assert not raft_cluster.run(c.get("workers/a"))
 
 
 def test_three_parties_double_a_setting(raft_cluster: InProcessCluster) -> None:
-    c = raft_cluster.coordination()
-    settings: dict[str, object] = {}
+    c, settings = raft_cluster.coordination(), dict[str, object]()
     ensureDeferred(recipes.mirror(c, settings))
     c.set("config/size", 1)
     for size in (1, 1, 8):
