@@ -21,6 +21,7 @@ CONTEXT = """
 import logging
 import random
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -41,7 +42,8 @@ import raft
 from raft import Member, RaftClient, RaftService, Value
 from raft.blocking import BlockingClient, BlockingCoordination
 from raft.codec import Codec
-from raft.errors import BulkWriteStopped, NotApplied, RaftError
+from raft.errors import BulkWriteStopped, CommandError, CommandFailed, NotApplied
+from raft.errors import RaftError, Timeout
 from raft.objects import AsyncProxy, BlockingProxy, Durable, Refusal, Replicated, Table
 from raft.objects import command, migration, query
 
