@@ -199,7 +199,8 @@ def _plain_refusals() -> Iterator[None]:
         if error.reason == "bad-command" and "statement" not in error.detail:
             is_ours = error.detail.startswith("parameters")
             raise (click.UsageError(error.detail) if is_ours else not_sqlite()) from error
-        remedy = _REMEDIES.get(error.reason) if "a command may" not in error.detail else ""
+        has_own = "a command may" in error.detail or "too many steps" in error.detail
+        remedy = "" if has_own else _REMEDIES.get(error.reason)
         text = error.detail or error.reason
         raise click.ClickException(f"{text}; {remedy}" if remedy else text) from error
 
