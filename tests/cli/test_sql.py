@@ -434,3 +434,7 @@ async def test_a_cutoff_is_a_number_and_json_output_leaves_values_alone(sql: Typ
     assert (await sql(delete, "1600000000"))[2] == "1 row changed.\n"
     query = "SELECT release FROM sale GROUP BY 1 HAVING max(price) > ?"
     assert (await sql(query, "6"))[1] == "release\n1.10\n"
+    await sql("CREATE VIEW Sums AS SELECT sum(price) AS s FROM sale")
+    assert "CAST(? AS NUMERIC)" in (await sql("SELECT * FROM sums WHERE s = ?", "7"))[2]
+    assert "give a number" in (await sql('DELETE FROM "Sale" WHERE price < ?', ""))[2]
+    assert (await sql('DELETE FROM "Sale" WHERE price < ?', "8"))[2] == "1 row changed.\n"

@@ -11,7 +11,7 @@ import pytest
 
 from raft.cli.sql.run import with_numbers
 
-COLUMNS = [["t", "n", "INTEGER"], ["t", "Name", "TEXT"], ["t", "made", "DATE"], ["u", "n", "TEXT"]]
+COLUMNS = [["n", "INTEGER"], ["Name", "TEXT"], ["made", "DATE"], ["t", "INT"], ["note", ""]]
 
 NUMBERS = """\
 length(name) < ?
@@ -27,6 +27,7 @@ NOT abs(n) == :limit
 n % 7 NOT IN (1, ?)
 n % 7 NOT BETWEEN 1 AND ?
 ? BETWEEN n AND n + 5
+max(n - 1, ?)
 n > 0 AND coalesce(t.n, 0) < ?
 iif(name = 'a', n, 0) < ?
 max(CAST(name AS INTEGER), 0) < ?
@@ -50,24 +51,28 @@ length(name) || 'x' = ?
 name || -1 = ?
 -n || 'x' = ?
 '1' = ?
-x'31' = ?
 n + 1 > 0 AND name = ?
 n - 1 AND ? = name
-n + 1 = 2 OR ? IN (name, 0)
 length(name) = ? || 'x'
 length(name) LIKE ?
 length(name) IN (SELECT n FROM t WHERE name = ?)
+(SELECT name FROM t ORDER BY n + 1) = ?
+(name, n) > (?, 1)
+EXISTS (SELECT 1 FROM t a JOIN t b ON a.n = ? JOIN t c)""".splitlines()
+
+DOUBTFUL = """\
+n + 1 = 2 OR ? IN (name, 0)
 coalesce(name, 0) = ?
 iif(n > 0, name, 0) = ?
 json_extract(name, '$.a') = ?
 CASE WHEN n THEN 1 ELSE name END = ?
-(SELECT name FROM t ORDER BY n + 1) = ?
 (SELECT 1 WHERE 0 UNION SELECT name FROM t) = ?
 1 GROUP BY n HAVING max(made) > ?
-EXISTS (SELECT 1 FROM u GROUP BY n HAVING max(n) > ?)
 EXISTS (SELECT length(name) AS name FROM t WHERE name = ?)
 EXISTS (SELECT * FROM (SELECT 0 AS k UNION SELECT name FROM t) WHERE k = ?)
 EXISTS (WITH c(n) AS (SELECT name FROM t) SELECT 1 FROM c WHERE max(n, 0) = ?)
+x'31' = ?
+(n + 1, note) IN (VALUES (?, 1))
 EXISTS (SELECT 1 FROM (SELECT name n FROM t) WHERE max(n, 0) = ?)""".splitlines()
 
 
@@ -79,9 +84,36 @@ def bound(sql: str, *values: str) -> list[Any]:
 def test_an_argument_is_a_number_only_beside_a_certain_number(condition: str) -> None:
     sql = f"SELECT * FROM t WHERE {condition}"
     with closing(sqlite3.connect(":memory:")) as database:
-        database.executescript("CREATE TABLE t (n, name, made); CREATE TABLE u (n)")
+        database.executescript("CREATE TABLE t (n, name, made)")
         database.execute(sql.replace(":limit", "?").replace("?1", "1", 1).replace("?1", "?"), [1])
     assert bound(sql, "07") == [7 if condition in NUMBERS else "07"]
+
+
+@pytest.mark.parametrize("condition", DOUBTFUL)
+def test_a_number_is_refused_beside_an_uncertain_type(condition: str) -> None:
+    with pytest.raises(click.UsageError, match=r"CAST\(\? AS NUMERIC\) or CAST"):
+        bound(f"SELECT * FROM t WHERE {condition}", "07")
+    assert bound(f"SELECT * FROM t WHERE {condition}", "ada") == ["ada"]
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "INSERT INTO t VALUES (?, coalesce(?, 0))",
+        "UPDATE t SET other = ?, (note, n) = (?, 1) WHERE t < ?",
+        "INSERT INTO t (n) VALUES (?) ON CONFLICT (n) DO UPDATE SET other = ? WHERE t.n < ?",
+        "SELECT * FROM u JOIN t ON t = ? WHERE note LIKE ? ORDER BY n LIMIT ? OFFSET ?",
+        "SELECT * FROM t WHERE note < CAST(? AS NUMERIC) AND note > CAST(? AS TEXT)",
+        "SELECT * FROM t WHERE ?1 IS NULL OR n = ?1 OR name = ?1 OR rowid IN (?, ?)",
+    ],
+)
+def test_an_ordinary_statement_gets_text(sql: str) -> None:
+    assert bound(sql, *"1234") == [*"1234"]
+
+
+def test_a_statement_may_expect_an_empty_value() -> None:
+    assert bound("SELECT * FROM t WHERE ?1 = '' OR n > ?1", "") == [""]
+    assert bound("SELECT * FROM t WHERE (name, n) > (?, ?)", "", "0") == ["", "0"]
 
 
 def test_each_argument_is_judged_at_its_own_placeholder() -> None:
@@ -114,12 +146,12 @@ def test_text_is_refused_where_every_number_would_be_less(text: str) -> None:
 def test_a_number_that_may_also_be_meant_as_text_is_refused() -> None:
     sql = "SELECT * FROM t WHERE name = :word OR length(name) > :word"
     assert bound(sql, "ada") == ["ada"]
-    with pytest.raises(click.UsageError, match="also used elsewhere"):
+    with pytest.raises(click.UsageError, match="a number or text"):
         bound(sql, "007")
 
 
 def test_the_columns_are_read_only_if_their_types_decide() -> None:
-    sql = "SELECT n AS m FROM t WHERE n > ? AND length(name) > ?"
+    sql = "UPDATE t SET n = ? WHERE length(name) > ?"
     assert with_numbers(sql, ["1", "2"], lambda: pytest.fail("it has read them")) == ["1", 2]
 
 

@@ -1,17 +1,18 @@
-"""Finds the placeholders that a statement compares with a number.
+"""Finds what a statement compares each of its placeholders with.
 
 The arguments of `raft sql` are text. A numeric column converts such text, but an expression has no
-affinity, and in SQLite every number is less than every text (sqlite.org/datatype3.html). Only what
-is certainly a number counts here; for all other syntax, an argument stays text.
+affinity, and in SQLite every number is less than every text (sqlite.org/datatype3.html). If the
+other side is not recognized, its kind is "unknown", which leads to a refusal.
 """
 
 from __future__ import annotations
 
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
-from itertools import pairwise
-from typing import Final
+from contextlib import suppress
+from itertools import combinations, pairwise
+from typing import Final, Literal
 
 from attrs import Factory, define
 
@@ -24,10 +25,10 @@ _TOKEN: Final = re.compile(
     r"|->>?|\|\||<<|>>|[<>=!]=|<>|.)",
     re.DOTALL,
 )
-_ORDERINGS: Final = frozenset({"<", "<=", ">", ">=", "between"})
-_COMPARISONS: Final = _ORDERINGS | {"=", "==", "!=", "<>", "is", "in"}
-_ARITHMETIC: Final = frozenset("+ - * / % & | << >> ~".split())
-_OPERATORS: Final = _ARITHMETIC | {"||", "->", "->>", "."}
+ORDERINGS: Final = frozenset({"<", "<=", ">", ">=", "between", "min", "max"})
+_COMPARISONS: Final = frozenset("< <= > >= between = == != <> is in".split())
+_ARITHMETIC: Final = tuple("+ - * / % & | << >> ~".split())
+_OPERATORS: Final = (*_ARITHMETIC, "||", "->", "->>", ".")
 _SEPARATORS: Final = _COMPARISONS | frozenset(
     """, ; all and as by distinct else escape except from glob group having intersect isnull like
     limit match not notnull offset on or order regexp returning select set then union values when
@@ -39,8 +40,10 @@ _NUMERIC: Final = frozenset(
     octet_length percent_rank pi pow power radians raft_random random rank round row_number sign sin
     sqrt sum tan total total_changes trunc unicode unixepoch""".split()
 )
-_CHOOSING: Final = frozenset({"coalesce", "ifnull", "max", "min", "nullif"})
-"""The functions that return one of their arguments, without its affinity."""
+_TEXTUAL: Final = frozenset(
+    """char concat concat_ws date datetime format group_concat hex json lower ltrim printf quote
+    replace rtrim strftime substr substring time trim typeof upper""".split()
+)
 
 
 @define
@@ -51,37 +54,39 @@ class _Operand:
 
 
 _Item = _Operand | str
-_Use = tuple[bool, bool]
-"""Whether a parameter stands in a comparison by order, and whether it also has other uses."""
+Kind = Literal["number", "text", "numeric column", "converting column", "untyped column", "unknown"]
+"""What an operand holds. A converting column, such as a DATE, may hold numbers or text."""
+Use = tuple[str, Kind]
+"""The sign and the other side of a comparison. Any other use has no sign, and takes text."""
+_DECLARED: Final[dict[str, Kind]] = {
+    "int|real|floa|doub|decimal|bool": "numeric column",
+    "char|clob|text": "text",
+    "blob|^any$": "unknown",
+    ".": "converting column",
+    "": "untyped column",
+}
+_PLAIN: Final[dict[Kind, Kind]] = {"number": "number", "numeric column": "number", "text": "text"}
 
 
-def is_numeric_type(declared: str) -> bool:
-    """Return whether a declared type is for numbers. Others, such as DATE, usually hold text."""
-    return bool(re.search("int|real|floa|doub|numeric|decimal|bool", folded(declared)))
-
-
-def numeric_uses(sql: str, columns: Callable[[], list[list[str]]]) -> dict[int, _Use]:
-    """Return the parameters that `sql` compares with a number, by their position from 1.
-
-    `columns` returns the table, name and declared type of all columns. It is called only if needed.
-    """
+def uses_of(sql: str, columns: Callable[[], list[list[str]]]) -> dict[str, list[Use]]:
+    """Return the uses of each parameter `?N`, given the names and types of the tables' columns."""
     words = list(_numbered(sql))
-    try:
+    found = defaultdict[str, list[Use]](list)
+    compared: dict[int, str] = {}
+    with suppress(RecursionError):
         groups = list(_groups(_parse(iter(words), "")))
-    except RecursionError:
-        return {}
-    types = _Types(words, groups, columns)
-    found: dict[int, dict[int, bool]] = {}
-    for one, other, sign in (each for items in groups for each in _comparisons(items)):
-        for side, opposite in ((one, other), (other, one)):
-            if (number := _parameter(side)) and types.is_number(opposite):
-                uses = found.setdefault(number, {})
-                uses[id(side)] = uses.get(id(side), False) or sign in _ORDERINGS
-    counts = Counter(words)
-    return {
-        number: (any(uses.values()), counts[f"?{number}"] > len(uses))
-        for number, uses in found.items()
-    }
+        aliases = [each for items in groups for each in _aliases(items, "union" in words)]
+        types = _Types(aliases, columns)
+        for one, other, sign in (each for items in groups for each in _comparisons(items)):
+            for side, opposite in ((one, other), (other, one)):
+                for leaf, _ in _leaves(side):
+                    word = leaf.parts[0] if leaf.parts and not _operator(leaf) else ""
+                    if isinstance(word, str) and word.startswith("?"):
+                        compared[id(leaf)] = word
+                        found[word] += [(sign, kind) for kind in types.of(opposite)]
+    for word in Counter(it for it in words if it[0] == "?") - Counter(compared.values()):
+        found[word].append(("", "text"))
+    return found
 
 
 def _numbered(sql: str) -> Iterator[str]:
@@ -106,6 +111,9 @@ def _parse(words: Iterator[str], closer: str) -> list[_Item]:
         if word == closer:
             break
         last = items[-1] if items else ""
+        if word == "=" and _clause(items) == "set" and items[-2] in ("set", ","):
+            items.append("assign")
+            continue
         if word in _SEPARATORS:
             # IS NOT DISTINCT FROM and NOT IN compare as IS and IN do.
             if word != "not" and not (last == "is" and word in ("distinct", "from")):
@@ -120,6 +128,12 @@ def _parse(words: Iterator[str], closer: str) -> list[_Item]:
     return items
 
 
+def _clause(items: list[_Item]) -> _Item:
+    """Return the keyword of the clause in which `items` end."""
+    clauses = ("select", "from", "set", "where", "returning")
+    return next((each for each in reversed(items) if each in clauses), "")
+
+
 def _groups(items: list[_Item]) -> Iterator[list[_Item]]:
     """Yield `items`, and each list within it."""
     yield items
@@ -132,116 +146,123 @@ def _operands(items: list[_Item]) -> list[_Operand]:
     return [each for each in items if isinstance(each, _Operand)]
 
 
+def _after(items: list[_Item], *words: str) -> list[_Operand]:
+    """Return the expressions that follow `words`. One that is no single operand is empty."""
+    return [
+        _Operand() if end in (*_COMPARISONS, "and", "or", "like") else each
+        for word, each, end in zip(["(", *items], items, [*items[1:], ","], strict=False)
+        if word in words and isinstance(each, _Operand)
+    ]
+
+
 def _comparisons(items: list[_Item]) -> Iterator[tuple[_Operand, _Operand, str]]:
     """Yield the two sides and the sign of each comparison in `items`."""
     for at in range(len(items)):
         match items[at : at + 5]:
             case [_Operand() as left, "between", _Operand() as low, "and", _Operand() as high]:
                 yield from ((left, each, "between") for each in (low, high))
-            case [_Operand() as left, "in", _Operand([list(listed)]), *_]:
-                # A parameter on the left may be meant for the texts in the list.
-                if not _parameter(left) and "select" not in listed:
-                    yield from ((left, each, "in") for each in _operands(listed))
+            case [_Operand() as left, "in", _Operand([[_Operand(), *_] as listed, *_]), *_]:
+                # As after a unary plus, the columns in a list have no affinity.
+                yield left, _Operand(["+", listed]), "in"
             case [_Operand() as left, str(sign), _Operand() as right, *_] if sign in _COMPARISONS:
                 yield left, right, sign
+    for call in (pair for each in _operands(items) for pair in pairwise(each.parts)):
+        match call:
+            case ("min" | "max" | "nullif") as name, list(listed):
+                plain = [_Operand(["+", [each]]) for each in _after(listed, "(", ",")]
+                yield from ((one, other, name) for one, other in combinations(plain, 2))
+            case "case", [_Operand() as left, *rest]:
+                yield from ((left, each, "when") for each in _after(rest, "when"))
 
 
-def _aliases(items: list[_Item]) -> Iterator[tuple[str, _Operand]]:
+def _leaves(operand: _Operand, is_plain: bool = False) -> Iterator[tuple[_Operand, bool]]:
+    """Yield the operands whose value `operand` may have, and whether they lose their affinity."""
+    found = []
+    match [] if _operator(operand) else operand.parts:
+        case ["+", *rest]:
+            found, is_plain = [_Operand(rest)], True
+        case ["coalesce" | "ifnull" | "max" | "min" | "nullif", list(items), *_]:
+            found, is_plain = _after(items, "(", ",", "distinct"), True
+        case ["case" | "iif", list(items), *_]:
+            found, is_plain = _after(items, "then", "else", ","), True
+        case [list(items), *_]:
+            found = _after(items, "(", ",", "select", "distinct", "values")
+    if not found:
+        yield operand, is_plain
+    for each in found:
+        yield from _leaves(each, is_plain)
+
+
+def _operator(operand: _Operand) -> Kind | None:
+    """Return the kind of the result of the operator that binds least tightly, if there is one."""
+    for before, part in pairwise(operand.parts):
+        if part in _ARITHMETIC and before not in _OPERATORS:
+            return "number"
+    if "->>" in operand.parts:
+        return "unknown"
+    if "||" in operand.parts or "->" in operand.parts:
+        return "text"
+    return "number" if operand.parts[:1] in (["-"], ["~"]) else None
+
+
+def _aliases(items: list[_Item], is_compound: bool) -> Iterator[tuple[str, _Operand]]:
     """Yield each name that `items` may define, with its expression, which is empty if unknown."""
     for at in range(len(items)):
-        match items[at : at + 3]:
-            case [_Operand() as meaning, "as", _Operand([str(name)])]:
-                yield name, meaning
-            case [_Operand([*_, list(columns)]), "as", _]:
-                # A common table expression names its columns.
-                yield from ((str(each.parts[0]), _Operand()) for each in _operands(columns))
-            case [_Operand([*terms, last, str(name)]), *_] if not _is_among(last, _OPERATORS):
-                yield name, _Operand([*terms, last])
-
-
-def _parameter(operand: _Operand) -> int:
-    """Return the number of the parameter that is the whole of `operand`, or 0."""
-    match operand.parts:
-        case [str(word)] if word[0] == "?":
-            return int(word[1:])
-        case [[_Operand() as inner]]:
-            return _parameter(inner)
-    return 0
-
-
-class _Types:
-    """Decides whether an operand of one statement is certainly a number or NULL."""
-
-    def __init__(
-        self, words: list[str], groups: list[list[_Item]], columns: Callable[[], list[list[str]]]
-    ) -> None:
-        self._names, self._columns = set(map(unquoted, words)), columns
         # The other parts of a compound SELECT may give a column another type.
-        self._is_compound = "union" in words
-        self._resolving: set[str] = set()
-        self._aliases: dict[str, list[_Operand]] = {}
-        for name, meaning in (each for items in groups for each in _aliases(items)):
-            self._aliases.setdefault(unquoted(name), []).append(meaning)
+        is_known = not is_compound and items[at - 1] in ("select", "distinct", ",")
+        match items[at : at + 3]:
+            case [_Operand([*_, list(names)]), "as", _Operand([list() | "materialized", *_])]:
+                # A common table expression names its columns.
+                yield from ((str(each.parts[0]), _Operand()) for each in _operands(names))
+            case [_Operand(terms), "as", _Operand([str(name)])] if _clause(items[:at]) == "select":
+                yield name, _Operand(terms if is_known else [])
+            case [_Operand([*terms, last, str(name)]), *_] if _clause(items[:at]) == "select":
+                if last not in _OPERATORS:
+                    yield name, _Operand([*terms, last] if is_known else [])
 
-    def is_number(self, operand: _Operand, is_nested: bool = False) -> bool:
-        """Judge `operand`. A column or CAST converts text itself, unless `is_nested` in a call."""
-        parts = operand.parts
-        # Arithmetic binds less tightly than all other operators of an operand.
-        for before, part in pairwise(parts):
-            if _is_among(part, _ARITHMETIC) and not _is_among(before, _OPERATORS):
-                return True
-        if any(_is_among(part, _OPERATORS - _ARITHMETIC - {"."}) for part in parts):
-            return False
-        match parts:
-            case ["-" | "~", _, *_]:
-                return True
-            case [str(word)] if re.fullmatch(NUMBER, word):
-                return True
-            case [str(name)] | [_, ".", str(name)] if name[0] not in "?'":
-                return self._is_numeric_name(unquoted(name), is_nested)
-            case [[_Operand() as inner]]:
-                return self.is_number(inner, is_nested)
-            case [["select", _Operand() as inner, *_]] | [
-                ["select", "distinct", _Operand() as inner, *_]
-            ]:
-                return not self._is_compound and self.is_number(inner, is_nested)
-            case [str(name), list(arguments), *_]:
-                return self._is_numeric_call(name, arguments, is_nested)
-        return False
 
-    def _is_numeric_call(self, name: str, arguments: list[_Item], is_nested: bool) -> bool:
-        match name, arguments:
-            case "cast", [*_, "as", _Operand([str(declared), *_])]:
-                return is_nested and is_numeric_type(declared)
-            case "case", _:
-                results = [it for word, it in pairwise(arguments) if word in ("then", "else")]
-                # A result that goes on with a comparison is a number too.
-                return all(self.is_number(each, True) for each in _operands(results))
-            case "iif", _ if arguments.count(",") == 2:
-                results = arguments[arguments.index(",") :]
-                return all(self.is_number(each, True) for each in _operands(results))
-        if name in _CHOOSING:
-            return all(self.is_number(each, True) for each in _operands(arguments))
-        return name in _NUMERIC
+@define
+class _Types:
+    """Finds the kinds of the operands of one statement."""
 
-    def _is_numeric_name(self, name: str, is_nested: bool) -> bool:
-        """Return whether all aliases and columns that `name` can stand for are numbers."""
-        meanings = [] if name in self._resolving else self._aliases.get(name, [])
-        if not (meanings or is_nested) or (self._is_compound and meanings):
-            return False
-        declared = [
-            kind
-            for table, column, kind in self._columns()
-            if folded(column) == name and folded(table) in self._names
-        ]
-        if not (meanings or declared) or not all(map(is_numeric_type, declared)):
-            return False
+    aliases: list[tuple[str, _Operand]]
+    columns: Callable[[], list[list[str]]]
+
+    def of(self, operand: _Operand, outer: tuple[str, ...] = ()) -> set[Kind]:
+        """Return the kinds that `operand` may have, within the definitions of aliases `outer`."""
+        return {
+            _PLAIN.get(kind, "unknown") if is_plain else kind
+            for leaf, is_plain in _leaves(operand)
+            for kind in self._of_leaf(leaf, outer)
+        }
+
+    def _of_leaf(self, leaf: _Operand, outer: tuple[str, ...]) -> set[Kind]:
+        if kind := _operator(leaf):
+            return {kind}
+        match leaf.parts:
+            case ["null", *_]:
+                return set()
+            case ["cast", [*_, "as", _Operand(declared)], *_]:
+                return {_declared_kind(str(declared))}
+            case [str(name), list(), *_]:
+                return {"number" if name in _NUMERIC else "text" if name in _TEXTUAL else "unknown"}
+            case [str(word), *_] if re.fullmatch(f"{NUMBER}|true|false", word):
+                return {"number"}
+            case [str(word), *_] if re.match("'|current_(date|time|timestamp)$", word):
+                return {"text"}
+            case [_, ".", _, ".", str(name), *_] | [_, ".", str(name), *_] | [str(name), *_]:
+                return self._of_name(unquoted(name), outer)
+        return {"unknown"}
+
+    def _of_name(self, name: str, outer: tuple[str, ...]) -> set[Kind]:
+        """Return the kinds of all columns and aliases that `name` can stand for."""
+        kinds = {_declared_kind(kind) for each, kind in self.columns() if folded(each) == name}
         # In `max(price) AS price`, the inner name is the column.
-        outer, self._resolving = self._resolving, self._resolving | {name}
-        is_numeric = all(self.is_number(each, is_nested) for each in meanings)
-        self._resolving = outer
-        return is_numeric
+        for alias, meaning in self.aliases:
+            if unquoted(alias) == name and name not in outer:
+                kinds |= self.of(meaning, (*outer, name))
+        return kinds or {"numeric column" if name in ("rowid", "oid", "_rowid_") else "unknown"}
 
 
-def _is_among(part: object, words: frozenset[str]) -> bool:
-    return isinstance(part, str) and part in words
+def _declared_kind(declared: str) -> Kind:
+    return next(kind for words, kind in _DECLARED.items() if re.search(words, folded(declared)))

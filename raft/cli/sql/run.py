@@ -15,7 +15,7 @@ import click
 from raft.cli.cluster_options import Cluster, cluster_options
 from raft.cli.json_output import to_json
 from raft.cli.kv import Context
-from raft.cli.sql.comparisons import NUMBER, numeric_uses
+from raft.cli.sql.comparisons import NUMBER, ORDERINGS, Use, uses_of
 from raft.cli.sql.scripts import line_end_of, statements
 from raft.cli.tables import say
 from raft.cli.write_read import text_of
@@ -30,9 +30,9 @@ WIDEST: Final = 60
 
 _READING: Final = frozenset({"select", "values", "explain"})
 _WRITING: Final = frozenset({"insert", "replace", "update", "delete"})
-_COLUMNS: Final = """SELECT t.name, c.name, c.type FROM sqlite_master AS t,
-pragma_table_xinfo(t.name) AS c WHERE t.type IN ('table', 'view')
-AND instr(lower(?), lower(t.name))"""
+_COLUMNS: Final = """SELECT c.name, iif(t.type = 'view' AND c.type = '', 'ANY', c.type)
+FROM sqlite_master AS t, pragma_table_xinfo(t.name) AS c WHERE t.type IN ('table', 'view')
+AND instr(?, ' ' || lower(t.name) || ' ')"""
 _REMEDIES: Final = {
     "too-large": "`raft sql dump` gets all rows",
     "too-long": "--timeout gives a query more time",
@@ -67,8 +67,8 @@ def run(
     """Run STATEMENT, and print its rows as a table.
 
     VALUES are bound to its ? placeholders; they are JSON with --json. Otherwise they are strings,
-    except where they are compared with a numeric expression. Several statements run as one
-    transaction. If STATEMENT is -, it is read from standard input.
+    but numbers in a comparison with a number, and refused if their type is in doubt. Several
+    statements run as one transaction. If STATEMENT is -, it is read from standard input.
     """
     if statement in ("load", "dump"):
         raise click.UsageError(f"put the options after {statement}: raft sql {statement} ...")
@@ -107,24 +107,34 @@ def with_numbers(
     """Return `values`, with a number for each that `sql` compares with a numeric expression.
 
     Raises:
-        click.UsageError: such a comparison would have the same result for every row.
+        click.UsageError: a comparison might have the same result for every row.
     """
-    parameters: list[Any] = list(values)
-    for position, (is_ordered, is_shared) in numeric_uses(sql, columns).items():
-        if not 1 <= position <= len(values):
-            continue
-        number = _number(text := values[position - 1])
-        said = f"value {position} is {text[:60]!r} and is compared with a number"
-        if number is None and is_ordered and not is_shared:
+    uses = uses_of(sql, columns)
+    return [_bound(at, text, uses[f"?{at}"]) for at, text in enumerate(values, 1)]
+
+
+def _bound(position: int, text: str, uses: list[Use]) -> Any:
+    said, kinds = f"value {position} is {text[:60]!r}", {kind for _, kind in uses}
+    if (number := _number(text)) is None:
+        ordered = {kind for sign, kind in uses if sign in ORDERINGS}
+        # A word or a date may be meant for text of an undeclared type, but "" or "1,000" hardly is.
+        is_doubtful = "unknown" in ordered or "text" not in ordered
+        is_slip = is_doubtful and re.fullmatch(r"[-+]?[\d\s,._]*", text)
+        is_wrong = is_slip or ordered <= {"number", "numeric column"}
+        # A statement may expect the value, as in `?1 = '' OR id > ?1`.
+        if ordered and is_wrong and {("=", "text"), ("nullif", "text")}.isdisjoint(uses):
             raise click.UsageError(
-                f"{said}, which is less than any text; give a number, or use --json"
+                f"{said}, and every number is less than any text; give a number, or use --json"
             )
-        if number is not None and is_shared:
-            raise click.UsageError(
-                f"{said}, but is also used elsewhere; give each use its own ?, or use --json"
-            )
-        parameters[position - 1] = text if number is None else number
-    return parameters
+        return text
+    # Text that `raft sql` has stored in a column without a type must be found again with `=`.
+    is_untyped = any(kind == "untyped column" and sign not in ("=", "==") for sign, kind in uses)
+    if is_untyped or "unknown" in kinds or kinds >= {"number", "text"}:
+        raise click.UsageError(
+            f"{said}, and the statement does not show whether that is a number or text; write "
+            "CAST(? AS NUMERIC) or CAST(? AS TEXT), or use --json"
+        )
+    return number if "number" in kinds else text
 
 
 def _number(text: str) -> int | float | None:
@@ -138,8 +148,8 @@ def _number(text: str) -> int | float | None:
 
 
 def _columns(read: Callable[[Any], Any], sql: str) -> list[list[str]]:
-    """Return the table, name and declared type of each column of the tables in `sql`."""
-    answer = read(["query", _COLUMNS, [sql]])
+    """Return the name and declared type of each column of the tables in `sql`."""
+    answer = read(["query", _COLUMNS, [f" {' '.join(set(map(unquoted, tokens(sql))))} "]])
     if not (isinstance(answer, dict) and "rows" in answer):
         raise not_sqlite()
     return list(answer["rows"])
