@@ -438,3 +438,21 @@ async def test_a_cutoff_is_a_number_and_json_output_leaves_values_alone(sql: Typ
     assert "CAST(? AS NUMERIC)" in (await sql("SELECT * FROM sums WHERE s = ?", "7"))[2]
     assert "give a number" in (await sql('DELETE FROM "Sale" WHERE price < ?', ""))[2]
     assert (await sql('DELETE FROM "Sale" WHERE price < ?', "8"))[2] == "1 row changed.\n"
+
+
+@pytest.mark.integration
+@ensureDeferred
+async def test_json_output_overrides_the_variable(sql: Typed, monkeypatch: Any) -> None:
+    monkeypatch.setenv("RAFT_JSON", "1")
+    for options, value in (
+        ([], 1.1),
+        (["--json-output"], "1.10"),
+        (["--json-output", "--json"], 1.1),
+    ):
+        assert json.loads((await sql("SELECT ?", "1.10", *options))[1])["rows"] == [[value]]
+
+
+@pytest.mark.integration
+@ensureDeferred
+async def test_a_rollback_is_refused_in_the_terms_of_a_script(sql: Typed) -> None:
+    assert "no ROLLBACK or lone BEGIN" in (await sql("BEGIN; SELECT 1; ROLLBACK"))[2]

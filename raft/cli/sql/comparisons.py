@@ -72,11 +72,11 @@ def uses_of(sql: str, columns: Callable[[], list[list[str]]]) -> dict[str, list[
     """Return the uses of each parameter `?N`, given the names and types of the tables' columns."""
     words = list(_numbered(sql))
     found = defaultdict[str, list[Use]](list)
-    compared: dict[int, str] = {}
+    compared, groups = dict[int, str](), list[list[_Item]]()
     with suppress(RecursionError):
-        groups = list(_groups(_parse(iter(words), "")))
-        aliases = [each for items in groups for each in _aliases(items, "union" in words)]
-        types = _Types(aliases, columns)
+        _parse(iter(words), "", groups)
+        is_compound = "union" in words
+        types = _Types([it for items in groups for it in _aliases(items, is_compound)], columns)
         for one, other, sign in (each for items in groups for each in _comparisons(items)):
             for side, opposite in ((one, other), (other, one)):
                 for leaf, _ in _leaves(side):
@@ -104,27 +104,25 @@ def _numbered(sql: str) -> Iterator[str]:
         yield f"?{number}"
 
 
-def _parse(words: Iterator[str], closer: str) -> list[_Item]:
-    """Read operands and the words between them, up to `closer`."""
-    items: list[_Item] = []
+def _parse(words: Iterator[str], closer: str, groups: list[list[_Item]]) -> list[_Item]:
+    """Read operands and the words between them, up to `closer`. Add each list to `groups`."""
+    groups.append(items := list[_Item]())
     for word in words:
         if word == closer:
             break
         last = items[-1] if items else ""
         if word == "=" and _clause(items) == "set" and items[-2] in ("set", ","):
             items.append("assign")
-            continue
-        if word in _SEPARATORS:
+        elif word in _SEPARATORS:
             # IS NOT DISTINCT FROM and NOT IN compare as IS and IN do.
             if word != "not" and not (last == "is" and word in ("distinct", "from")):
                 items.append(word)
-            continue
-        if isinstance(last, str):
-            items.append(last := _Operand())
-        if word == "case":
-            last.parts += [word, _parse(words, "end")]
         else:
-            last.parts.append(_parse(words, ")") if word == "(" else word)
+            if isinstance(last, str):
+                items.append(last := _Operand())
+            last.parts += [] if word == "(" else [word]
+            if word in ("(", "case"):
+                last.parts.append(_parse(words, ")" if word == "(" else "end", groups))
     return items
 
 
@@ -132,18 +130,6 @@ def _clause(items: list[_Item]) -> _Item:
     """Return the keyword of the clause in which `items` end."""
     clauses = ("select", "from", "set", "where", "returning")
     return next((each for each in reversed(items) if each in clauses), "")
-
-
-def _groups(items: list[_Item]) -> Iterator[list[_Item]]:
-    """Yield `items`, and each list within it."""
-    yield items
-    for part in (part for each in _operands(items) for part in each.parts):
-        if isinstance(part, list):
-            yield from _groups(part)
-
-
-def _operands(items: list[_Item]) -> list[_Operand]:
-    return [each for each in items if isinstance(each, _Operand)]
 
 
 def _after(items: list[_Item], *words: str) -> list[_Operand]:
@@ -166,7 +152,7 @@ def _comparisons(items: list[_Item]) -> Iterator[tuple[_Operand, _Operand, str]]
                 yield left, _Operand(["+", listed]), "in"
             case [_Operand() as left, str(sign), _Operand() as right, *_] if sign in _COMPARISONS:
                 yield left, right, sign
-    for call in (pair for each in _operands(items) for pair in pairwise(each.parts)):
+    for call in (pair for it in items if isinstance(it, _Operand) for pair in pairwise(it.parts)):
         match call:
             case ("min" | "max" | "nullif") as name, list(listed):
                 plain = [_Operand(["+", [each]]) for each in _after(listed, "(", ",")]
@@ -213,7 +199,9 @@ def _aliases(items: list[_Item], is_compound: bool) -> Iterator[tuple[str, _Oper
         match items[at : at + 3]:
             case [_Operand([*_, list(names)]), "as", _Operand([list() | "materialized", *_])]:
                 # A common table expression names its columns.
-                yield from ((str(each.parts[0]), _Operand()) for each in _operands(names))
+                yield from (
+                    (str(it.parts[0]), _Operand()) for it in names if not isinstance(it, str)
+                )
             case [_Operand(terms), "as", _Operand([str(name)])] if _clause(items[:at]) == "select":
                 yield name, _Operand(terms if is_known else [])
             case [_Operand([*terms, last, str(name)]), *_] if _clause(items[:at]) == "select":

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import click
 
-from raft.cli.cluster_options import Cluster, cluster_options
+from raft.cli.cluster_options import Cluster, cluster_options, is_typed
 from raft.cli.json_output import to_json
 from raft.cli.kv import Context
 from raft.cli.sql.comparisons import NUMBER, ORDERINGS, Use, uses_of
@@ -72,6 +72,7 @@ def run(
     """
     if statement in ("load", "dump"):
         raise click.UsageError(f"put the options after {statement}: raft sql {statement} ...")
+    as_json = is_typed("as_json") if json_output else as_json
     context = Context(cluster, as_json)
     found, json_output = _statements_of(statement), json_output or as_json
     if not found and not values:
@@ -104,11 +105,7 @@ def run(
 def with_numbers(
     sql: str, values: Sequence[str], columns: Callable[[], list[list[str]]]
 ) -> list[Any]:
-    """Return `values`, with a number for each that `sql` compares with a numeric expression.
-
-    Raises:
-        click.UsageError: a comparison might have the same result for every row.
-    """
+    """Return `values`, as numbers where `sql` compares them with one; refuse any in doubt."""
     uses = uses_of(sql, columns)
     return [_bound(at, text, uses[f"?{at}"]) for at, text in enumerate(values, 1)]
 
@@ -123,9 +120,7 @@ def _bound(position: int, text: str, uses: list[Use]) -> Any:
         is_wrong = is_slip or ordered <= {"number", "numeric column"}
         # A statement may expect the value, as in `?1 = '' OR id > ?1`.
         if ordered and is_wrong and {("=", "text"), ("nullif", "text")}.isdisjoint(uses):
-            raise click.UsageError(
-                f"{said}, and every number is less than any text; give a number, or use --json"
-            )
+            raise click.UsageError(f"{said}, more than any number; give a number, or use --json")
         return text
     # Text that `raft sql` has stored in a column without a type must be found again with `=`.
     is_untyped = any(kind == "untyped column" and sign not in ("=", "==") for sign, kind in uses)
@@ -211,7 +206,8 @@ def _plain_refusals() -> Iterator[None]:
             raise (click.UsageError(error.detail) if is_ours else not_sqlite()) from error
         has_own = "a command may" in error.detail or "too many steps" in error.detail
         remedy = "" if has_own else _REMEDIES.get(error.reason)
-        text = error.detail or error.reason
+        text = error.detail.replace('one "many"', "one script, with no ROLLBACK or lone BEGIN")
+        text = text or error.reason
         raise click.ClickException(f"{text}; {remedy}" if remedy else text) from error
 
 
