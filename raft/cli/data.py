@@ -196,6 +196,8 @@ def set_(cluster: Cluster, as_json: bool, name: str, words: tuple[str, ...]) -> 
         raise click.UsageError("give a key and a value; put JSON in single quotes")
     key, value = words[0] if len(words) == 2 else None, words[-1]
     value = text_of(value).strip() if value == "-" else value.removeprefix("\ufeff")
+    if words[-1] == "-" and not value:
+        raise click.UsageError("standard input is empty; to store an empty string, give ''")
     try:
         if value.startswith(("{", "[")):
             _check_json(value)

@@ -78,6 +78,8 @@ def output_file(file: str) -> Iterator[IO[bytes]]:
         yield sys.stdout.buffer
         sys.stdout.buffer.flush()
         return
+    if file.endswith("/"):
+        raise click.UsageError(f"{file} is no file name; to select keys, use --prefix")
     path = os.path.abspath(file)
     try:
         temporary, descriptor = open_partial(path)

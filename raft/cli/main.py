@@ -108,6 +108,17 @@ class LazyGroup(click.Group):
             each.short_help = each.get_short_help_str(limit=sys.maxsize)
         return command
 
+    def invoke(self, ctx: click.Context) -> object:
+        """Run the subcommand. Fail after a help that a value such as `-hello` may have caused."""
+        words = ctx.args[:]
+        try:
+            return super().invoke(ctx)
+        except click.exceptions.Exit:
+            nested = getattr(self.get_command(ctx, ctx.invoked_subcommand or ""), "commands", ())
+            if any(it[:2] == "-h" for it in words) and sum(it not in nested for it in words) > 1:
+                raise click.UsageError("nothing was done; put -- before a value with -h") from None
+            raise
+
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         """Offer the subcommands without importing them."""
         names = [name for name in COMMANDS if name.startswith(incomplete)]

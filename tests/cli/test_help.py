@@ -79,3 +79,13 @@ def test_a_shell_completes_a_command(shell: str, tmp_path: Path) -> None:
         [shell, "-c", SCRIPTS[shell]], env=environment, capture_output=True, timeout=60
     )
     assert done.stdout.startswith(b"transfer"), done
+
+
+@pytest.mark.integration
+def test_a_value_that_is_read_as_a_request_for_help_is_no_success() -> None:
+    # click keeps the names of a command's help option from its first use in a process.
+    program = [sys.executable, "-c", "from raft.cli.main import main; main()"]
+    failing = dict.fromkeys(["kv set k -h", "kv set k -help", "sql select -h"], 2)
+    for line, code in (failing | {"kv set -h": 0, "lock -h": 0, "kv set k --help": 0}).items():
+        done = subprocess.run([*program, *line.split()], capture_output=True, check=False)
+        assert (line, done.returncode) == (line, code)

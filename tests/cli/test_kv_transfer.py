@@ -176,3 +176,9 @@ def test_the_coordination_machine_has_its_own_limits(kv: Any, address: str) -> N
     assert kv("export", "--prefix", "good", at=address) == (0, "")
     assert kv("import", "-", given=GOOD.encode(), at=address)[0] == 0
     assert kv("export", "--prefix", "good", at=address) == (0, f"{GOOD}\n")
+
+
+def test_a_prefix_is_not_taken_for_a_file(node: str, tmp_path: Path, capsys: Any) -> None:
+    assert main.run(["kv", "export", f"{tmp_path}/config/", "-e", node]) == 2
+    assert "--prefix" in capsys.readouterr().err
+    assert not (tmp_path / "config").exists()

@@ -565,3 +565,11 @@ async def test_the_leader_s_problems_are_told_with_their_remedy(
     assert "The disk of ?[2J is slow" in out
     assert "    iostat -x 1" in out
     assert "stopped" not in out
+
+
+def test_data_set_stores_nothing_from_an_empty_pipe(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"\n")))
+    assert main.run(["data", "set", "labels", "a", "-", "-e", "unix:none"]) == 2
+    assert "standard input is empty" in capsys.readouterr().err
