@@ -21,6 +21,7 @@ from attrs import Factory, define, evolve
 
 from raft.cli import lock_guard
 from raft.cli.cluster_options import (
+    DEFAULT_ENDPOINTS,
     Cluster,
     Interrupted,
     Seconds,
@@ -28,7 +29,7 @@ from raft.cli.cluster_options import (
     interruptible,
 )
 from raft.cli.lock_guard import CATCHABLE, Channel, now, wait_for
-from raft.errors import Timeout
+from raft.errors import RaftError, Timeout
 
 NOT_GRANTED, LOST = 75, 76
 POLL_SECONDS: Final = 0.02
@@ -59,6 +60,9 @@ class LockCommand(click.Command):
                     ctx,
                 )
             elif word == "--":
+                # Only a NAME that begins with a dash has to follow.
+                if not positionals and not next(words, "-").startswith("-"):
+                    raise click.UsageError("NAME is missing; put it before --", ctx)
                 break
             elif word in takes_value:
                 next(words, None)
@@ -113,6 +117,7 @@ def lock(
     del as_json
     if no_wait and wait_seconds:
         raise click.UsageError("give --wait or --no-wait, not both")
+    _warn_of_another_cluster(cluster)
     job = Job(command, leave_children)
     cluster = _verified_within(cluster, wait_seconds)
     try:
@@ -124,6 +129,8 @@ def lock(
                 click.echo(f"raft: the lock {name!r} was not granted", err=True)
                 return NOT_GRANTED
             code = job.run(hold.token, lease)
+    except Timeout as error:
+        raise click.ClickException(f"{error} --timeout gives the cluster more time.") from error
     except Interrupted as interruption:
         if interruption.number == signal.SIGINT:
             _die_of_sigint()
@@ -131,6 +138,18 @@ def lock(
     if job.was_interrupted and code == 128 + signal.SIGINT:
         _die_of_sigint()
     return code
+
+
+def _warn_of_another_cluster(cluster: Cluster) -> None:
+    """Warn if `raft` in COMMAND would use another cluster than the lock, which may be intended."""
+    given, config, context = map(os.getenv, ("RAFT_ENDPOINTS", "RAFT_CONFIG", "RAFT_CONTEXT"))
+    with suppress(RaftError, OSError, click.UsageError):
+        path = Path(config) if config and not given else None
+        other = Cluster.chosen((given or "").split(), path, None, False, context or None).endpoints
+        ours = {each.removeprefix("tcp:") for each in cluster.endpoints}
+        if other != DEFAULT_ENDPOINTS and ours.isdisjoint(it.removeprefix("tcp:") for it in other):
+            said = f"`raft` in the command will use {other[0]}, and not the cluster of the lock"
+            click.echo(f"raft: warning: {said}; RAFT_ENDPOINTS chooses both", err=True)
 
 
 def _verified_within(cluster: Cluster, seconds: float | None) -> Cluster:

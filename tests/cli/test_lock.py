@@ -10,13 +10,16 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from raft.blocking import BlockingClient
-from raft.cli import lock_guard, main
+from raft.cli import coordination, lock_guard, main
+from raft.cli.cluster_options import Cluster
 from raft.testing.processes import ProcessCluster
 
 RAFT = (sys.executable, "-c", "from raft.cli.main import main; main()")
@@ -110,7 +113,40 @@ def test_wait_also_limits_the_wait_for_a_cluster_that_is_down(
 ) -> None:
     words = ["lock", "job", "-e", f"unix:{tmp_path}/none", "--wait", "0.5", "-t", "600", "true"]
     assert main.run(words) not in (0, 75)
-    assert " 1 s" in capsys.readouterr().err
+    said = capsys.readouterr().err
+    assert " 1 s" in said
+    assert "--timeout" in said
+
+
+def test_the_command_is_not_taken_for_a_missing_name(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main.run(["lock", "-e", "unix:none", "--no-wait", "--", "nice", "./job"]) == 2
+    assert "NAME is missing" in capsys.readouterr().err
+
+
+@integration
+def test_another_cluster_in_the_environment_gets_a_warning(shell: Shell) -> None:
+    for endpoints, is_warned in (("unix:other", True), (shell.address, False), ("", False)):
+        environment = os.environ | {"RAFT_ENDPOINTS": endpoints}
+        words = [*shell.words, "--", "true"]
+        done = subprocess.run(words, env=environment, capture_output=True, check=True)
+        assert (b"will use unix:other" in done.stderr, bool(done.stderr)) == (is_warned, is_warned)
+
+
+@integration
+def test_a_watch_does_not_wait_for_a_revision_of_another_history(shell: Shell) -> None:
+    words = [*RAFT, "watch", "w/", "--after", "999999", "-e", shell.address]
+    assert shell.start(words).wait(WAIT_SECONDS / 6) == 4
+    with Path("out").open("w") as out:
+        shell.start([*words, "--reload"], stdout=out)
+    assert '"reset": true' in line_in("out")
+
+
+def test_a_follower_that_lags_does_not_end_a_watch(monkeypatch: pytest.MonkeyPatch) -> None:
+    revisions = {"local": 3, "linearizable": 7}
+    client = SimpleNamespace(read=lambda _, consistency: {"revision": revisions[consistency]})
+    monkeypatch.setattr(coordination, "connect", lambda _: nullcontext(client))
+    found = [coordination._await_revision(Cluster(()), after, True) for after in (3, 7, 8)]
+    assert found == [True, True, False]
 
 
 @integration
