@@ -60,9 +60,6 @@ class LockCommand(click.Command):
                     ctx,
                 )
             elif word == "--":
-                # Only a NAME that begins with a dash has to follow.
-                if not positionals and not next(words, "-").startswith("-"):
-                    raise click.UsageError("NAME is missing; put it before --", ctx)
                 break
             elif word in takes_value:
                 next(words, None)

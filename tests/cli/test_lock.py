@@ -118,11 +118,6 @@ def test_wait_also_limits_the_wait_for_a_cluster_that_is_down(
     assert "--timeout" in said
 
 
-def test_the_command_is_not_taken_for_a_missing_name(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main.run(["lock", "-e", "unix:none", "--no-wait", "--", "nice", "./job"]) == 2
-    assert "NAME is missing" in capsys.readouterr().err
-
-
 @integration
 def test_another_cluster_in_the_environment_gets_a_warning(shell: Shell) -> None:
     for endpoints, is_warned in (("unix:other", True), (shell.address, False), ("", False)):
