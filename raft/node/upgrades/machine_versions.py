@@ -180,7 +180,7 @@ class MachineVersions:
         if replica.chain is not None:
             # The formats of the two earlier base classes come before the versions of `Durable`.
             version = max(1, version - 2)
-        if versions.has_any and version > versions.active and self.upgrades.is_manual:
+        if versions.has_any and version > versions.active and self._waits_for_finalize():
             raise BadBackup(f"it is of version {version} of the state machine, {_NOT_FINAL}")
         for member in sorted(self.context.server.configuration.ids):
             oldest, newest = self.span_of(member) or (version, version)
@@ -287,8 +287,13 @@ class MachineVersions:
                 if (other := portable(command, self.required, engines)) is not command:
                     batch.payloads[at] = b"".join([payload[:start], replica.codec.encode(other)])
 
+    def _waits_for_finalize(self) -> bool:
+        # A failed migration cannot be finalized, as after the restore of a much older backup.
+        chain = self.context.replica.chain
+        return self.upgrades.is_manual and not (chain and chain.machine.migration_error)
+
     def _refuse_if_manual(self) -> None:
-        if self.upgrades.is_manual:
+        if self._waits_for_finalize():
             raise BadBackup(f"its class has another schema, {_NOT_FINAL}")
 
     def first_switch(self, queued: list[Batch]) -> list[Batch]:

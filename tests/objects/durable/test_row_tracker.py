@@ -64,7 +64,7 @@ def test_changes_do_not_go_to_a_row_that_has_moved():
         members(), [], loop("[(at + 1, row) for at, row in rows]"), changes
     )
     reverse = loop("enumerate(row for _, row in rows[::-1])")
-    assert "would change members.name" in failure(members(), [], reverse, changes)
+    assert "would undo an earlier change" in failure(members(), [], reverse, changes)
 
 
 @pytest.mark.parametrize(

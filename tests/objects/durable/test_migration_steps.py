@@ -1,0 +1,115 @@
+"""Several steps on one row in a migration, and the way back from a chain that cannot run."""
+
+from contextlib import closing
+
+import pytest
+from attrs import define
+
+from raft.errors import BadBackup, RaftError
+from raft.objects import BlockingProxy, Durable, Table, command, convert_rows, migration, query
+from raft.testing import InProcessCluster
+
+
+@define
+class Member:
+    email: str
+    name: str
+
+
+class Gym(Durable):
+    members: Table[int, Member]
+
+    @command
+    def join(self) -> None:
+        self.members[1] = Member(" ADA@x ", "ada")
+
+    @query
+    def first(self) -> Member:
+        return self.members[1]
+
+
+class Remote(BlockingProxy, Gym): ...
+
+
+def strip(gym):
+    convert_rows(gym.members, lambda row: {"email": row["email"].strip()})
+
+
+def strip_in_place(gym):
+    for each in gym.members.values():
+        each.email = each.email.strip()
+
+
+def lower(gym):
+    convert_rows(gym.members, lambda row: {"email": row["email"].lower()})
+
+
+def lower_whole(gym):
+    convert_rows(gym.members, lambda row: Member(row["email"].lower(), row["name"]))
+
+
+def title(gym):
+    convert_rows(gym.members, lambda row: {"name": row["name"].title()})
+
+
+def migrated(*steps):
+    class Second(Gym, version=2):
+        @migration(2)
+        def convert(self):
+            for step in steps:
+                step(self)
+
+    with closing(InProcessCluster(Gym, nodes=1)) as cluster:
+        Remote(cluster).join()
+        cluster.deploy(Second)
+        cluster.migrate()
+        return Remote(cluster).first()
+
+
+@pytest.mark.parametrize("first", [strip, strip_in_place])
+@pytest.mark.parametrize("second", [lower, lower_whole])
+def test_a_conversion_may_not_undo_an_earlier_step(first, second, logged_errors):
+    with pytest.raises(RaftError, match="make both changes in one function"):
+        migrated(first, second)
+    logged_errors.flush()
+
+
+@pytest.mark.parametrize("first", [strip, strip_in_place])
+def test_steps_on_other_fields_and_repeated_steps_add_up(first):
+    assert migrated(first, title, strip) == Member("ADA@x", "Ada")
+
+
+def test_a_failure_names_no_row_of_an_internal_table(logged_errors):
+    with pytest.raises(RaftError) as raised:
+        migrated(lambda gym: (gym.enqueue("mail", Member("a", "b")), 1 / 0))
+    assert "_raft_" not in str(raised.value)
+    logged_errors.flush()
+
+
+def test_the_newer_backup_can_be_restored_if_an_older_one_cannot_migrate(tmp_path, logged_errors):
+    failures = []
+
+    class Second(Gym, version=2):
+        @migration(2)
+        def convert(self):
+            title(self)
+            for each in failures:
+                raise each
+
+    old, new = str(tmp_path / "old"), str(tmp_path / "new")
+    with closing(InProcessCluster(Gym, nodes=1, upgrades="manual")) as cluster:
+        client = cluster.client()
+        Remote(cluster).join()
+        cluster.run(client.backup(old))
+        cluster.deploy(Second)
+        cluster.migrate()
+        cluster.run(client.backup(new))
+        failures.append(KeyError("amount"))
+        cluster.run(client.restore(old, replace=True))
+        with pytest.raises(BadBackup, match="finalize first"):
+            cluster.run(client.restore(new, replace=True))
+        with pytest.raises(RaftError):
+            cluster.migrate()
+        cluster.run(client.restore(new, replace=True))
+        assert Remote(cluster).first().name == "Ada"
+    logged_errors.flush()
