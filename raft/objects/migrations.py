@@ -9,10 +9,11 @@ import linecache
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from types import FrameType, FunctionType
+from types import FunctionType
 from typing import Any, Final, TypeVar
 
 from raft.errors import BadConfiguration
+from raft.objects.class_body import declare
 from raft.objects.methods import Remote
 
 Function = TypeVar("Function", bound=Callable[[Any], None])
@@ -49,9 +50,7 @@ def migration(version: int, *, keep_serving: bool = False) -> Callable[[Function
         setattr(function, _VERSION, version)
         setattr(function, KEEPS_SERVING, keep_serving)
         # A later member of the same name, or a decorator, may replace the function in its class.
-        if "__qualname__" in (body := _namespace_of(sys._getframe(1))):
-            name = getattr(function, "__name__", "migration")
-            body[_DECLARED] = (*body.get(_DECLARED, ()), (name, version))
+        declare(_DECLARED, (getattr(function, "__name__", "migration"), version))
         return function
 
     return mark
@@ -152,13 +151,6 @@ def _misplaced(kind: Any) -> Iterator[ast.FunctionDef]:
     with suppress(KeyError, RecursionError, SyntaxError, TypeError, ValueError):
         if "migration" in (source := module_source(kind)):
             yield from within(ast.parse(source), False)
-
-
-def _namespace_of(frame: FrameType) -> dict[str, Any]:
-    """Return the names of the class body or module that runs `frame`, or that has called it."""
-    while frame.f_code.co_flags & inspect.CO_OPTIMIZED and frame.f_back is not None:
-        frame = frame.f_back
-    return frame.f_locals
 
 
 def _is_marked(member: object) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import inspect
+import warnings
 from collections.abc import Callable
 from typing import TypeVar
 
@@ -50,6 +52,7 @@ class Worker:
             concurrency, stop_seconds, checked_ttl("lease_seconds", lease_seconds)
         )
         self._queues: dict[str, Dispatcher] = {}
+        self._registered: list[Callable[..., object]] = []
 
     def handler(self, queue: str) -> Callable[[F], F]:
         """Return a decorator that registers a function for the jobs of one type in `queue`.
@@ -73,6 +76,7 @@ class Worker:
             dispatcher = self._queues.get(name) or Dispatcher(name)
             dispatcher.add(Handler.of(function))
             self._queues[name] = dispatcher
+            self._registered.append(function)
             return function
 
         return register
@@ -109,4 +113,9 @@ class Worker:
                 'the worker has no handler; write @worker.handler("queue") above a function, and '
                 "import its module"
             )
+        for each in self._registered:
+            outer = getattr(inspect.getmodule(each), getattr(each, "__name__", ""), None)
+            if inspect.isfunction(outer) and vars(outer).get("__wrapped__") is each:
+                text = f"jobs bypass the decorators of {each.__name__}() above @worker.handler"
+                warnings.warn(f"{text}; write that one first", RuntimeWarning, stacklevel=3)
         return list(self._queues.values())

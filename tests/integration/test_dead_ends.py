@@ -131,7 +131,7 @@ async def test_after_a_regular_snapshot_that_lacks_state(make_cluster, install):
     await stop(cluster)
     install(["names"])
     text = await refusal(cluster)
-    assert "snapshot() and restore() lose state" in text
+    assert "its snapshots lose state" in text
     assert await follow_the_steps(cluster, text) == ["bob", "last"]
 
 

@@ -91,3 +91,16 @@ HELPER = "class Later:\n    def go(self, app): app.start_timer('t', 1, app.sweep
 def test_the_rollback_names_each_command_that_a_timer_may_call(edits):
     step = checked(shop(), shop(*SWEEP, *edits)).plan[-1]
     assert "no pending timer or pass calls sweep(). The timer of a new schedule ends by" in step
+
+
+def test_a_new_migration_under_a_version_that_has_passed_is_refused():
+    def release(version, name):
+        body = method("@migration(2)", f"def {name}(self) -> None: ...")
+        return shop(*keywords(f"version={version}"), *body)
+
+    report = checked(release(2, "first"), release(3, "second"))
+    assert not report.ok
+    assert "The new migration second() for version 2 will never run." in texts(report)
+    kept = checked(release(2, "first"), release(3, "first"))
+    assert kept.ok
+    assert "No migration will run." in texts(kept)

@@ -84,6 +84,8 @@ CONTROL_FLOW = [
     ("working().drain(client)", "cluster|RaftClient"),
 ]
 
+UNIQUE = "Index[int, str, Order]('orders', lambda _, row: row.amount, unique=True)"
+
 DECLARATIONS = [
     ("def go(self) -> int: return self.total", "no fields, so read it in a @query"),
     ("def go(self) -> None: self.total = 1", "assign it in a method with @command"),
@@ -112,6 +114,12 @@ DECLARATIONS = [
     ("@command\ndef go(self) -> None: list(self.former('orders'))", "migration"),
     ("@command\ndef go(self) -> None: convert_rows(self.orders, dict)", "migration"),
     ("@command\ndef go(self) -> None: start_pass('p', 'orders', self.add)", "a table"),
+    (f"by = {UNIQUE},", "an index of orders has no name"),
+    (UNIQUE, "an index of orders has no name"),
+    (f"class Meta:\n    constraints = [{UNIQUE}]", "an index of orders has no name"),
+    (f"by = {UNIQUE}\n@query\ndef go(self) -> int: return len(self.by.find(1))", "^0$"),
+    ("@(lambda f: lambda self: f(self))\n@command(every=5)\ndef go(self) -> None: ...", "hides"),
+    ("@command\n@command(every=5)\ndef go(self) -> int: return 1", "^1$"),
     ("version = 2\n@migration(2)\ndef go(self) -> None: ...", "version"),
 ]
 

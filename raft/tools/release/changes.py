@@ -159,9 +159,16 @@ class Changes:
 
     def _compare_versions(self) -> None:
         old, new = self.old.version, self.new.version
+        for at, each in zip(self.served.plan.migrations, self.new.migrations, strict=True):
+            if self.old.format > 2 and at <= old and each not in self.old.migrations:
+                self._change(each.partition("(")[0]).refuse(
+                    f"The new migration {each} will never run.", "Give it a new version."
+                )
         if old == new:
             return
         change = self._change("version", f"The version was {old}, and is {new}.")
+        if new > old and not self.due:
+            change.say("No migration will run.")
         if new < old:
             change.stop_nodes(
                 "its version is below that of the data", f"Write version={old} again."

@@ -80,6 +80,7 @@ def describe(served: Served, workers: Sequence[Worker] = ()) -> Description:
         _queues(kind, workers, writer),
         writer.types,
         dict(_initial_digests(served)),
+        [f"{each.__name__}() for version {at}" for at, each in served.plan.migrations.items()],
     )
 
 

@@ -131,6 +131,7 @@ class Description(Struct, omit_defaults=True):
     queues: dict[str, Queue] = {}
     types: dict[str, Type] = {}
     initial: dict[str, str] = {}
+    migrations: list[str] = []
 
     @property
     def has_workers(self) -> bool:

@@ -9,6 +9,7 @@ from typing import Any, Final, get_args, get_origin
 import msgspec
 
 from raft.errors import BadConfiguration, CommandError
+from raft.objects import class_body
 from raft.objects.base import RESERVED
 from raft.objects.durable.methods.broken_reference import (
     BrokenReference,
@@ -154,6 +155,13 @@ def _check_decorators(kind: Any) -> None:
                     f"{kind.__name__}.{name}(): no proxy can call it, because another decorator is "
                     f"above {mark}; write {mark} first"
                 )
+    for each in class_body.hidden(kind, "_raft_declared_schedules"):
+        member = inspect.getattr_static(kind, name := getattr(each, "__name__", ""), None)
+        if not each.name and getattr(member, "_raft_recurrence", None) != each.recurrence:
+            raise BadConfiguration(
+                f"{kind.__name__}.{name}(): a decorator or another method of that name hides its "
+                "schedule; write @command first"
+            )
 
 
 def _drops_schedule(method: Any) -> bool:
