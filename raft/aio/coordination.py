@@ -30,7 +30,7 @@ from raft.coordination.blocks import (
 from raft.coordination.client import Clauses
 from raft.coordination.elections import Succession
 from raft.coordination.locks import doubt_of
-from raft.coordination.queues import V, job_type
+from raft.coordination.queues import V, finished_by, job_type
 from raft.errors import BadConfiguration
 from raft.interfaces import Value
 from raft.machines.coordination.queues import ATTEMPTS
@@ -38,6 +38,15 @@ from raft.runtime.arguments import refuse_generator
 
 T = TypeVar("T")
 P = ParamSpec("P")
+
+
+def _marked_as_coroutine_function(function: T) -> T:
+    """Let `asyncio` and `unittest.mock` treat `function` as an `async def`."""
+    if hasattr(inspect, "markcoroutinefunction"):
+        return cast("T", inspect.markcoroutinefunction(function))
+    # Python 3.11 has only this private mark.
+    vars(function)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
+    return function
 
 
 class AsyncCoordination:
@@ -160,14 +169,21 @@ class AsyncCoordination:
         """Return a page of `[key, value, revision]`. Pass its last key as `after` for the next."""
         return await self._remote.call(lambda c: c.scan(prefix, limit, after)).wait_async()
 
-    async def commit(
+    @_marked_as_coroutine_function
+    def commit(
         self, conditions: Clauses, then: Clauses, otherwise: Clauses = ()
-    ) -> tuple[bool, list[Any]]:
+    ) -> Coroutine[Any, Any, tuple[bool, list[Any]]]:
         """Atomically run the operations `then` if all conditions hold, or else `otherwise`.
 
         Returns whether the conditions held, and the results of the operations that ran.
         """
-        clauses = self._remote.client.plain([conditions, then, otherwise])
+        # The coroutine may never start, and the item's block must not remove the item then.
+        for item in finished_by(then, {}):
+            item._finishing.expect_commit()
+        return self._commit([conditions, then, otherwise])
+
+    async def _commit(self, given: list[Clauses]) -> tuple[bool, list[Any]]:
+        clauses = self._remote.client.plain(given)
         return await self._remote.call(lambda c: c.commit(*clauses)).wait_async()
 
     def watch(self, key: str, *, after: int | None = None, reload: bool = False) -> AsyncWatch:
@@ -511,15 +527,6 @@ class _PendingItem(Coroutine[Any, Any, "AsyncItem[V]"]):
 
     async def __aexit__(self, kind: ErrorType, error: object, traceback: object) -> None:
         await self._item.__aexit__(kind, error, traceback)
-
-
-def _marked_as_coroutine_function(function: T) -> T:
-    """Let `asyncio` and `unittest.mock` treat `function` as an `async def`."""
-    if hasattr(inspect, "markcoroutinefunction"):
-        return cast("T", inspect.markcoroutinefunction(function))
-    # Python 3.11 has only this private mark.
-    vars(function)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
-    return function
 
 
 class AsyncQueue(Generic[V]):

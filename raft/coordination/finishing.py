@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raft.errors import BadConfiguration, CommandError
+from raft.errors import BadConfiguration, CommandError, Refused
 
 
 class Finishing:
@@ -27,10 +27,10 @@ class Finishing:
         self._call = f"{command}() with finishing="
         self.forget_error()
 
-    def begin_commit(self) -> None:
-        """Record the start of a commit that stores the item's result, and finishes it."""
+    def expect_commit(self) -> None:
+        """Record the call of a commit that stores the item's result, and finishes it."""
         self._call = "commit() with item.finish"
-        self.begin()
+        self.forget_error()
 
     def end_commit(self, outcome: bool | BaseException) -> None:
         """Record the error of such a commit, or whether its conditions were true."""
@@ -58,6 +58,11 @@ class Finishing:
         """Whether only a command or an explicit `done` may remove the item."""
         is_open = bool(self.running or self.unawaited)
         return is_open or (bool(self._call) and not self._is_handled())
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether a call may have finished the item without an answer."""
+        return bool(self._call) and not isinstance(self._error, Refused)
 
     def error(self) -> BaseException:
         """Return the reason for which no command has removed the item."""

@@ -58,6 +58,8 @@ class Watch:
         self._history = access.client._history
         self._incarnations = self._history.incarnations
         """They identify the history to which `_after` belongs."""
+        self._is_resumed = bool(after)
+        """Whether `after` has yet to be checked, since it may be from a deleted cluster."""
         self._ready: deque[KeyChange] = deque()
         self._asking: Deferred[None] | None = None
         self._is_closed = False
@@ -108,7 +110,8 @@ class Watch:
 
         One change may wake thousands of watches, so the cost of each matters.
         """
-        if self._after is None or self._history.may_have_begun_anew(self._incarnations):
+        is_in_doubt = self._is_resumed or self._history.may_have_begun_anew(self._incarnations)
+        if self._after is None or is_in_doubt:
             return Deferred.fromCoroutine(self._fetch())
         turn = self._access.rate_limiter.wait()
         return self._try() if turn is None else turn.addCallback(self._try)
@@ -133,7 +136,11 @@ class Watch:
 
     async def _fetch(self) -> None:
         try:
-            if self._after is not None and self._history.may_have_begun_anew(self._incarnations):
+            if self._is_resumed:
+                revision, self._is_resumed = await self._revision(), False
+                if isinstance(self._after, int) and revision < self._after:
+                    raise HistoryGone(revision)
+            elif self._after is not None and self._history.may_have_begun_anew(self._incarnations):
                 await self._check_history(self._after)
             elif self._after is not None:
                 self._take(await self._access.retry(self._wait))

@@ -53,7 +53,8 @@ def check_thread(reactor: Any, what: str) -> None:
     if type(reactor) is MonotonicReactor and reactor.thread and reactor.thread != get_ident():
         raise WrongThread(
             f"{what} was called from the thread {threading.current_thread().name!r}; use "
-            "twisted.internet.threads.blockingCallFromThread, or a raft.blocking.BlockingClient"
+            "a raft.blocking.BlockingClient, Twisted's blockingCallFromThread, or for an AsyncNode "
+            "asyncio.run_coroutine_threadsafe"
         )
 
 

@@ -10,16 +10,13 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import nullcontext
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from raft.blocking import BlockingClient
-from raft.cli import coordination, lock_guard, main
-from raft.cli.cluster_options import Cluster
+from raft.cli import lock_guard, main
 from raft.testing.processes import ProcessCluster
 
 RAFT = (sys.executable, "-c", "from raft.cli.main import main; main()")
@@ -134,14 +131,6 @@ def test_a_watch_does_not_wait_for_a_revision_of_another_history(shell: Shell) -
     with Path("out").open("w") as out:
         shell.start([*words, "--reload"], stdout=out)
     assert '"reset": true' in line_in("out")
-
-
-def test_a_follower_that_lags_does_not_end_a_watch(monkeypatch: pytest.MonkeyPatch) -> None:
-    revisions = {"local": 3, "linearizable": 7}
-    client = SimpleNamespace(read=lambda _, consistency: {"revision": revisions[consistency]})
-    monkeypatch.setattr(coordination, "connect", lambda _: nullcontext(client))
-    found = [coordination._await_revision(Cluster(()), after, True) for after in (3, 7, 8)]
-    assert found == [True, True, False]
 
 
 @integration

@@ -47,6 +47,7 @@ class IdleTime:
     skipped_seconds: float = 0.0
     _calls: dict[DelayedCall, tuple[SimulatedHost, Lease | None]] = Factory(dict)
     """The delayed calls of the test, and those that renew a lease."""
+    _holders: dict[Lease, SimulatedHost] = Factory(dict)
 
     def note(self, host: SimulatedHost, call: DelayedCall, delay: float) -> None:
         """Remember a new delayed call, unless it is one of txraft's periodic ones."""
@@ -64,7 +65,7 @@ class IdleTime:
             frame.f_locals["call"] in self._calls
         )
         if isinstance(owner, Lease):
-            self._calls[call] = host, owner
+            self._calls[call], self._holders[owner] = (host, owner), host
         elif is_timeout or is_repeated or not module.startswith("raft."):
             self._calls[call] = host, None
 
@@ -97,6 +98,11 @@ class IdleTime:
             for host, lease in self._calls.values()
             if lease and not (lease.is_lost or host.is_paused or host.is_cut_off)
         }
+        holders = self._holders.items()
+        self._holders = {it: host for it, host in holders if host.is_alive and it.seconds_left > 0}
+        # Their clocks stand still in a skip, so they would trust a lease that has ended.
+        if any(host.is_paused or host.is_cut_off for host in self._holders.values()):
+            return
         gaps = [most_seconds, *(call.getTime() - self.network.now for call in own)]
         if (seconds := min(*gaps, _idle_seconds(leader, live))) < SHORTEST_SECONDS:
             return

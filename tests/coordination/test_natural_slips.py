@@ -1,0 +1,62 @@
+"""Slips with items and watches, and a lost lease in a test's cluster."""
+
+import asyncio
+from contextlib import closing
+
+import pytest
+
+from raft.aio import AsyncCoordination
+from raft.coordination import HistoryGone, LeaseInDoubt, LeaseLost
+from raft.errors import BadConfiguration
+from raft.replica import Replica
+from raft.replica.machine import adapted, take
+from raft.testing import InProcessCluster
+from tests.slips.shop import Shop
+
+
+@pytest.fixture
+def cluster():
+    with closing(InProcessCluster(Shop)) as made:
+        yield made
+
+
+def test_an_item_stays_if_its_commit_never_starts(cluster, caplog):
+    async def main():
+        c = AsyncCoordination(cluster.async_client())
+        await c.queue("q").put(1)
+        async with c.queue("q").get() as item:
+            c.commit([], [["set", "result", 1], item.finish]).close()
+        async with c.queue("q").get(timeout=5) as again:
+            await c.commit([], [["set", "result", 1], again.finish])
+        return again.attempt, sum((await c.queue("q").counts()).values())
+
+    assert asyncio.run(main()) == (2, 0)
+    assert "is put back" in caplog.text
+
+
+def test_a_watch_does_not_wait_for_a_revision_of_a_deleted_cluster(cluster):
+    c = cluster.blocking_coordination()
+    first = c.set("k", 1)
+    c.set("k", 2)
+    with pytest.raises(HistoryGone):
+        next(c.watch("k", after=999))
+    assert next(c.watch("k", after=999, reload=True)).reset
+    change = next(c.watch("k", after=first, reload=True))
+    assert (change.reset, change.items) == (False, [("k", 2)])
+
+
+@pytest.mark.parametrize("fault", ["cut_off", "pause"])
+def test_a_holder_doubts_its_lease_before_the_lock_passes_on(cluster, fault):
+    c = cluster.coordination()
+    hold = cluster.run(c.lock("a").acquire())
+    getattr(cluster, fault)(c)
+    cluster.advance(3600)
+    assert cluster.run(cluster.coordination().lock("a").try_acquire())
+    with pytest.raises((LeaseInDoubt, LeaseLost)):
+        hold.check()
+
+
+def test_a_second_use_of_an_instance_names_its_class():
+    take(machine := Replica(adapted(Shop())).machine)
+    with pytest.raises(BadConfiguration, match="Shop instance was already used"):
+        take(machine)
