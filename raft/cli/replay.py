@@ -252,6 +252,8 @@ def _machine_class(name: str | None, config: NodeConfig | None) -> Callable[...,
     if name is None:
         if config is None:
             raise click.UsageError("give --machine, or the node's configuration file with --config")
+        if config.node.machine == "kv":
+            click.echo("raft: the file names kv; an embedded node may need --machine", err=True)
         return config.machine_class()
     beside = [config.node.machine_path, config.path.absolute().parent] if config else []
     return load_machine(as_machine(name), [Path.cwd(), *filter(None, beside)])

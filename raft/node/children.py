@@ -20,12 +20,14 @@ class Children:
     Attributes:
         updates: each makes a running `LeaderService` check whether its child should run.
         stops: each stops a child that runs or is stopping, and fires when it has stopped.
+        faults: each returns why a child that should run does not, or "".
         holds: the number of reasons for which no child may start.
     """
 
     reactor: Any
     updates: list[Callable[[], None]] = Factory(list)
     stops: list[Callable[[], Deferred[None]]] = Factory(list)
+    faults: list[Callable[[], str]] = Factory(list)
     holds: int = 0
 
     async def stop(self, seconds: float = STOP_SECONDS) -> None:

@@ -439,7 +439,7 @@ class World:
             SimpleNamespace(check_thread=list),
         )
         node.observe = lambda _: list
-        children = SimpleNamespace(updates=self.updates, stops=[], holds=0)
+        children = SimpleNamespace(updates=self.updates, stops=[], faults=[], holds=0)
         turns = SimpleNamespace(is_open=True)
         node.components = SimpleNamespace(context=context, children=children, turns=turns)
         return leader_service.LeaderService(node, child)

@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+from raft.cli import main
 from raft.codec import PLAIN
 from raft.errors import BadConfiguration
 from raft.formats import records
@@ -557,3 +558,10 @@ def test_a_signal_leaves_no_file_even_if_the_machine_catches_it(
     assert (done.returncode, done.stdout, done.stderr) == (130, b"", b"raft: interrupted\n")
     assert sorted(file.parent.iterdir()) == [data, scratch]
     assert list(scratch.iterdir()) == []
+
+
+def test_it_says_that_a_file_names_the_default_store(data: Path, tmp_path: Path, capsys) -> None:
+    main.run(["init", str(tmp_path / "files"), "--nodes", "1"])
+    directory = write_directory(data, ADDS, Tally())
+    main.run(["replay", str(directory), "--config", str(tmp_path / "files/node1.toml")])
+    assert "an embedded node may need --machine" in capsys.readouterr().err

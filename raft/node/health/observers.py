@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from inspect import isgeneratorfunction
 from typing import Any
 
 from attrs import Factory, define, frozen
@@ -38,8 +39,8 @@ class Observers:
 
     def add(self, observer: Observer) -> Callable[[], None]:
         """Register `observer`, and return a function that unregisters it."""
-        if not callable(observer):
-            raise BadConfiguration(f"observer is a {type(observer).__name__}; give a function")
+        if not callable(observer) or isgeneratorfunction(observer):
+            raise BadConfiguration(f"observer is {observer!r}; give a function, and no generator")
         self._observers.append(observer)
         return lambda: self._observers.remove(observer) if observer in self._observers else None
 

@@ -1,0 +1,86 @@
+"""A child that would run everywhere, or nowhere, is refused or shown in the status."""
+
+from contextlib import closing
+
+import pytest
+from twisted.application.internet import TimerService
+from twisted.application.service import MultiService, Service
+from twisted.internet.defer import Deferred
+
+from raft import LeaderService, OrderedServices
+from raft.coordination import SingletonService
+from raft.errors import BadConfiguration
+from raft.testing import InProcessCluster
+
+
+@pytest.fixture
+def cluster():
+    with closing(InProcessCluster()) as made:
+        yield made
+
+
+def leading(cluster, child):
+    node = cluster.nodes[cluster.leader]
+    LeaderService(node, child).startService()
+    cluster.advance(3)
+    return node
+
+
+def effects(node):
+    return [each["effect"] for each in node.status()["problems"]]
+
+
+def test_a_child_of_a_running_parent_is_refused(cluster):
+    parent, child = MultiService(), Service()
+    child.setServiceParent(parent)
+    parent.startService()
+    owners = (
+        LeaderService(cluster.nodes["n1"], child),
+        SingletonService(child, cluster.coordination(), "s"),
+    )
+    for each in owners:
+        with pytest.raises(BadConfiguration, match="another parent"):
+            each.startService()
+
+
+class Generator(Service):
+    def startService(self):
+        yield
+
+
+class Coroutine(Service):
+    async def startService(self): ...
+
+
+def grouped(_term):
+    Coroutine().setServiceParent(group := OrderedServices())
+    return group
+
+
+@pytest.mark.parametrize(
+    ("child", "cause"),
+    [(lambda _: Generator(), "add inlineCallbacks"), (grouped, "async startService of Coroutine")],
+)
+def test_a_start_that_would_never_run_is_in_the_status(cluster, child, cause, logged_errors):
+    (effect,) = effects(leading(cluster, child))
+    assert "fails to start" in effect
+    assert cause in str(logged_errors.flush())
+
+
+def test_a_leader_that_waits_for_its_former_child_is_in_the_status(cluster):
+    call = Deferred()
+    node = leading(cluster, TimerService(1, lambda: call))
+    first, other = node.id, next(id for id in cluster.nodes if id != node.id)
+    assert effects(node) == []
+    cluster.run(node.transfer_leadership(other, timeout=20))
+    cluster.run(cluster.nodes[other].transfer_leadership(first))
+    cluster.advance(3)
+    assert "has not stopped" in effects(node)[0]
+    call.callback(None)
+    cluster.advance(3)
+    assert effects(node) == []
+
+
+def test_a_generator_is_no_observer(cluster):
+    with pytest.raises(BadConfiguration, match="no generator"):
+        cluster.nodes["n1"].observe(Generator().startService)
