@@ -83,7 +83,7 @@ async def allow(c: Coordination, user: str, limit: int = 100, seconds: float = 6
         then=[["set", key, 1, {"ttl": seconds}]],
         otherwise=[["add", key, 1]],
     )
-    return is_first or count <= limit
+    return (1 if is_first else int(count)) <= limit
 
 
 async def announce(c: Coordination, service: str, address: str) -> None:

@@ -57,6 +57,7 @@ def test_a_rate_is_limited_in_each_window(raft_cluster: InProcessCluster) -> Non
         assert [run(recipes.allow(c, "ada", 2, 5)) for _ in range(3)] == [True, True, False]
         assert run(recipes.allow(c, "bo", 2, 5))
         raft_cluster.advance(6)
+    assert not run(recipes.allow(c, "eve", limit=0))
 
 
 def test_a_server_is_listed_while_it_can_be_reached(raft_cluster: InProcessCluster) -> None:

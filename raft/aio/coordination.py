@@ -30,11 +30,11 @@ from raft.coordination.blocks import (
 from raft.coordination.client import Clauses
 from raft.coordination.elections import Succession
 from raft.coordination.locks import doubt_of
-from raft.coordination.queues import V, finished_by, job_type
+from raft.coordination.queues import V, finished_by, iterated, job_type
 from raft.errors import BadConfiguration
 from raft.interfaces import Value
 from raft.machines.coordination.queues import ATTEMPTS
-from raft.runtime.arguments import refuse_generator
+from raft.runtime.arguments import refuse_decimals, refuse_generator
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -183,6 +183,7 @@ class AsyncCoordination:
         return self._commit([conditions, then, otherwise])
 
     async def _commit(self, given: list[Clauses]) -> tuple[bool, list[Any]]:
+        refuse_decimals(given[0])
         clauses = self._remote.client.plain(given)
         return await self._remote.call(lambda c: c.commit(*clauses)).wait_async()
 
@@ -552,7 +553,7 @@ class AsyncQueue(Generic[V]):
         return self
 
     async def __anext__(self) -> AsyncItem[V]:
-        return await self.get()
+        return iterated(await self.get())
 
     async def put(self, value: V, *, delay: float = 0, attempts: int = ATTEMPTS) -> int:
         """Add an item that becomes available after `delay` seconds; return its id."""

@@ -33,18 +33,18 @@ from raft.coordination.blocks import (
     Claim,
     ErrorType,
     block_exit,
-    current_owner,
+    blocking_owner,
     entering,
 )
 from raft.coordination.client import Clauses
 from raft.coordination.deferreds import shielded
 from raft.coordination.elections import Succession
 from raft.coordination.locks import report_doubt
-from raft.coordination.queues import V, job_type
+from raft.coordination.queues import V, iterated, job_type
 from raft.errors import BadConfiguration
 from raft.interfaces import Value
 from raft.machines.coordination.queues import ATTEMPTS
-from raft.runtime.arguments import refuse_generator
+from raft.runtime.arguments import refuse_decimals, refuse_generator
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -204,6 +204,7 @@ class BlockingCoordination:
 
         Returns whether the conditions held, and the results of the operations that ran.
         """
+        refuse_decimals(conditions)
         clauses = self._remote.client.plain([conditions, then, otherwise])
         return self._remote.call(lambda c: c.commit(*clauses)).wait()
 
@@ -333,7 +334,7 @@ class BlockingLock:
         return f"<BlockingLock {self.name!r}>"
 
     def __enter__(self) -> BlockingHold:
-        block, owner = entering(self), current_owner()
+        block, owner = entering(self), blocking_owner()
         call = self._lock.acquire(owner, None)
         try:
             block.abandon = call.abandon
@@ -359,7 +360,7 @@ class BlockingLock:
             LeaseLost: the lease ended while the request waited.
             AlreadyHeld: this thread would wait for itself.
         """
-        owner = current_owner()
+        owner = blocking_owner()
         call = self._lock.acquire(owner, timeout)
         try:
             hold = self._hold(call.wait())
@@ -371,7 +372,7 @@ class BlockingLock:
 
     def try_acquire(self) -> BlockingHold | None:
         """Acquire the lock if it is free, and otherwise return None without waiting."""
-        owner = current_owner()
+        owner = blocking_owner()
         call = self._lock.try_acquire(owner)
         try:
             granted = call.wait()
@@ -423,7 +424,7 @@ class BlockingHold:
     def __enter__(self) -> Self:
         block = entering(self)
         block.abandon = partial(recipes.abandon, self._hold)
-        block.own(self._claim, self, current_owner())
+        block.own(self._claim, self, blocking_owner())
         return self
 
     @block_exit
@@ -567,7 +568,7 @@ class BlockingQueue(Generic[V]):
         return self
 
     def __next__(self) -> BlockingItem[V]:
-        return self.get()
+        return iterated(self.get())
 
     def put(self, value: V, *, delay: float = 0, attempts: int = ATTEMPTS) -> int:
         """Add an item that becomes available after `delay` seconds; return its id."""

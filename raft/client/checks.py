@@ -20,7 +20,7 @@ _WITH_PATH: Final = re.compile(r"unix:|=")
 
 def checked_timeout(seconds: float) -> float:
     """Return `seconds` if it is a valid timeout; otherwise raise `BadCommand`."""
-    if isinstance(seconds, int | float) and 0 < seconds <= LONGEST_SECONDS:
+    if isinstance(seconds, int | float) and seconds is not True and 0 < seconds <= LONGEST_SECONDS:
         return seconds
     raise BadCommand(
         f"timeout is {seconds!r}; give a number of seconds above 0, at most {LONGEST_SECONDS:g}"

@@ -59,7 +59,8 @@ _value: Final = attrgetter("value")
 def typed(error: CommandError) -> RaftError:
     """Convert a refusal by the state machine into its specific error class, if it has one."""
     if error.reason == "no-lease":
-        return LeaseLost(error.detail)
+        cause = " has expired, or a revoke or a restore has ended it"
+        return LeaseLost(error.detail + cause * error.detail.startswith("lease "))
     if error.reason == "history-gone":
         return HistoryGone(int(error.detail))
     if error.reason in ("unknown-command", "unknown-query") or error.detail == NO_CALL:

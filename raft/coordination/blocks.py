@@ -10,6 +10,7 @@ abandoned.
 
 from __future__ import annotations
 
+import asyncio
 import threading
 import weakref
 from collections.abc import Callable, Coroutine
@@ -73,6 +74,13 @@ def current_owner() -> Owner:
     owner = owner or Owner()
     owner.token = _owner.set(owner)
     return owner
+
+
+def blocking_owner() -> Owner:
+    """Return the owner of a blocking call. It blocks all asyncio tasks of its thread."""
+    if asyncio._get_running_loop() is None:
+        return current_owner()
+    return cast("Owner", vars(_looked_up).setdefault("owner", Owner()))
 
 
 class Conflict(Enum):

@@ -17,7 +17,7 @@ class Finishing:
 
     def __init__(self) -> None:
         self.running: list[None] = []
-        self.unawaited = ""
+        self.unawaited, self.is_iterated = "", False
         self._call = ""
         self._error: BaseException | None = None
         self._is_handled: Callable[[], bool] = bool

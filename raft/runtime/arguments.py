@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from decimal import Decimal
 from inspect import isasyncgenfunction, isgeneratorfunction
 from numbers import Real
 from os import PathLike
 
-from raft.errors import BadConfiguration
+from raft.errors import BadCommand, BadConfiguration
 
 
 def refuse_plain(name: str, given: object, wanted: str) -> None:
@@ -34,3 +35,11 @@ def refuse_generator(function: object) -> None:
     """Raise `TypeError` if a call of `function` would run none of its code under a lock."""
     if isgeneratorfunction(function) or isasyncgenfunction(function):
         raise TypeError("run() cannot run a generator; iterate over it while you hold the lock")
+
+
+def refuse_decimals(conditions: object) -> None:
+    """Raise `BadCommand` if a condition of a commit would order a `Decimal` as its string."""
+    for each in conditions if isinstance(conditions, list | tuple) else ():
+        match each:
+            case ["value", _, "<" | ">" | "<=" | ">=", Decimal()]:
+                raise BadCommand("a Decimal is compared as a string; use integers, such as cents")

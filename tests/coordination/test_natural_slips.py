@@ -1,12 +1,14 @@
 """Slips with items and watches, and a lost lease in a test's cluster."""
 
 import asyncio
-from contextlib import closing
+import gc
+from contextlib import closing, suppress
+from dataclasses import make_dataclass
 
 import pytest
 
 from raft.aio import AsyncCoordination
-from raft.coordination import HistoryGone, LeaseInDoubt, LeaseLost
+from raft.coordination import AlreadyHeld, HistoryGone, LeaseInDoubt, LeaseLost
 from raft.errors import BadConfiguration
 from raft.replica import Replica
 from raft.replica.machine import adapted, take
@@ -60,3 +62,46 @@ def test_a_second_use_of_an_instance_names_its_class():
     take(machine := Replica(adapted(Shop())).machine)
     with pytest.raises(BadConfiguration, match="Shop instance was already used"):
         take(machine)
+
+
+def test_a_loop_that_finishes_no_item_warns_and_one_that_does_is_silent(cluster):
+    queue = cluster.blocking_coordination().queue("q")
+    queue.put(1), queue.put(2)
+    with next(queue):
+        pass
+    with pytest.warns(RuntimeWarning, match="never finished") as warned:
+        next(queue), cluster.advance(1), gc.collect()
+    assert len(warned) == 1
+
+
+def test_a_blocking_lock_refuses_a_second_task_of_its_thread(cluster):
+    c = cluster.blocking_coordination()
+
+    async def view():
+        with c.lock("a"):
+            await asyncio.sleep(0)
+
+    async def main():
+        return await asyncio.gather(view(), view(), return_exceptions=True)
+
+    first, second = asyncio.run(main())
+    assert (first, type(second)) == (None, AlreadyHeld)
+    asyncio.run(view())
+
+
+def test_a_failed_item_names_the_exception_of_its_block(cluster):
+    queue = cluster.blocking_coordination().queue("q")
+    queue.put(1, attempts=1)
+    with suppress(ZeroDivisionError), queue.get() as item:
+        item.value /= 0
+    failed = cluster.run(cluster.client().read(["failed", "q", 9, 0, True]))
+    assert failed == [[item.id, 1, "ZeroDivisionError"]]
+
+
+def test_an_item_of_another_class_is_logged(caplog):
+    charge, refund = (make_dataclass(name, [("cents", int)]) for name in ("Charge", "Refund"))
+    with closing(InProcessCluster(nodes=1)) as cluster:
+        c = cluster.blocking_coordination()
+        c.queue("q", refund).put(refund(5))
+        c.queue("q", charge).get().done()
+    assert "'Refund' is taken for a Charge" in caplog.text

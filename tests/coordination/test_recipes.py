@@ -367,7 +367,9 @@ def test_an_item_that_fails_is_kept_until_it_is_retried(cluster: Any) -> None:
     assert cluster.run(queue.failed()) == [[id, "x"]]
     assert cluster.run(gatherResults([queue.retry(id), queue.drop(id)])) == [True, False]
     Outcome(queue.get()).deferred.cancel()
-    assert cluster.run(anext(queue)).attempt == 1
+    item = cluster.run(anext(queue))
+    assert item.attempt == 1
+    cluster.run(item.done())
 
 
 def test_missed_dates_are_one_run_and_a_restart_repeats_none(

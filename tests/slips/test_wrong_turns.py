@@ -7,6 +7,7 @@ import re
 import warnings
 from contextlib import closing
 from datetime import timedelta
+from decimal import Decimal
 from textwrap import indent
 
 import pytest
@@ -76,6 +77,11 @@ CONTROL_FLOW = [
     ("cluster.blocking_coordination().lock('l').run(coroutine)", "cannot run a coroutine"),
     ("list(cluster.blocking_coordination().lock('l').run(lambda: (n for n in [1])))", r"^\[1\]$"),
     ("co.lock('l').run(coroutine)", "^1$"),
+    ("co.lock('l').acquire(True)", "timeout is True"),
+    ("raft.RaftClient('127.0.0.1:1/app')", "a path after the port"),
+    ("co.commit([['value', 'k', '>', Decimal(1)]], [])", "compared as a string"),
+    ("run(aio_co().commit([['value', 'k', '>', Decimal(1)]], []))", "compared as a string"),
+    ("cluster.blocking_coordination().commit([['value', 'k', '<', Decimal(1)]], [])", "a string"),
     ("co.lock('l').run(1)", "not callable"),
     ("held().lease.guard(coroutine)", "function"),
     ("held().tell(object())", "object"),
@@ -186,7 +192,7 @@ def test_a_wrong_partner_or_call(line, expected, tmp_path_factory):
 
         names = vars(shop) | scene.names()
         names |= {each.__name__: each for each in (generator, coroutine, timedelta, ProcessCluster)}
-        names |= {"shop": lambda: serving(shop.Shop), "kv": kv}
+        names |= {"shop": lambda: serving(shop.Shop), "kv": kv, "Decimal": Decimal}
         names["aio_co"] = lambda: names["aio"].AsyncCoordination(scene.cluster.async_client())
         found = outcome(lambda: scene.run(eval(line, names)))
     assert re.search(expected, found, re.M), found

@@ -16,7 +16,15 @@ from raft.objects.durable.values.annotations import node_of
 from raft.objects.durable.values.job_names import JobNames, all_names
 from raft.objects.durable.values.marks import with_marks, without_marks
 from raft.objects.durable.values.models import models_in
-from raft.objects.durable.values.nodes import MACHINE_VERSION, TAG, Anything, Loading, Node, storing
+from raft.objects.durable.values.nodes import (
+    MACHINE_VERSION,
+    TAG,
+    Anything,
+    Loading,
+    Node,
+    report_once,
+    storing,
+)
 from raft.objects.durable.values.record_classes import record_class
 from raft.objects.durable.values.records import Record, name_of
 from raft.objects.durable.values.shapes import Misfit
@@ -198,5 +206,11 @@ def _class_for(expected: Record, tag: object, facts: JobFacts) -> type | None:
         raise ValueError(
             f"it is a {tag}, and this worker expects a {expected.tag}. "
             f"To take both, give the worker the type {expected.tag} | {tag}"
+        )
+    if facts.marks is None:
+        # Only the cluster of a `Durable` class knows whether these are two names of one class.
+        report_once(
+            f"An item of the class {tag!r:.100} is taken for a {expected.tag}. If that is another "
+            "kind of job, give the queue both classes as a union, or use another queue"
         )
     return None

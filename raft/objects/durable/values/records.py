@@ -345,8 +345,8 @@ class Record(Node):
             name = min(map(str, unknown))[:100]
             raise Misfit(
                 f"it has {name} and lacks {missing[0]}, which may be one field under two names",
-                "name it in `renamed` of the Durable class, or the deleted one in `retired`. "
-                f"Or give {self.cls.__name__} both fields until such jobs are done",
+                f"give {self.cls.__name__} both fields until such jobs are done. A Durable class "
+                "can instead name it in `renamed`, or the deleted one in `retired`",
             )
 
     def _with_stored_names(self, plain: Any, how: Loading) -> Any:
