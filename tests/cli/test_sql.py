@@ -456,3 +456,22 @@ async def test_json_output_overrides_the_variable(sql: Typed, monkeypatch: Any) 
 @ensureDeferred
 async def test_a_rollback_is_refused_in_the_terms_of_a_script(sql: Typed) -> None:
     assert "no ROLLBACK or lone BEGIN" in (await sql("BEGIN; SELECT 1; ROLLBACK"))[2]
+
+
+@pytest.mark.integration
+@ensureDeferred
+async def test_a_definition_that_writes_cannot_use_gets_a_warning(sql: Typed) -> None:
+    assert await sql("CREATE TABLE log (a); CREATE VIEW v AS SELECT random()") == (0, "", "")
+    trigger = "CREATE TRIGGER r AFTER INSERT ON log BEGIN UPDATE log SET a = randomblob(8); END"
+    for definition in trigger, "CREATE TABLE t (a DEFAULT (randomblob(8)))":
+        code, _, warned = await sql(definition)
+        assert (code, warned[:8]) == (0, "Warning:")
+        assert "use raft_uuid()" in warned
+
+
+def test_a_script_may_define_the_tables_of_sqlite_as_dot_schema_does(tmp_path: Path) -> None:
+    table = "CREATE TABLE a (id INTEGER PRIMARY KEY AUTOINCREMENT);"
+    own = "CREATE TABLE sqlite_sequence(name,seq); CREATE TABLE sqlite_stat1(tbl,idx,stat);"
+    (tmp_path / "script").write_text(table + own)
+    assert staging.stage(tmp_path / "script", "script", tmp_path / "copy") == []
+    assert content_of(tmp_path / "copy") == content_of(made(str(tmp_path / "plain"), table))

@@ -1,15 +1,16 @@
 """All small statements with one argument of `raft sql`, against what their user means.
 
 The user means an argument of the type of the stored values. A statement must give that result on
-SQLite, or be refused with a remedy that gives it.
+SQLite, or get a refusal or a warning with a remedy that gives it.
 """
 
 from __future__ import annotations
 
+import io
 import random
 import sqlite3
 from collections import Counter
-from contextlib import closing
+from contextlib import closing, redirect_stderr
 from functools import cache, partial
 from itertools import product
 from typing import Any
@@ -51,11 +52,9 @@ def each_of(text: str) -> list[str]:
     return text.replace("\n", "; ").split("; ")
 
 
-def is_left_to_the_user(side: str, use: str, argument: str) -> bool:
+def is_left_to_the_user(side: str, argument: str) -> bool:
     """Name the statements on numbers that look exactly like working statements on text."""
-    is_equal_to_untyped_column = side in ("u", "copied", "(SELECT u FROM t)") and use == "X = ?"
-    is_word_beside_undeclared = argument in WORDS and side in each_of(UNDECLARED)
-    return is_equal_to_untyped_column or is_word_beside_undeclared
+    return argument in WORDS and side in each_of(UNDECLARED)
 
 
 def must_run(side: str, use: str, argument: str, of_numbers: bool) -> bool:
@@ -86,15 +85,18 @@ def judge(database: sqlite3.Connection, side: str, use: str, text: str, of_numbe
     has_meaning = not of_numbers or text in NUMBERS or use in each_of(BY_EQUALITY)
     columns = cache(partial(_columns, lambda query: {"rows": rows(*query[1:])}, sql))
     try:
-        bound = with_numbers(sql, [text], columns)
+        with redirect_stderr(io.StringIO()) as warning:
+            bound = with_numbers(sql, [text], columns)
     except click.UsageError as error:
         # With --json, the user binds `meant` itself.
         if "--json" not in error.message:
             return "wrong"
         return "needlessly refused" if must_run(side, use, text, of_numbers) else "refused"
+    if "--json" in warning.getvalue():
+        return "needlessly refused" if must_run(side, use, text, of_numbers) else "warned"
     if has_meaning and rows(sql, bound) == rows(sql, [meant]):
         return "right"
-    return "left" if of_numbers and is_left_to_the_user(side, use, text) else "wrong"
+    return "left" if of_numbers and is_left_to_the_user(side, text) else "wrong"
 
 
 @pytest.mark.slow
@@ -110,3 +112,31 @@ def test_a_statement_does_what_its_user_means_or_is_refused(seed: int) -> None:
     print(Counter(outcomes.values()))
     failed = [each for each in outcomes.items() if each[1] in ("wrong", "needlessly refused")]
     assert not failed[:: len(failed) // 20 + 1]
+
+
+STORES = """UPDATE t SET i = 1, X = @; INSERT INTO t (r, X) VALUES (1, @)
+INSERT OR IGNORE INTO main.t (X, r) VALUES (NULL, 1), (@, 2) RETURNING i, r
+REPLACE INTO t (r, "X") SELECT 1, @ FROM t; INSERT INTO t VALUES (ROW)
+INSERT INTO t (rowid) VALUES (1) ON CONFLICT DO UPDATE SET r = 1, X = @"""
+VALUES = """?; coalesce(?, 0); CAST(? AS TEXT); CAST(? AS NUMERIC); ? + 1; max(?, 1)
+json_set('{}', '$.a', ?); json_insert('{}', '$.a', ?); json_replace('{"a":1}', '$.a', ?)
+json_array(1, ?); json_object('a', ?); json_quote(?); json_array(CAST(? AS TEXT))"""
+
+
+@pytest.mark.parametrize("store", each_of(STORES))
+def test_a_warning_comes_if_the_type_of_a_stored_value_matters(store: str) -> None:
+    def stored(sql: str, value: object) -> tuple[list[Any], list[list[str]]]:
+        with closing(sqlite3.connect(":memory:")) as database:
+            database.executescript(f"{SCHEMA} INSERT INTO t (i) VALUES (1)")
+            database.execute(sql, [value]).fetchall()
+            columns = _columns(lambda it: {"rows": database.execute(*it[1:]).fetchall()}, sql)
+            return database.execute("SELECT * FROM t").fetchall(), columns
+
+    for column, value in product("pnsu", each_of(VALUES)):
+        row = ", ".join(value if each == column else "NULL" for each in "irpndsbuj")
+        sql = store.replace("X", column).replace("@", value).replace("ROW", row)
+        meant, columns = stored(sql, 6)
+        with redirect_stderr(io.StringIO()) as warning:
+            (bound,) = with_numbers(sql, ["6"], columns.copy)
+            assert with_numbers(sql.replace("max", "ifnull"), ["pen"], columns.copy) == ["pen"]
+        assert warning.getvalue().count("--json") == (stored(sql, bound)[0] != meant), sql

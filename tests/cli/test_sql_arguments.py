@@ -151,7 +151,7 @@ def test_a_number_that_may_also_be_meant_as_text_is_refused() -> None:
 
 
 def test_the_columns_are_read_only_if_their_types_decide() -> None:
-    sql = "UPDATE t SET n = ? WHERE length(name) > ?"
+    sql = "UPDATE t SET n = n + ? WHERE length(name) > ?"
     assert with_numbers(sql, ["1", "2"], lambda: pytest.fail("it has read them")) == ["1", 2]
 
 

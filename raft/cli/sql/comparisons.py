@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from itertools import combinations, pairwise
+from itertools import combinations, cycle, pairwise
 from typing import Final, Literal
 
 from attrs import Factory, define
@@ -34,6 +34,7 @@ _SEPARATORS: Final = _COMPARISONS | frozenset(
     limit match not notnull offset on or order regexp returning select set then union values when
     where window""".split()
 )
+_INTO_JSON: Final = re.compile(r"jsonb?_(\w*(array|object|insert)|quote|replace|set)")
 _NUMERIC: Final = frozenset(
     """abs acos asin atan atan2 avg ceil ceiling changes cos count cume_dist degrees dense_rank exp
     floor instr json_array_length julianday last_insert_rowid length ln log log10 log2 mod ntile
@@ -57,7 +58,7 @@ _Item = _Operand | str
 Kind = Literal["number", "text", "numeric column", "converting column", "untyped column", "unknown"]
 """What an operand holds. A converting column, such as a DATE, may hold numbers or text."""
 Use = tuple[str, Kind]
-"""The sign and the other side of a comparison. Any other use has no sign, and takes text."""
+"""A comparison's sign and other side. Any other use takes text, with no sign or with "stored"."""
 _DECLARED: Final[dict[str, Kind]] = {
     "int|real|floa|doub|decimal|bool": "numeric column",
     "char|clob|text": "text",
@@ -84,6 +85,11 @@ def uses_of(sql: str, columns: Callable[[], list[list[str]]]) -> dict[str, list[
                     if isinstance(word, str) and word.startswith("?"):
                         compared[id(leaf)] = word
                         found[word] += [(sign, kind) for kind in types.of(opposite)]
+        for column, value in (each for items in groups for each in _stores(items, types)):
+            for leaf, _ in _leaves(value):
+                is_bare = [it[:1] for it in leaf.parts] == ["?"] and id(leaf) not in compared
+                if is_bare and (column is None or "untyped column" in types.of(column)):
+                    found[str(leaf.parts[0])].append(("stored", "text"))
     for word in Counter(it for it in words if it[0] == "?") - Counter(compared.values()):
         found[word].append(("", "text"))
     return found
@@ -132,7 +138,7 @@ def _clause(items: list[_Item]) -> _Item:
     return next((each for each in reversed(items) if each in clauses), "")
 
 
-def _after(items: list[_Item], *words: str) -> list[_Operand]:
+def _after(items: Sequence[_Item], words: Sequence[str] = ("(", ",")) -> list[_Operand]:
     """Return the expressions that follow `words`. One that is no single operand is empty."""
     return [
         _Operand() if end in (*_COMPARISONS, "and", "or", "like") else each
@@ -155,10 +161,26 @@ def _comparisons(items: list[_Item]) -> Iterator[tuple[_Operand, _Operand, str]]
     for call in (pair for it in items if isinstance(it, _Operand) for pair in pairwise(it.parts)):
         match call:
             case ("min" | "max" | "nullif") as name, list(listed):
-                plain = [_Operand(["+", [each]]) for each in _after(listed, "(", ",")]
+                plain = [_Operand(["+", [each]]) for each in _after(listed)]
                 yield from ((one, other, name) for one, other in combinations(plain, 2))
             case "case", [_Operand() as left, *rest]:
-                yield from ((left, each, "when") for each in _after(rest, "when"))
+                yield from ((left, each, "when") for each in _after(rest, ["when"]))
+
+
+def _stores(items: list[_Item], types: _Types) -> Iterator[tuple[_Operand | None, _Operand]]:
+    """Yield each value that `items` store, after its column, or after None if it goes into JSON."""
+    for at, item in enumerate(items):
+        match items[at : at + 3]:
+            case [_Operand() as column, "assign", _Operand() as value]:
+                yield column, value
+            case [_Operand([*head, last]), "values" | "select" as verb, _] if "into" in head:
+                into = _after(last) or [_Operand([f"[{folded(it)}]"]) for it, _ in types.columns()]
+                rows = (it for it in _after(items[at + 1 :], [verb, ","]) if it.parts)
+                values = (it for row in rows for it in _after(row.parts[0]) or [row])
+                yield from zip(cycle(into), values)
+        for name, listed in pairwise(item.parts if isinstance(item, _Operand) else ()):
+            if isinstance(name, str) and _INTO_JSON.fullmatch(name):
+                yield from ((None, each) for each in _after(listed))
 
 
 def _leaves(operand: _Operand, is_plain: bool = False) -> Iterator[tuple[_Operand, bool]]:
@@ -168,11 +190,11 @@ def _leaves(operand: _Operand, is_plain: bool = False) -> Iterator[tuple[_Operan
         case ["+", *rest]:
             found, is_plain = [_Operand(rest)], True
         case ["coalesce" | "ifnull" | "max" | "min" | "nullif", list(items), *_]:
-            found, is_plain = _after(items, "(", ",", "distinct"), True
+            found, is_plain = _after(items, ["(", ",", "distinct"]), True
         case ["case" | "iif", list(items), *_]:
-            found, is_plain = _after(items, "then", "else", ","), True
+            found, is_plain = _after(items, ["then", "else", ","]), True
         case [list(items), *_]:
-            found = _after(items, "(", ",", "select", "distinct", "values")
+            found = _after(items, ["(", ",", "select", "distinct", "values"])
     if not found:
         yield operand, is_plain
     for each in found:

@@ -22,8 +22,10 @@ from raft.cli.write_read import text_of
 from raft.errors import CommandError
 from raft.interfaces import CONSISTENCIES
 from raft.machines.sqlite.migrations import SETTINGS
-from raft.machines.sqlite.rules import STORED_PRAGMAS
+from raft.machines.sqlite.rules import STORED_PRAGMAS, VARYING_FUNCTIONS
+from raft.machines.sqlite.schema_check import later_refusals
 from raft.machines.sqlite.tokens import tokens, unquoted, verb_of
+from raft.machines.sqlite.versions import NEWEST
 
 WIDEST: Final = 60
 """The maximum column width. A longer value is printed in full, but does not widen its column."""
@@ -33,6 +35,7 @@ _WRITING: Final = frozenset({"insert", "replace", "update", "delete"})
 _COLUMNS: Final = """SELECT c.name, iif(t.type = 'view' AND c.type = '', 'ANY', c.type)
 FROM sqlite_master AS t, pragma_table_xinfo(t.name) AS c WHERE t.type IN ('table', 'view')
 AND instr(?, ' ' || lower(t.name) || ' ')"""
+_CASTS: Final = "write CAST(? AS NUMERIC) or CAST(? AS TEXT), or use --json"
 _REMEDIES: Final = {
     "too-large": "`raft sql dump` gets all rows",
     "too-long": "--timeout gives a query more time",
@@ -81,7 +84,6 @@ def run(
     if values and len(found) != 1:
         raise click.UsageError(f"VALUES need a single statement, but STATEMENT has {len(found)}")
     parameters = [context.value(each, "VALUES") for each in values]
-    results: list[Any]
     with context.connect() as client, _plain_refusals():
         read = partial(client.read, consistency=consistency or "", max_age=max_age)
         if values and not as_json:
@@ -92,9 +94,12 @@ def run(
             answer = read(["query", found[0], parameters])
         else:
             answer = client.write(["execute", found[0], parameters])
-    results = answer if isinstance(answer, list) else [answer]
+    results: list[Any] = answer if isinstance(answer, list) else [answer]
     if not all(isinstance(each, dict) and "rows" in each for each in results):
         raise not_sqlite()
+    for words in (list(tokens(each)) for each in found if verb_of(each) == "create"):
+        for text in later_refusals(words, VARYING_FUNCTIONS, NEWEST):
+            click.echo(f"Warning: writes that use this {words[1]} may fail: {text}", err=True)
     if json_output:
         click.echo(to_json(answer))
     else:
@@ -123,12 +128,12 @@ def _bound(position: int, text: str, uses: list[Use]) -> Any:
             raise click.UsageError(f"{said}, more than any number; give a number, or use --json")
         return text
     # Text that `raft sql` has stored in a column without a type must be found again with `=`.
-    is_untyped = any(kind == "untyped column" and sign not in ("=", "==") for sign, kind in uses)
-    if is_untyped or "unknown" in kinds or kinds >= {"number", "text"}:
-        raise click.UsageError(
-            f"{said}, and the statement does not show whether that is a number or text; write "
-            "CAST(? AS NUMERIC) or CAST(? AS TEXT), or use --json"
-        )
+    untyped = {sign for sign, kind in uses if kind == "untyped column" or sign == "stored"}
+    if untyped - {"=", "==", "stored"} or "unknown" in kinds or kinds >= {"number", "text"}:
+        doubt = "the statement does not show whether that is a number or text"
+        raise click.UsageError(f"{said}, and {doubt}; {_CASTS}")
+    if untyped and "number" not in kinds:
+        click.echo(f"Warning: {said}, which stays text and equals no number; {_CASTS}", err=True)
     return number if "number" in kinds else text
 
 

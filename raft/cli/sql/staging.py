@@ -181,6 +181,8 @@ def _is_wanted(sql: str) -> bool:
             return setting not in _STORAGE_PRAGMAS
         case ["vacuum", *rest] if "into" not in rest:
             return False
+        case ["create", "table", "sqlite_sequence" | "sqlite_stat1" | "sqlite_stat4", *_]:
+            return False
         case ["rollback", *rest] if "to" not in rest:
             raise ValueError(
                 "the script rolls back its own work, as the dump of a damaged file does"

@@ -51,7 +51,7 @@ def check_schema(statements: list[Value], version: int, is_late: Callable[[], bo
             except CommandError as error:
                 errors.append([at, error.detail])
                 break
-            warnings += ([at, text] for text in _warnings(words, functions.failing, version))
+            warnings += ([at, text] for text in later_refusals(words, functions.failing, version))
     return {"errors": errors, "warnings": warnings}
 
 
@@ -111,7 +111,8 @@ def _parentheses(words: list[str]) -> Iterator[_Parenthesis]:
             outer.items[-1].append(word)
 
 
-def _warnings(words: list[str], failing: frozenset[str], version: int) -> list[str]:
+def later_refusals(words: list[str], failing: frozenset[str], version: int) -> list[str]:
+    """Return why writes will fail that use what a CREATE with the tokens `words` defines."""
     # Views are for queries, which may use all functions. An index that fails cannot be created.
     if words[1] not in ("table", "trigger"):
         return []
