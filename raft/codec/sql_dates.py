@@ -1,6 +1,6 @@
-"""The refusal of a naive `datetime` as a parameter of the SQLite machine's statements.
+"""The refusal of a naive `datetime` or a set as parameters of the SQLite machine's statements.
 
-It is encoded as a string with a "T" before the time, where SQLite and `sqlite3` have a space. The
+A `datetime` is encoded with a "T" before the time, where SQLite and `sqlite3` have a space. The
 two sort differently, so a comparison would select the wrong rows. A node gets only the string, so
 the caller has to check. One with a time zone is no string, and the node refuses it.
 """
@@ -39,6 +39,9 @@ def refuse_naive_dates(command: Any) -> None:
     for each in statements:
         match each:
             case [str(sql), given]:
+                count = len(given) if isinstance(given, (set, frozenset)) and _SQL.match(sql) else 0
+                if count > 1 and not re.search(rf"(?i)\bin\s*\((\s*\?\s*,?){{{count}}}\)", sql):
+                    raise BadCommand("a set has no order; pass the parameters for SQL as a list")
                 for value in given if isinstance(given, (list, tuple)) else _values(given):
                     if type(value) is datetime and value.tzinfo is None and _SQL.match(sql):
                         raise BadCommand(

@@ -128,3 +128,10 @@ def test_a_naive_datetime_is_no_parameter(command: object) -> None:
 )
 def test_other_commands_may_have_one(command: object) -> None:
     assert PLAIN.encode(command) == PLAIN.encode_result(command)
+
+
+def test_a_set_is_refused_as_parameters_if_their_order_matters() -> None:
+    with pytest.raises(BadCommand, match="a set has no order"):
+        PLAIN.encode(["execute", "INSERT INTO t VALUES (?, ?)", {"ada", "bob"}])
+    for sql, given in ("SELECT 1 IN (?, ?)", {1, 2}), ("SELECT ?", {1}), ("report", {1, 2}):
+        assert PLAIN.decode(PLAIN.encode(["query", sql, given])) == ["query", sql, list(given)]
