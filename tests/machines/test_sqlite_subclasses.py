@@ -283,3 +283,12 @@ def test_the_tools_begin_with_that_version_too() -> None:
         assert cluster.version == 5
         cluster.storm(30, lambda rng: rng.choice([1, -1]))
     check_determinism(Ledger, [-1, 1, -1], processes=0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kind", "version"), [(SQLiteDatabase, 5), (Unversioned, 5), (Inheriting, 1), (Assigning, 1)]
+)
+def test_a_simulation_has_old_versions_only_if_they_are_the_users(kind: Any, version: int) -> None:
+    with SimCluster(kind) as cluster:
+        assert cluster.version == version

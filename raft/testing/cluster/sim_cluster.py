@@ -135,10 +135,11 @@ class SimCluster(Generic[M]):
         self._run_until(lambda: self.leader or self._has_stopped_node, ELECTED_SECONDS)
         if self._has_stopped_node:
             self._raise()
-        replica = self._auditor.replica
-        # The versions of a `Durable` class are those of txraft, and not of the application.
-        first = first_tested(replica.versions) if replica.chain is None else replica.versions.newest
-        if first > 1:
+        replica, own = self._auditor.replica, own_object(self._auditor.machine)
+        # The versions of a `Durable` class or a built-in machine are not those of the application.
+        mro = (it for it in (own, *type(own).__mro__) if "version" in getattr(it, "__dict__", ()))
+        is_ours = replica.chain or next(mro, object).__module__.startswith("raft.machines.")
+        if (first := replica.versions.newest if is_ours else first_tested(replica.versions)) > 1:
             self.switch(first)
 
     # Inspection.
@@ -334,8 +335,8 @@ class SimCluster(Generic[M]):
     def switch(self, version: int | None = None, timeout: float = WAIT_SECONDS) -> None:
         """Switch the cluster to a state machine version, by default the newest.
 
-        A cluster starts at version 1, as a real one does. Each node switches when it applies the
-        version entry.
+        A cluster starts at version 1 if the versions are your own, and otherwise at the newest.
+        Each node switches when it applies the version entry.
 
         Raises:
             BadConfiguration: the state machine does not support that version.
