@@ -245,6 +245,19 @@ def test_with_manual_upgrades_the_first_node_rehearses_and_stays_ready(start):
     assert "In its rehearsal, the migration changes prices in 2 rows." in finalized
 
 
+def test_a_restore_ends_the_result_of_a_rehearsal(start, tmp_path):
+    shop = start(3, upgrades="manual")
+    first = shop.nodes[0]
+    shop.do("self.prices['water'] = 'free'")
+    raft("backup", tmp_path / "bad", "-e", first.address)
+    shop.do("self.prices['water'] = '0'")
+    shop.deploy(migrating(), first)
+    shop.problem(first, "shrinking")
+    raft("restore", tmp_path / "bad", "--replace", "--yes", "-e", first.address)
+    assert "ValueError" in shop.problem(first, "rehearsal")
+    assert "successfully" not in raft("status", "-e", first.address)
+
+
 def test_reads_go_on_during_a_migration_and_the_state_before_it_can_be_restored(start, tmp_path):
     shop = start()
     (node,) = shop.nodes

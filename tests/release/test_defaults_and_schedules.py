@@ -104,3 +104,20 @@ def test_a_new_migration_under_a_version_that_has_passed_is_refused():
     kept = checked(release(2, "first"), release(3, "first"))
     assert kept.ok
     assert "No migration will run." in texts(kept)
+
+
+def test_a_migration_that_gets_a_new_version_is_refused():
+    def release(version):
+        body = method(f"@migration({version})", "def to_cents(self) -> None: ...")
+        return shop(*keywords(f"version={version}"), *body)
+
+    report = checked(release(2), release(3))
+    assert (report.ok, "will run again" in texts(report)) == (False, True)
+
+
+def test_changed_dates_are_reported():
+    def monthly(hour):
+        return shop(*method(f"@command(cron='0 {hour} 1 * *')", "def bill(self) -> None: ..."))
+
+    assert checked(monthly(3), monthly(3)).changes == []
+    assert "was '0 3 1 * *', and is '0 6 1 * *'" in texts(checked(monthly(3), monthly(6)))

@@ -56,7 +56,7 @@ AGREEMENT_SECONDS = 0.05
 
 _NOT_FINAL = (
     "which would prevent a rollback to the previous release; run raft upgrade finalize first, or "
-    'restart the nodes with node.upgrades = "automatic"'
+    'restart the nodes with node.upgrades = "automatic". If that migration fails, restore again'
 )
 
 Span = tuple[int, int]

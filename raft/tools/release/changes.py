@@ -159,10 +159,17 @@ class Changes:
 
     def _compare_versions(self) -> None:
         old, new = self.old.version, self.new.version
+        names = {each.partition("(")[0] for each in self.old.migrations}
         for at, each in zip(self.served.plan.migrations, self.new.migrations, strict=True):
-            if self.old.format > 2 and at <= old and each not in self.old.migrations:
-                self._change(each.partition("(")[0]).refuse(
+            name, is_new = each.partition("(")[0], each not in self.old.migrations
+            if is_new and at <= old and self.old.format > 2:
+                self._change(name).refuse(
                     f"The new migration {each} will never run.", "Give it a new version."
+                )
+            elif is_new and name in names:
+                self._change(name).refuse(
+                    f"The migration {name}() has run, and will run again.",
+                    "Keep its version, or give a new migration a new name.",
                 )
         if old == new:
             return
@@ -191,6 +198,8 @@ class Changes:
                 change.stop_nodes(field.problem)
             elif field in converted:
                 change.say(f"The migration converts {field.name}.")
+                if len(self.due) > 1:
+                    change.say("It fails if two due migrations use it; deploy one at a time.")
             else:
                 remedy = f"Let it use convert_rows() or self.former({field.name!r})."
                 change.refuse(
@@ -296,6 +305,11 @@ class Changes:
     def _compare_method(self, name: str, old: Method, new: Method) -> None:
         if old.scheduled != new.scheduled:
             self._change(name, f"The schedule of {name}() {'ends' if old.scheduled else 'is new'}.")
+        elif old.dates not in ("", new.dates):
+            dates = f"was {old.dates!r}, and is {new.dates!r}"
+            self._change(name, f"The schedule of {name}() {dates}.").say(
+                "A deploy between an old and a new date repeats or skips that run."
+            )
         if old.kind != new.kind:
             change = self._change(name, f"{name}() was a {old.kind}, and is a {new.kind}.")
             change.assume(Condition.MAY_WRITE, f"{name}()")

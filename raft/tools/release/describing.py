@@ -143,6 +143,7 @@ def _method(operation: Operation, writer: _Writer) -> Method:
         writer.members(arguments),
         "" if operation.name == operation.stored_name else operation.name,
         bool(operation.recurrence),
+        " ".join(str(each) for each in operation.recurrence or () if each is not None),
     )
 
 

@@ -94,13 +94,14 @@ class Index(Struct, omit_defaults=True):
 
 
 class Method(Struct, omit_defaults=True):
-    """A command or a query. A `scheduled` one has `cron` or `every`."""
+    """A command or a query. A `scheduled` one has `cron` or `every`, which give its `dates`."""
 
     kind: Literal["command", "query"]
     result: str
     arguments: dict[str, Member] = {}
     name: str = ""
     scheduled: bool = False
+    dates: str = ""
 
 
 class Refusal(Struct, omit_defaults=True):

@@ -315,7 +315,7 @@ def test_a_pass_skips_the_row_to_which_another_refers(logged_texts):
         assert cluster.see("list(self.authors)") == [500]
     (text,) = (each for each in logged_texts if "has skipped a row" in each)
     assert "'purge'" in text
-    assert "the index by_author (BrokenReference)" in text
+    assert "the index by_author (BrokenReference), from 10 to 500" in text
 
 
 STAFF = """
