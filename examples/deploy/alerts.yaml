@@ -45,6 +45,11 @@ groups:
         annotations:
           summary: "The nodes' data differ. Run raft status."
       # A deploy that changes the format of the snapshots makes them differ until it is complete.
+      - alert: RaftSecondCluster
+        expr: max by (namespace, job) (raft_problems{kind="split"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Two clusters of {{ $labels.job }} take writes. Run raft status."
       - alert: RaftSnapshotsDiffer
         expr: max by (namespace, job) (raft_problems{kind="snapshots-differ"}) > 0
         for: 30m
@@ -180,7 +185,7 @@ groups:
         expr: raft_tls_expires_seconds < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} ends soon. Run raft certs renew."
+          summary: "The certificate of {{ $labels.instance }} ends soon. Run raft certs renew --all."
       - alert: RaftCertificateNotLoaded
         expr: raft_tls_reload_failed == 1
         for: 5m

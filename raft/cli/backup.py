@@ -93,6 +93,13 @@ def _warn_if_encrypted(client: BlockingClient) -> None:
             )
 
 
+def _warn_if_foreign(cluster: Cluster, found: Backup) -> None:
+    with suppress(RaftError), cluster.connect() as client:
+        ids = client.status()["cluster_id"], found.meta.cluster_id
+        if len({str(each).partition("+")[0] for each in ids}) > 1:
+            click.echo(printable(f"raft: {found.path} is a backup of another cluster"), err=True)
+
+
 def _warn_if_unreachable(cluster: Cluster, wait_seconds: float) -> None:
     """Say why no node answers within the ordinary timeout, if a much longer wait follows."""
     if wait_seconds >= 2 * cluster.timeout_seconds:
@@ -168,6 +175,7 @@ def restore(
         return _verify(file, keys, as_json)
     with _verified_file(file, keys) as (path, found):
         if replace:
+            _warn_if_foreign(cluster, found)
             consent.ask(cluster, yes, name, f"replace its entire state with {found.path}?", file)
         elif name is not None:
             consent.check_name(cluster, True, name)

@@ -68,7 +68,7 @@ def recover(
         return show(directories, as_json, keys)
     chosen, *others = (survey(directory, keys) for directory in directories)
     if cluster_id not in (None, theirs := chosen.identity.cluster_id):
-        raise BadConfiguration(f"{chosen.path} belongs to the cluster {theirs}, not {cluster_id}")
+        raise BadConfiguration(f"{chosen.path} has the cluster id {theirs}, not {cluster_id}")
     intended = plan(
         chosen,
         others,

@@ -35,18 +35,18 @@ def status(cluster: Cluster, as_json: bool) -> int:
     """Show whether writes and reads work, each node's progress, and any problems.
 
     The command queries the given nodes and every member that they list. The exit code is 0 if the
-    leader answered and either writes work or all nodes that answered run with --hold. Otherwise it
-    is 1.
+    leader answered and either writes work or all nodes that answered run with --hold. Otherwise,
+    or if a second cluster is serving, it is 1.
     """
     rows = gather(cluster)
-    leader = _leader(rows)
+    leader, is_split = _leader(rows), _has_problem(rows, "split")
     if as_json:
         click.echo(as_json_text(rows))
     else:
         if leader and cluster.endpoints is DEFAULT_ENDPOINTS:
             # The defaults are those of three nodes, and the cluster may have fewer.
             rows = [row for row in rows if row.id or row.status or row.foreign]
-        is_well = _writes_work(leader) and not leader.get("unusable_fields")
+        is_well = _writes_work(leader) and not (is_split or leader.get("unusable_fields"))
         say(_verdict(rows), "green" if is_well else "red", bold=True)
         heads = "node role term leader commit applied last members address".split()
         print_table(heads, [_cells(row) for row in rows], [_colour(row) for row in rows])
@@ -59,7 +59,7 @@ def status(cluster: Cluster, as_json: bool) -> int:
         if held := [row.id for row in rows if (row.status or {}).get("machine_held")]:
             say(f"No entries are applied on {', '.join(held)}: started with --hold.")
     is_held = bool(leader) and all(row.status.get("machine_held") for row in rows if row.status)
-    return 0 if _writes_work(leader) or is_held else FAILING
+    return 0 if (_writes_work(leader) or is_held) and not is_split else FAILING
 
 
 def _leader(rows: Sequence[Row]) -> dict[str, Any]:
@@ -94,8 +94,15 @@ def _verdict(rows: Sequence[Row]) -> str:
     answers = [row.status for row in rows if row.status]
     if all(each.get("members") == [] or each.get("removed") for each in answers) and not leader:
         return "No member of a cluster has answered."
+    if _has_problem(rows, "split"):
+        return "Two clusters take writes."
     facts = {key: leader.get(key) for key in ("role", "unusable_fields")}
-    return verdict(facts | {"writes_work": _writes_work(leader), "reads_work": _reads_work(leader)})
+    reads_work = _reads_work(leader) and not _has_problem(rows, "no-majority")
+    return verdict(facts | {"writes_work": _writes_work(leader), "reads_work": reads_work})
+
+
+def _has_problem(rows: Sequence[Row], kind: str) -> bool:
+    return any(each["kind"] == kind for each in problems_in(rows))
 
 
 def _print_errors(rows: Sequence[Row]) -> None:

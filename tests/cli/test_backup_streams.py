@@ -11,6 +11,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -22,9 +23,11 @@ from twisted.internet.threads import deferToThread
 from raft import RaftClient
 from raft.cli.main import run
 from raft.formats.backup_file import BackupReader, BackupWriter
+from raft.machines.kv import KeyValueStore
 from raft.machines.sqlite import SQLiteDatabase
 from raft.replica.backups import content_around
 from raft.security.keys import Keyring
+from raft.testing import InProcessCluster
 from raft.transport.ports import address_of
 from tests.node.running import Nodes
 from tests.node.sqlite_damage import HEADER, INDEX, ROW, backup_with
@@ -264,3 +267,13 @@ def test_a_backup_says_why_it_is_still_waiting(tmp_path, capsys):
     first, _ = capsys.readouterr().err.splitlines()
     assert first.startswith("raft: no node has answered yet, so this waits for up to 0.4 s.")
     assert "refused" in first
+
+
+@pytest.mark.integration
+@pytest_twisted.ensureDeferred
+async def test_the_backup_of_another_cluster_is_named_as_such(node, tmp_path):
+    with closing(InProcessCluster(KeyValueStore, nodes=1)) as other:
+        other.run(other.client().backup(str(tmp_path / "other")))
+    script = "raft backup ../own; for f in own other; do raft restore ../$f --replace --yes; done"
+    said = (await shell(node, script)).stderr
+    assert str(said).count("is a backup of another cluster") == 1

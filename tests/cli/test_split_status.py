@@ -5,7 +5,7 @@ import pytest
 from raft.cli.all_nodes import Row, of_one_cluster
 from raft.cli.status import _verdict, problems_in
 from raft.client.route import FoundCluster
-from raft.ops.problems import _split
+from raft.ops.problems import _refused, _split
 
 
 @pytest.mark.parametrize("order", [1, -1])
@@ -15,6 +15,7 @@ def test_a_split_is_reported_although_only_the_nodes_left_behind_know_it(order):
     rows = [Row("a:1", "node1", recovered), Row("a:2", "node2", former)]
     rows = list(of_one_cluster(rows[::order], FoundCluster()))
     assert [each["kind"] for each in problems_in(rows)] == ["split"]
+    assert _verdict(rows) == "Two clusters take writes."
 
 
 def test_a_removed_node_alone_gives_no_verdict_on_the_cluster():
@@ -22,3 +23,14 @@ def test_a_removed_node_alone_gives_no_verdict_on_the_cluster():
     refusing = Row("a:1", "a", None, "b is not a member of the cluster")
     assert _verdict([refusing, removed]) == "No member of a cluster has answered."
     assert _verdict([Row("a:1", "a", {"members": [{"id": "a"}]}), removed]).endswith("fail.")
+
+
+def test_the_verdict_agrees_with_a_lost_majority():
+    problem = {"kind": "no-majority", "node": "", "level": "critical", "remedy": []}
+    status = {"role": "leader", "writes_work": False, "reads_work": True, "problems": [problem]}
+    assert _verdict([Row("a:1", "a", status | {"members": [{"id": "a"}]})]).endswith("reads fail.")
+
+
+def test_a_denied_node_is_not_told_to_renew_its_certificate():
+    member = {"refusal": "peer/c is denied by the access file", "refusal_kind": "tls"}
+    assert "`denied`" in _refused("c", member, "a and b")["remedy"][0]["say"]

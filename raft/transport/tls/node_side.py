@@ -19,7 +19,7 @@ from raft.security.access import AccessRules, read_access
 from raft.security.certificates import CertificateFacts, moment, read_certificates
 from raft.security.credentials import NodeCredentials
 from raft.security.names import Principal, node_rejection_reason
-from raft.security.private_files import change_marks
+from raft.security.private_files import change_marks, read_guarded
 from raft.security.trust import AuthorityName, names_of, signers_of
 from raft.transport.connection import BoxConnection
 from raft.transport.tls.causes import NO_CERTIFICATE
@@ -66,6 +66,9 @@ class NodeContexts:
                 f"{files.certificate}: others would refuse this node: {rejection_reason}; "
                 + _remedy(files, own, cluster, id)
             )
+        trusted = files.authorities_file
+        if trusted != files.certificate and b"PRIVATE KEY" in read_guarded(trusted, secret=False):
+            _log.warn("{path} has a private key; keep that of a CA off the nodes", path=trusted)
         more = read_certificates(files.client_authorities) if files.client_authorities else []
         peers, clients = loaded.context(), loaded.context(more, files.minimum)
         proven = loaded.proven_chain()
