@@ -144,11 +144,11 @@ def check(held: Bound[Hold] | Bound[Lease], is_released: bool = False) -> None:
 
 
 def ending(kind: ErrorType) -> ErrorType:
-    """Return the exception class that ended a block, with `BaseException` for `GeneratorExit`.
+    """Return `BaseException` if a block ended with any exception, and None otherwise.
 
-    A recipe then waits for its release even after that.
+    A recipe that is given this type waits for its release even after `GeneratorExit`.
     """
-    return kind if kind is None or issubclass(kind, Exception) else BaseException
+    return None if kind is None else BaseException
 
 
 def exit_call(held: Bound[Hold] | Bound[Lease] | Bound[Item], kind: ErrorType) -> Call[None] | None:

@@ -185,13 +185,15 @@ def export(cluster: Cluster, as_json: bool, prefix: str, file: str) -> int:
     """Export the keys as JSON Lines to the new file FILE, or to standard output.
 
     The keys are read in pages, and writes may happen between pages. For a consistent copy, use
-    `raft backup`.
+    `raft backup`, which also keeps the expiry of a key of coordination.
     """
     keys, is_on_screen = 0, file == "-" and sys.stdout.isatty()
     with cluster.connect() as client, output_file(file) as output:
         prefixes: list[str | bytes] = [prefix]
         if Store.of(client).value_bytes is None:
             prefixes.append(os.fsencode(prefix))
+        elif sys.stderr.isatty():
+            click.echo("raft: an import makes keys with a ttl or a lease permanent", err=True)
         with progress("Exporting", is_shown=not is_on_screen, unit="keys") as done:
             for each in prefixes:
                 for page in _pages(client, each):

@@ -59,8 +59,10 @@ _value: Final = attrgetter("value")
 def typed(error: CommandError) -> RaftError:
     """Convert a refusal by the state machine into its specific error class, if it has one."""
     if error.reason == "no-lease":
-        cause = " has expired, or a revoke or a restore has ended it"
+        cause = " is not open, has expired, or was ended by a revoke or a restore"
         return LeaseLost(error.detail + cause * error.detail.startswith("lease "))
+    if error.reason == "other-size":
+        return CommandError(error.reason, f"{error.detail}; use another name, or wait for it")
     if error.reason == "history-gone":
         return HistoryGone(int(error.detail))
     if error.reason in ("unknown-command", "unknown-query") or error.detail == NO_CALL:

@@ -129,7 +129,8 @@ class Lease:
         if self.is_lost:
             raise self._loss()
         if self.seconds_left <= 0:
-            raise LeaseInDoubt(f"lease {self.id} was not renewed in time")
+            cause = "was not renewed in time" if self.id else "is not open yet"
+            raise LeaseInDoubt(f"lease {self.id} {cause}")
 
     def when_uncertain(self, margin: float = 0.0) -> Deferred[None]:
         """Fire when the lease is lost, or `margin` seconds before it is in doubt."""

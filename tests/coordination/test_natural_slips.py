@@ -2,14 +2,14 @@
 
 import asyncio
 import gc
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import make_dataclass
 
 import pytest
 
 from raft.aio import AsyncCoordination
 from raft.coordination import AlreadyHeld, HistoryGone, LeaseInDoubt, LeaseLost
-from raft.errors import BadConfiguration
+from raft.errors import BadConfiguration, CommandError
 from raft.replica import Replica
 from raft.replica.machine import adapted, take
 from raft.testing import InProcessCluster
@@ -89,15 +89,6 @@ def test_a_blocking_lock_refuses_a_second_task_of_its_thread(cluster):
     asyncio.run(view())
 
 
-def test_a_failed_item_names_the_exception_of_its_block(cluster):
-    queue = cluster.blocking_coordination().queue("q")
-    queue.put(1, attempts=1)
-    with suppress(ZeroDivisionError), queue.get() as item:
-        item.value /= 0
-    failed = cluster.run(cluster.client().read(["failed", "q", 9, 0, True]))
-    assert failed == [[item.id, 1, "ZeroDivisionError"]]
-
-
 def test_an_item_of_another_class_is_logged(caplog):
     charge, refund = (make_dataclass(name, [("cents", int)]) for name in ("Charge", "Refund"))
     with closing(InProcessCluster(nodes=1)) as cluster:
@@ -105,3 +96,29 @@ def test_an_item_of_another_class_is_logged(caplog):
         c.queue("q", refund).put(refund(5))
         c.queue("q", charge).get().done()
     assert "'Refund' is taken for a Charge" in caplog.text
+
+
+def test_a_field_that_the_worker_lacks_is_logged(caplog):
+    fields = [("cents", int), ("currency", str)]
+    old, new = (make_dataclass("Invoice", each) for each in (fields[:1], fields))
+    with closing(InProcessCluster(nodes=1)) as cluster:
+        c = cluster.blocking_coordination()
+        c.queue("q", new).put(new(5, "JPY"))
+        c.queue("q", old).get().done()
+    assert "has the field currency" in caplog.text
+
+
+def test_a_commit_is_true_if_its_conditions_are(cluster):
+    c, absent = cluster.blocking_coordination(), [["revision", "k", "==", 0]]
+    first, second = (c.commit(absent, [["set", "k", 1]]) for _ in range(2))
+    assert (bool(first), bool(second), second) == (True, False, (False, []))
+
+
+def test_an_unopened_lease_and_another_size_are_explained(cluster):
+    c = cluster.blocking_coordination()
+    with pytest.raises(LeaseInDoubt, match="not open"):
+        c.lease().check()
+    with pytest.raises(LeaseLost, match="not open"):
+        c.commit([], [["set", "k", 1, {"lease": c.lease().id}]])
+    with c.semaphore("s", 2), pytest.raises(CommandError, match="use another name"):
+        cluster.blocking_coordination().semaphore("s", 3).acquire()

@@ -186,6 +186,9 @@ class JobType:
             names = all_names(plain[TAG], known.renamed)
             plain = {**plain, TAG: next(filter(tags.__contains__, names), plain[TAG])}
         plain = with_marks(plain, known.marks or b"")
+        if isinstance(node, Record) and has_tag and how.carries and not known.retired:
+            for name in node._unknown_in(plain)[:1]:
+                report_once(f"A job has the field {name!s:.100}, which this {node.tag} lacks")
         if isinstance(node, Record) and type(plain) is dict:
             # The class may have another name by now, or in the worker's own code.
             plain = {name: each for name, each in plain.items() if name != TAG}
