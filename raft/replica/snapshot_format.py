@@ -39,7 +39,7 @@ from __future__ import annotations
 
 import inspect
 import struct
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Generator, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from time import monotonic
 from typing import Final
@@ -149,7 +149,9 @@ def all_chunks(chunks: Iterable[bytes]) -> list[bytes]:
 
 def _refuse_bare(chunks: object) -> None:
     """Raise `BadConfiguration` for a result of `snapshot` that is a value instead of its chunks."""
-    if chunks is None or (isinstance(chunks, bytes | bytearray | memoryview | str) and chunks):
+    # A Deferred that has fired iterates like an empty list.
+    kinds = bytes, bytearray, memoryview, str, Awaitable
+    if chunks is None or (isinstance(chunks, kinds) and chunks):
         raise BadConfiguration(
             f"snapshot() has returned {'None' if chunks is None else type(chunks).__name__}; it "
             "must return chunks of bytes, as in the list [content]"

@@ -6,6 +6,7 @@ import pytest
 from twisted.application.internet import TimerService
 from twisted.application.service import MultiService, Service
 from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
 
 from raft import LeaderService, OrderedServices
 from raft.coordination import SingletonService
@@ -84,3 +85,29 @@ def test_a_leader_that_waits_for_its_former_child_is_in_the_status(cluster):
 def test_a_generator_is_no_observer(cluster):
     with pytest.raises(BadConfiguration, match="no generator"):
         cluster.nodes["n1"].observe(Generator().startService)
+
+
+def test_a_child_that_runs_already_is_refused_and_stopped(cluster, logged_errors):
+    timers = []
+
+    def started(_term):
+        timers.append(timer := TimerService(1, list))
+        timer.clock = Clock()
+        timer.startService()
+        return timer
+
+    leading(cluster, started)
+    assert "running already" in str(logged_errors.flush())
+    assert not any(each.running for each in timers)
+
+
+def test_a_failed_stop_within_a_group_is_logged(cluster, logged_errors):
+    class Failing(Service):
+        def stopService(self):
+            raise KeyError("loop")
+
+    group, inner = MultiService(), MultiService()
+    inner.setServiceParent(group)
+    Failing().setServiceParent(inner)
+    cluster.run(leading(cluster, group).transfer_leadership())
+    assert "loop" in str(logged_errors.flush())

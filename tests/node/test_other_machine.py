@@ -16,6 +16,8 @@ from raft.machines.kv import KeyValueStore
 from raft.machines.sqlite import SQLiteDatabase
 from raft.machines.stack import Stack
 from raft.node.integrity.machine_label import BUILT_IN, Label
+from raft.testing import InProcessCluster
+from raft.testing.cluster.world import NeverHappened
 from tests.contract.disk_mistakes import Tables
 from tests.contract.machine_mistakes import Store
 from tests.node.deployment import SELL, Adder, Deployment, Till, backup_of
@@ -210,3 +212,10 @@ async def test_only_a_file_without_a_machine_is_refused_on_the_data_of_a_subclas
     await run("", named=f"{__name__}:Summing")
     await run('machine = "kv"')
     await run("")
+
+
+def test_a_first_member_with_the_default_store_does_not_join_others(logged_texts):
+    machines = iter([KeyValueStore(), Adder(), Adder()])
+    with pytest.raises(NeverHappened):
+        InProcessCluster(lambda: next(machines))
+    assert any("n1 runs kv, and n2 another state machine" in each for each in logged_texts)

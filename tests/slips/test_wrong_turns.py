@@ -11,6 +11,7 @@ from decimal import Decimal
 from textwrap import indent
 
 import pytest
+from twisted.internet.defer import succeed
 from zope.interface import implementer
 
 from raft import objects, testing
@@ -136,6 +137,7 @@ MACHINES = [
     ("def query(self, query): yield 1", "generator"),
     ("def snapshot(self): return ['text']", "snapshot"),
     ("def snapshot(self): return b'bytes'", "snapshot"),
+    ("def snapshot(self): return succeed([b'0'])", "has returned Deferred"),
     ("def restore(self, chunks): yield", "unfinished generator"),
 ]
 
@@ -174,7 +176,9 @@ def outcome(action):
 
 
 def subclass(base, body):
-    names = vars(objects) | vars(shop) | {"Base": base, "__name__": shop.__name__}
+    names = (
+        vars(objects) | vars(shop) | {"Base": base, "succeed": succeed, "__name__": shop.__name__}
+    )
     exec(f"class Slip(Base):\n{indent(body, '    ')}", names)
     return names["Slip"]
 

@@ -18,7 +18,7 @@ from twisted.logger import Logger
 
 from raft.codec import UNREADABLE
 from raft.core import events as ev
-from raft.core import membership
+from raft.core import founding, membership
 from raft.core.roles import Leader
 from raft.errors import (
     BadBackup,
@@ -139,12 +139,18 @@ class MachineVersions:
     def rejection_reason(self, handshake: Handshake) -> Rejection | None:
         """Return the reason to refuse a peer whose state machine is too old, or None.
 
-        A voter is always accepted, because it can store entries that it cannot apply, and stops by
-        itself.
+        Except at a bootstrap, a voter is accepted, because it can store entries that it cannot
+        apply, and stops by itself.
 
         If a leader refuses a node that is joining, it also abandons that membership change.
         """
-        configuration = self.context.server.configuration
+        server, own = self.context.server, self.network.identity
+        configuration = server.configuration
+        # The files of `raft init` name that store, also for a node that an application embeds.
+        is_other = own.machine == "kv" != handshake.machine and own.release == handshake.release
+        if is_other and configuration.members and not founding.has_history(server):
+            text = f"{own.server_id} runs kv, and {handshake.server_id} another state machine"
+            return Rejection(RejectionKind.OTHER, f"{text}; start all first members with the same")
         if handshake.versions[1] >= self.required or configuration.is_voter(handshake.server_id):
             return None
         reason = self._mismatch(handshake)
