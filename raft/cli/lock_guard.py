@@ -348,6 +348,8 @@ def _execute(order: dict[str, Any]) -> NoReturn:
     except OSError as error:
         code = NOT_FOUND if isinstance(error, FileNotFoundError) else CANNOT_RUN
         reason = os.strerror(error.errno or errno.ENOENT)
+        if code == NOT_FOUND and b"/" in command[0] and os.path.isfile(command[0]):
+            reason = "its interpreter is missing; check its first line, also for CRLF"
         os.write(2, b"raft: cannot run %s: %s\n" % (command[0], reason.encode()))
     finally:
         os._exit(code)

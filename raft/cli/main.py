@@ -207,7 +207,8 @@ def _error_text(error: Exception) -> str:
             state = "deleted" if found["is_deleted"] else "missing"
             detail = f"the row {key} would refer to the {state} key {target}"
             return str(CommandError("BrokenReference", f"{detail}, in the index {found['index']}"))
-    return str(error)
+    is_sql = isinstance(error, CommandError) and '", sql, parameters]' in error.detail
+    return str(error) + " This cluster runs SQLite; use `raft sql`." * is_sql
 
 
 def _usage_text(error: click.UsageError) -> str:

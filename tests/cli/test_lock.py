@@ -351,3 +351,11 @@ def test_the_nightly_script_of_the_manual_runs_until_one_host_has_succeeded(shel
     assert cron("late", "monday").wait(WAIT_SECONDS) == 0
     assert cron("next", "tuesday").wait(WAIT_SECONDS) == 0
     assert Path("runs").read_text().split() == ["failing", "punctual", "next"]
+
+
+@integration
+def test_a_missing_interpreter_is_named(shell: Shell) -> None:
+    Path("job").write_bytes(b"#!/bin/sh\r\n")
+    Path("job").chmod(0o755)
+    done = subprocess.run([*shell.words, "--", "./job"], capture_output=True, check=False)
+    assert (done.returncode, b"its interpreter is missing" in done.stderr) == (127, True)

@@ -9,7 +9,9 @@ from typing import Any
 import click
 import pytest
 
+from raft.cli.main import _error_text
 from raft.cli.sql.run import with_numbers
+from raft.errors import CommandError
 
 COLUMNS = [["n", "INTEGER"], ["Name", "TEXT"], ["made", "DATE"], ["t", "INT"], ["note", ""]]
 
@@ -157,3 +159,29 @@ def test_the_columns_are_read_only_if_their_types_decide() -> None:
 
 def test_a_statement_that_is_too_deep_is_left_to_sqlite() -> None:
     assert bound("SELECT 1 < ? AND " + "(" * 5000, "1") == ["1"]
+
+
+def test_an_upsert_gets_numbers_for_numeric_columns():
+    sql = "INSERT INTO t (name, n) VALUES (?, ?) ON CONFLICT DO UPDATE SET n = max(n, excluded.n)"
+    assert with_numbers(sql, ["007", "7"], lambda: COLUMNS) == ["007", 7]
+
+
+@pytest.mark.parametrize(
+    ("sql", "value", "is_warned"),
+    [
+        ("UPDATE t SET n = ?", "true", True),
+        ("INSERT INTO t (n) VALUES (?)", "", True),
+        ("UPDATE t SET n = ?", "7", False),
+        ("UPDATE t SET made = ?", "2027-01-01", False),
+        ("WITH p(c) AS (SELECT ?) DELETE FROM t WHERE abs(n) < (SELECT c FROM p)", "7", True),
+        ("WITH p AS (SELECT 1) SELECT * FROM p LIMIT ?", "7", False),
+    ],
+)
+def test_text_that_may_stand_for_a_number_gets_a_warning(sql, value, is_warned, capsys):
+    assert with_numbers(sql, [value], lambda: COLUMNS) == [value]
+    assert ("Warning" in capsys.readouterr().err) == is_warned
+
+
+def test_another_command_names_the_database():
+    error = CommandError("bad-command", 'expected ["query", sql, parameters]')
+    assert _error_text(error).endswith("use `raft sql`.")

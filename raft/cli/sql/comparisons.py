@@ -90,6 +90,15 @@ def uses_of(sql: str, columns: Callable[[], list[list[str]]]) -> dict[str, list[
                 is_bare = [it[:1] for it in leaf.parts] == ["?"] and id(leaf) not in compared
                 if is_bare and (column is None or "untyped column" in types.of(column)):
                     found[str(leaf.parts[0])].append(("stored", "text"))
+                elif is_bare and column is not None and types.of(column) == {"numeric column"}:
+                    # SQLite may leave `excluded.column` unconverted.
+                    is_upsert = "excluded" in words and "select" not in words
+                    compared[id(leaf)] = word = str(leaf.parts[0])
+                    found[word].append(("into", "number" if is_upsert else "numeric column"))
+    # The name of such a value in a common table expression may be compared with anything.
+    for before, word, after in zip(words, words[1:], words[2:], strict=False):
+        if word[0] == "?" and words[0] == "with" and (before == "select" or after == "as"):
+            found[word] += [("stored", "text")] * (word not in compared.values())
     for word in Counter(it for it in words if it[0] == "?") - Counter(compared.values()):
         found[word].append(("", "text"))
     return found

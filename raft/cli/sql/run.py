@@ -126,6 +126,8 @@ def _bound(position: int, text: str, uses: list[Use]) -> Any:
         # A statement may expect the value, as in `?1 = '' OR id > ?1`.
         if ordered and is_wrong and {("=", "text"), ("nullif", "text")}.isdisjoint(uses):
             raise click.UsageError(f"{said}, more than any number; give a number, or use --json")
+        if any(sign == "into" for sign, _ in uses):
+            click.echo(f"Warning: {said}, and is stored as text in a numeric column", err=True)
         return text
     # Text that `raft sql` has stored in a column without a type must be found again with `=`.
     untyped = {sign for sign, kind in uses if kind == "untyped column" or sign == "stored"}
