@@ -105,7 +105,7 @@ def _check_hidden(kind: Any, found: Mapping[int, Any]) -> None:
                     f"{kind.__name__}.{name}(): an override or a decorator hides this migration; "
                     f"give it a name of its own, write @migration({version}) once, as the first "
                     "line above it, and exempt it from a decorator of the class that replaces "
-                    "methods"
+                    "methods. Two migrations cannot share a name"
                 )
             owners = [owner for owner, _, each in members if each is found[version]]
             if not any(issubclass(owner, base) for owner in owners):

@@ -8,7 +8,12 @@ from attrs import Factory, define
 from msgspec.structs import replace
 
 from raft.errors import BadConfiguration
-from raft.objects.durable.callers.access import Access, accesses_of, migrated_fields
+from raft.objects.durable.callers.access import (
+    Access,
+    accesses_of,
+    migrated_fields,
+    twice_converted,
+)
 from raft.objects.durable.methods.description import Difference, Gap
 from raft.objects.durable.schema.evolution import recorded_for
 from raft.objects.durable.serving.served import Served
@@ -198,8 +203,8 @@ class Changes:
                 change.stop_nodes(field.problem)
             elif field in converted:
                 change.say(f"The migration converts {field.name}.")
-                if len(self.due) > 1:
-                    change.say("It fails if two due migrations use it; deploy one at a time.")
+                if problem := twice_converted(served, self.old.version):
+                    change.refuse(f"The switch would fail: {problem}.")
             else:
                 remedy = f"Let it use convert_rows() or self.former({field.name!r})."
                 change.refuse(

@@ -162,7 +162,8 @@ def _conditions(changes: Changes, order: list[str]) -> Iterator[str]:
 def _conditions_of_migration(changes: Changes) -> Iterator[str]:
     yield (
         "The migration succeeds, and ends within the callers' timeout, which is 3 s by default. "
-        "All commands wait while it runs. The rehearsal shows how long that takes."
+        "All commands wait while it runs. The rehearsal shows how long that takes. If it "
+        "changes what a value or key means, no older caller, timer or job stores or has the former."
     )
     unfit = [each for each in changes.served.fields if each.problem]
     if held := {each.name for each in (*held_fields(changes.served, changes.due.values()), *unfit)}:

@@ -113,3 +113,43 @@ def test_the_newer_backup_can_be_restored_if_an_older_one_cannot_migrate(tmp_pat
         cluster.run(client.restore(new, replace=True))
         assert Remote(cluster).first().name == "Ada"
     logged_errors.flush()
+
+
+def test_a_backup_whose_migrations_cannot_run_together_is_refused(tmp_path):
+    class First(Durable):
+        fees: Table[int, str]
+
+        @command
+        def join(self) -> None:
+            self.fees[1] = "7"
+
+    class Second(Durable, version=2):
+        fees: Table[int, int]
+
+        @migration(2)
+        def to_numbers(self):
+            convert_rows(self.fees, int)
+
+        @query
+        def fee(self) -> int:
+            return self.fees[1]
+
+    class Third(Second, version=3):
+        @migration(3)
+        def to_cents(self):
+            convert_rows(self.fees, lambda fee: fee * 100)
+
+    files = [str(tmp_path / each) for each in "12"]
+    with closing(InProcessCluster(First, nodes=1)) as cluster:
+        client = cluster.client()
+        cluster.run(client.write(["join", {}]))
+        for file, release in zip(files, (Second, Third), strict=True):
+            cluster.run(client.backup(file))
+            cluster.deploy(release)
+            cluster.migrate()
+        with pytest.raises(BadBackup, match="several migrations are due that use fees"):
+            cluster.run(client.restore(files[0], replace=True))
+        assert cluster.run(client.read(["fee", {}])) == 700
+        cluster.run(client.restore(files[1], replace=True))
+        cluster.migrate()
+        assert cluster.run(client.read(["fee", {}])) == 700

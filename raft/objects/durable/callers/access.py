@@ -85,3 +85,19 @@ def migrated_fields(served: Served, since: int, now: int) -> tuple[list[Field], 
     if used is None or not used <= names:
         used = reachable.names | names_used(served, functions, names)
     return [it for it in served.fields if it.name in used or it.stored_name in used], keys
+
+
+def twice_converted(served: Served, since: int) -> str:
+    """Return why the migrations after `since` cannot run in one switch, or "".
+
+    The first would store the rows in this code's type, and the second expects an earlier one.
+    `Evolution.compare` must have set the problems of the fields.
+    """
+    due = [migrated_fields(served, at - 1, at)[0] for at in served.plan.migrations if at > since]
+    for field in served.fields:
+        if field.problem and sum(field in each for each in due) > 1:
+            return (
+                f"several migrations are due that use {field.name}, whose type has changed; first "
+                "deploy a release that has only the earlier one"
+            )
+    return ""
