@@ -117,6 +117,11 @@ def lock(
     _warn_of_another_cluster(cluster)
     job = Job(command, leave_children)
     cluster = _verified_within(cluster, wait_seconds)
+    if (token := os.getenv("RAFT_LOCK_TOKEN", "")).isdecimal():
+        with suppress(RaftError), cluster.connect() as client:
+            holders: Any = client.read(["holders", name])
+            if any(each[0] == int(token) for each in holders[1]):
+                click.echo(f"raft: warning: an enclosing `raft lock` holds {name!r}", err=True)
     try:
         with interruptible(job.ignored), cluster.coordination() as locks, locks.lease(ttl) as lease:
             wanted, hold = locks.lock(name, lease=lease), None

@@ -62,7 +62,7 @@ def typed(error: CommandError) -> RaftError:
         cause = " is not open, has expired, or was ended by a revoke or a restore"
         return LeaseLost(error.detail + cause * error.detail.startswith("lease "))
     if error.reason == "other-size":
-        return CommandError(error.reason, f"{error.detail}; use another name, or wait for it")
+        return CommandError(error.reason, f"{error.detail}; stop its present users first")
     if error.reason == "history-gone":
         return HistoryGone(int(error.detail))
     if error.reason in ("unknown-command", "unknown-query") or error.detail == NO_CALL:

@@ -359,3 +359,10 @@ def test_a_missing_interpreter_is_named(shell: Shell) -> None:
     Path("job").chmod(0o755)
     done = subprocess.run([*shell.words, "--", "./job"], capture_output=True, check=False)
     assert (done.returncode, b"its interpreter is missing" in done.stderr) == (127, True)
+
+
+@integration
+def test_a_nested_lock_of_the_same_name_gets_a_warning(shell: Shell) -> None:
+    words = [*shell.words, "--", *shell.words, "--no-wait", "--", "true"]
+    done = subprocess.run(words, capture_output=True, check=False)
+    assert (done.returncode, b"an enclosing `raft lock` holds" in done.stderr) == (75, True)

@@ -120,5 +120,5 @@ def test_an_unopened_lease_and_another_size_are_explained(cluster):
         c.lease().check()
     with pytest.raises(LeaseLost, match="not open"):
         c.commit([], [["set", "k", 1, {"lease": c.lease().id}]])
-    with c.semaphore("s", 2), pytest.raises(CommandError, match="use another name"):
+    with c.semaphore("s", 2), pytest.raises(CommandError, match="stop its present users"):
         cluster.blocking_coordination().semaphore("s", 3).acquire()
