@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from threading import get_ident
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from twisted.internet.asyncioreactor import AsyncioSelectorReactor
@@ -35,6 +36,22 @@ class _LoopReactor(AsyncioSelectorReactor):
 
     def installWaker(self) -> None:
         """Do nothing, because the asyncio loop has its own waker."""
+
+    def addReader(self, reader: Any) -> None:
+        """Watch a socket for reading, or close it if it has failed."""
+        _watch(super().addReader, reader)
+
+    def addWriter(self, writer: Any) -> None:
+        """Watch a socket for writing, or close it if it has failed."""
+        _watch(super().addWriter, writer)
+
+
+def _watch(add: Callable[[Any], object], transport: Any) -> None:
+    try:
+        add(transport)
+    except RuntimeError:
+        # After a reset, uvloop closes its handle of the socket, and refuses any further use.
+        transport.abortConnection()
 
 
 @provider(ILogObserver)
@@ -94,6 +111,7 @@ class AsyncNode:
             )
         globalLogPublisher.addObserver(_to_logging)
         self._reactor = MonotonicReactor(_LoopReactor(asyncio.get_running_loop()))
+        self._reactor.thread = get_ident()
         self._reactor.startRunning(installSignalHandlers=False)
         try:
             self.service = make_node(self._config, self._reactor, self._machine, codec=self._codec)
