@@ -27,6 +27,7 @@ from tests.integration.releases import (
     COMMIT_0_5,
     COMMIT_0_6,
     COMMIT_0_7,
+    COMMIT_0_8,
     FROZEN_COMMIT,
     LAST_COMMIT,
     MACHINES,
@@ -42,6 +43,7 @@ COORDINATION_COMMIT = "f571513"
 """The release with version 1 of the coordination machine."""
 RELEASES = [
     LAST_COMMIT,
+    COMMIT_0_8,
     COMMIT_0_7,
     COMMIT_0_6,
     COMMIT_0_5,
