@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from raft.tools.release.changes import Changes
 from raft.tools.release.describing import describe, served_from
 from raft.tools.release.description import read
-from tests.compat import constrained_class, initial_class, referring_class
+from tests.compat import constrained_class, initial_class, referring_class, scheduled_class
 from tests.compat.described_class import Shop, worker
 
 FIXTURE = Path(__file__).with_name("release-1.json")
@@ -48,6 +48,13 @@ def test_format_3_is_read_and_written_with_the_same_bytes():
     served = served_from(initial_class.Shop())
     assert Changes(read(FIXTURE_3.read_bytes()), describe(served), served).found == {}
     assert describe(served).text().encode() == FIXTURE_3.read_bytes()
+
+
+def test_schedules_and_migrations_are_read_and_written_with_the_same_bytes():
+    stored = FIXTURE.with_name("release-3-schedules.json").read_bytes()
+    served = served_from(scheduled_class.Billing())
+    assert Changes(read(stored), describe(served), served).found == {}
+    assert describe(served).text().encode() == stored
 
 
 def test_the_class_is_described_with_the_same_bytes():
