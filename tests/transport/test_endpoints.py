@@ -100,7 +100,7 @@ def test_unix_sockets_are_dialled_and_listened_on() -> None:
     ["", "7001", "nonsense", "host:", "host:99999", "tcp:host", "tcp::7", "unix:", "gopher:a:b"],
 )
 def test_what_is_no_address_is_refused_with_an_example(address: str) -> None:
-    with pytest.raises(BadConfiguration, match=r"write for example 127\.0\.0\.1:7001"):
+    with pytest.raises(BadConfiguration, match=r"write for example 127\.0\.0\.1:8001"):
         client_endpoint(MemoryReactor(), address)
 
 
