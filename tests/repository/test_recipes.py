@@ -5,6 +5,8 @@ import tomllib
 from functools import cache
 from pathlib import Path
 
+import raft
+
 ROOT = Path(__file__).parents[2]
 RECIPES = tomllib.loads((ROOT / "tests/recipes.toml").read_text("utf-8"))
 PLACES = {place for recipe in RECIPES.values() for place in recipe["where"]}
@@ -15,6 +17,12 @@ REMEDY = "update tests/recipes.toml"
 @cache
 def text_of(path):
     return (ROOT / path).read_text("utf-8")
+
+
+def exists(place):
+    # The tests of the wheel run without the sources.
+    root = Path(raft.__file__).parents[1] if place.startswith("raft/") else ROOT
+    return (root / place).exists()
 
 
 def test_each_recipe_has_a_purpose_and_a_test_or_reason_for_each_situation():
@@ -35,7 +43,7 @@ def test_each_recipe_has_tests_that_exist():
 def test_each_generated_recipe_is_listed_and_each_place_exists():
     pages = "".join(map(text_of, (ROOT / "docs").rglob("*.md")))
     blocks = set(re.findall(r"<!-- generated: (recipe-\S+) -->", pages))
-    assert {each for each in PLACES if not (ROOT / each).exists()} == blocks, REMEDY
+    assert {each for each in PLACES if not exists(each)} == blocks, REMEDY
 
 
 def test_each_example_is_listed():

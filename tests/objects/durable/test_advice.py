@@ -1,9 +1,8 @@
 """What the status advises about a `Durable` class."""
 
-from types import SimpleNamespace
-
 import pytest
 
+from raft.cli.all_nodes import Row
 from raft.cli.status import _verdict
 from raft.errors import CommandError
 from raft.objects import BlockingProxy, Durable, command, migration
@@ -47,7 +46,7 @@ def test_a_failing_timer_needs_no_version_and_an_unmigrated_field_is_named():
         assert "version" not in advice(cluster)["timers"]
         cluster.deploy(Second)
         assert "price" in advice(cluster)["unusable-fields"]
-        row = SimpleNamespace(leads=True, status=cluster.nodes[cluster.leader].status())
+        row = Row("tcp:127.0.0.1:8001", cluster.leader, cluster.nodes[cluster.leader].status())
         assert _verdict([row]) == "Some calls of the class fail."
         with pytest.raises(CommandError, match="the migration of price has not run"):
             Remote(cluster).parse()
