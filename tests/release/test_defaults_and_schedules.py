@@ -68,14 +68,6 @@ def test_a_renamed_schedule_breaks_until_the_class_says_what_it_is():
         assert checked(old, shop(*edits, *keywords(keyword))).ok
 
 
-def test_the_rollback_names_no_command_that_no_timer_can_call():
-    plan = checked(shop(), shop(*SWEEP, *SIZE)).plan
-    assert plan[-1] == (
-        "You can roll back at any time, in reverse order. An older command fails if it would drop "
-        "a value of Order.size."
-    )
-
-
 HELPER = "class Later:\n    def go(self, app): app.start_timer('t', 1, app.sweep)\nclass App"
 
 
@@ -86,6 +78,7 @@ HELPER = "class Later:\n    def go(self, app): app.start_timer('t', 1, app.sweep
         ("self.remind, number", "getattr(self, 'sw' + number)"),
         ("class App", HELPER, *method("def __init__(self): self.later = Later()")),
         method("@property", "def target(self): return self.sweep"),
+        method("def later(self):", "    from reminders import arm", "    arm(self)"),
     ],
 )
 def test_the_rollback_names_each_command_that_a_timer_may_call(edits):

@@ -15,7 +15,6 @@ from msgspec import Struct
 from raft.objects.durable.migrations.due_migrations import held_fields
 from raft.tools.release.changes import Change, Changes, listed
 from raft.tools.release.conditions import EARLIER_JOBS, ROLLED_BACK, UNKNOWN_CONSTRAINTS, Condition
-from raft.tools.release.timer_commands import timer_commands
 
 _Key = TypeVar("_Key")
 _WORDS: Final = "and", "or"
@@ -215,8 +214,8 @@ def _steps_of_nodes(changes: Changes) -> Iterator[str]:
 
 def _pending_work(changes: Changes) -> Iterator[str]:
     """Yield what must be true before a rollback, because timers and jobs outlive their release."""
-    if commands := timer_commands(changes.served, changes.new_commands | changes.new_arguments):
-        which = " that the new release has started" if commands & changes.new_arguments else ""
+    if commands := changes.new_commands | changes.new_arguments:
+        which = " that the new release has started" if changes.new_arguments else ""
         yield f"no pending timer or pass{which} calls {_calls(commands, 'or')}"
     for queue, jobs in changes.new_jobs.items():
         yield f"the queue {queue!r} has no {listed(sorted(jobs), 'or')}"
@@ -227,8 +226,7 @@ def _rollback(changes: Changes, is_limited: bool, pending: list[str]) -> str:
     when = " until the switch" if switches else "" if is_limited or pending else " at any time"
     once = f", once {', and '.join(pending)}" if pending else ""
     sentences = [f"You can roll back{when}, in reverse order{once}."]
-    # The condition on pending timers would otherwise seem to include that of a schedule.
-    if timer_commands(changes.served, changes.new_schedules):
+    if changes.new_schedules:
         sentences.append("The timer of a new schedule ends by itself.")
     if changes.ignored:
         sentences.append(f"Older workers ignore {listed(sorted(changes.ignored))} in pending jobs.")
