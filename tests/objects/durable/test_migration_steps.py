@@ -153,3 +153,38 @@ def test_a_backup_whose_migrations_cannot_run_together_is_refused(tmp_path):
         cluster.run(client.restore(files[1], replace=True))
         cluster.migrate()
         assert cluster.run(client.read(["fee", {}])) == 700
+
+
+def test_a_backup_is_restored_if_only_one_of_its_migrations_converts_a_table(tmp_path):
+    class First(Durable):
+        fees: Table[int, str]
+        gifts: Table[int, int]
+
+        @command
+        def join(self) -> None:
+            self.fees[1], self.gifts[2] = "7", 3
+
+    class Third(Durable, version=3, retired=["gifts"]):
+        fees: Table[int, int]
+
+        @migration(2)
+        def to_numbers(self):
+            convert_rows(self.fees, int)
+
+        @migration(3)
+        def fold_gifts(self):
+            for key, amount in self.former("gifts"):
+                self.fees[key] = amount
+
+        @query
+        def total(self) -> int:
+            return sum(self.fees.values())
+
+    file = str(tmp_path / "backup")
+    with closing(InProcessCluster(First, nodes=1)) as cluster:
+        cluster.run(cluster.client().write(["join", {}]))
+        cluster.run(cluster.client().backup(file))
+    with closing(InProcessCluster(Third, nodes=1)) as cluster:
+        cluster.run(cluster.client().restore(file, replace=True))
+        cluster.migrate()
+        assert cluster.run(cluster.client().read(["total", {}])) == 10

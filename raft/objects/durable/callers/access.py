@@ -93,9 +93,11 @@ def twice_converted(served: Served, since: int) -> str:
     The first would store the rows in this code's type, and the second expects an earlier one.
     `Evolution.compare` must have set the problems of the fields.
     """
-    due = [migrated_fields(served, at - 1, at)[0] for at in served.plan.migrations if at > since]
+    due = [each for at, each in served.plan.migrations.items() if at > since]
+    # Only a field that the source names counts, since a guess would refuse a usable backup.
+    named = [former_fields(reachable_from([it], served.kind), served.kind) or () for it in due]
     for field in served.fields:
-        if field.problem and sum(field in each for each in due) > 1:
+        if field.problem and sum(field.name in each for each in named) > 1:
             return (
                 f"several migrations are due that use {field.name}, whose type has changed; first "
                 "deploy a release that has only the earlier one"
