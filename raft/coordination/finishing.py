@@ -33,10 +33,10 @@ class Finishing:
         self.forget_error()
 
     def end_commit(self, outcome: bool | BaseException) -> None:
-        """Record the error of such a commit, or whether its conditions were true."""
+        """Record the error of such a commit, or whether one of its lists has run."""
         if outcome is False:
             outcome = CommandError("false-condition", "a condition of the commit was false")
-        self.end(None if outcome is True else outcome, bool)
+        self.end(None if outcome is True else outcome, lambda: outcome is True)
 
     def forget_error(self) -> None:
         """Drop the last call's error, whose traceback keeps the caller's variables."""

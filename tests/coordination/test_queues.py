@@ -127,6 +127,15 @@ def test_an_item_ends_once_if_its_worker_deals_with_a_false_commit(
     assert (stages(c.queue("q")), caplog.text) == ([], "")
 
 
+def test_a_commit_that_has_run_otherwise_is_not_repeated(cluster: Any, caplog: Any) -> None:
+    c = cluster.blocking_coordination()
+    c.queue("q").put("payment")
+    with c.queue("q").get() as item:
+        c.commit(FALSE, [BOOK, item.finish], [["put", "unpaid", item.value]])
+    assert (stages(c.queue("q")), c.queue("unpaid").counts()["ready"]) == ([], 1)
+    assert "Add item.finish to `otherwise`" in caplog.text
+
+
 def test_a_commit_after_the_delivery_is_not_logged_as_put_back(cluster: Any, caplog: Any) -> None:
     c = cluster.blocking_coordination()
     c.queue("q").put("payment")
