@@ -92,10 +92,29 @@ def test_an_argument_is_a_number_only_beside_a_certain_number(condition: str) ->
 
 
 @pytest.mark.parametrize("condition", DOUBTFUL)
-def test_a_number_is_refused_beside_an_uncertain_type(condition: str) -> None:
-    with pytest.raises(click.UsageError, match=r"CAST\(\? AS NUMERIC\) or CAST"):
-        bound(f"SELECT * FROM t WHERE {condition}", "07")
+def test_a_query_gets_text_and_a_warning_beside_an_uncertain_type(condition: str, capsys) -> None:
+    assert bound(f"SELECT * FROM t WHERE {condition}", "07") == ["07"]
+    assert "CAST(? AS NUMERIC) or CAST" in capsys.readouterr().err
     assert bound(f"SELECT * FROM t WHERE {condition}", "ada") == ["ada"]
+    assert not capsys.readouterr().err
+
+
+@pytest.mark.parametrize("use", ["< ?", "!= ?", "NOT IN (?)", "IS NOT ?"])
+def test_a_write_is_refused_if_an_uncertain_type_may_select_all_rows(use: str) -> None:
+    with pytest.raises(click.UsageError, match=r"CAST\(\? AS NUMERIC\) or CAST"):
+        bound(f"DELETE FROM t WHERE note ->> 'no' {use}", "07")
+
+
+def test_a_write_may_look_for_digits_in_json(capsys) -> None:
+    assert bound("DELETE FROM t WHERE note ->> 'no' = ?", "07") == ["07"]
+    assert "may equal no number" in capsys.readouterr().err
+
+
+def test_only_a_query_may_compare_a_date_with_an_empty_value(capsys) -> None:
+    assert bound("SELECT * FROM t WHERE made > ?", "") == [""]
+    assert "more than any number" in capsys.readouterr().err
+    with pytest.raises(click.UsageError, match="more than any number"):
+        bound("DELETE FROM t WHERE made < ?", "")
 
 
 @pytest.mark.parametrize(
@@ -146,7 +165,7 @@ def test_text_is_refused_where_every_number_would_be_less(text: str) -> None:
 
 
 def test_a_number_that_may_also_be_meant_as_text_is_refused() -> None:
-    sql = "SELECT * FROM t WHERE name = :word OR length(name) > :word"
+    sql = "DELETE FROM t WHERE name = :word OR length(name) > :word"
     assert bound(sql, "ada") == ["ada"]
     with pytest.raises(click.UsageError, match="a number or text"):
         bound(sql, "007")

@@ -2,7 +2,7 @@
 
 The arguments of `raft sql` are text. A numeric column converts such text, but an expression has no
 affinity, and in SQLite every number is less than every text (sqlite.org/datatype3.html). If the
-other side is not recognized, its kind is "unknown", which leads to a refusal.
+other side is not recognized, its kind is "unknown", which leads to a warning or a refusal.
 """
 
 from __future__ import annotations

@@ -36,6 +36,8 @@ _COLUMNS: Final = """SELECT c.name, iif(t.type = 'view' AND c.type = '', 'ANY', 
 FROM sqlite_master AS t, pragma_table_xinfo(t.name) AS c WHERE t.type IN ('table', 'view')
 AND instr(?, ' ' || lower(t.name) || ' ')"""
 _CASTS: Final = "write CAST(? AS NUMERIC) or CAST(? AS TEXT), or use --json"
+_GIVE_NUMBER: Final = "give a number, or use --json"
+_UNTYPED: Final = ("untyped column", "unknown")
 _REMEDIES: Final = {
     "too-large": "`raft sql dump` gets all rows",
     "too-long": "--timeout gives a query more time",
@@ -70,8 +72,8 @@ def run(
     """Run STATEMENT, and print its rows as a table.
 
     VALUES are bound to its ? placeholders; they are JSON with --json. Otherwise they are strings,
-    but numbers in a comparison with a number, and refused if their type is in doubt. Several
-    statements run as one transaction. If STATEMENT is -, it is read from standard input.
+    but numbers in a comparison with a number. If their type is in doubt, a write may be refused.
+    Several statements run as one transaction. If STATEMENT is -, it is read from standard input.
     """
     if statement in ("load", "dump"):
         raise click.UsageError(f"put the options after {statement}: raft sql {statement} ...")
@@ -110,33 +112,43 @@ def run(
 def with_numbers(
     sql: str, values: Sequence[str], columns: Callable[[], list[list[str]]]
 ) -> list[Any]:
-    """Return `values`, as numbers where `sql` compares them with one; refuse any in doubt."""
+    """Return `values`, as numbers where `sql` compares them with one; report any in doubt."""
     uses = uses_of(sql, columns)
-    return [_bound(at, text, uses[f"?{at}"]) for at, text in enumerate(values, 1)]
+    return [_bound(at, text, uses[f"?{at}"], is_query(sql)) for at, text in enumerate(values, 1)]
 
 
-def _bound(position: int, text: str, uses: list[Use]) -> Any:
+def _bound(position: int, text: str, uses: list[Use], only_reads: bool) -> Any:
+    """Return one value. A doubt refuses only a write, and only if it may reach too many rows."""
     said, kinds = f"value {position} is {text[:60]!r}", {kind for _, kind in uses}
     if (number := _number(text)) is None:
         ordered = {kind for sign, kind in uses if sign in ORDERINGS}
         # A word or a date may be meant for text of an undeclared type, but "" or "1,000" hardly is.
         is_doubtful = "unknown" in ordered or "text" not in ordered
         is_slip = is_doubtful and re.fullmatch(r"[-+]?[\d\s,._]*", text)
-        is_wrong = is_slip or ordered <= {"number", "numeric column"}
+        is_wrong = ordered <= {"number", "numeric column"}
         # A statement may expect the value, as in `?1 = '' OR id > ?1`.
-        if ordered and is_wrong and {("=", "text"), ("nullif", "text")}.isdisjoint(uses):
-            raise click.UsageError(f"{said}, more than any number; give a number, or use --json")
+        is_expected = not {("=", "text"), ("nullif", "text")}.isdisjoint(uses)
+        if ordered and (is_wrong or is_slip) and not is_expected:
+            _report(f"{said}, more than any number; {_GIVE_NUMBER}", is_wrong or not only_reads)
         if any(sign == "into" for sign, _ in uses):
-            click.echo(f"Warning: {said}, and is stored as text in a numeric column", err=True)
+            _report(f"{said}, and is stored as text in a numeric column")
         return text
     # Text that `raft sql` has stored in a column without a type must be found again with `=`.
-    untyped = {sign for sign, kind in uses if kind == "untyped column" or sign == "stored"}
-    if untyped - {"=", "==", "stored"} or "unknown" in kinds or kinds >= {"number", "text"}:
+    signs = {sign for sign, kind in uses if kind in _UNTYPED or sign == "stored"}
+    is_number = "number" in kinds and kinds.isdisjoint(("text", "unknown"))
+    if signs - {"=", "==", "stored"} or ("number" in kinds and not is_number):
         doubt = "the statement does not show whether that is a number or text"
-        raise click.UsageError(f"{said}, and {doubt}; {_CASTS}")
-    if untyped and "number" not in kinds:
-        click.echo(f"Warning: {said}, which stays text and equals no number; {_CASTS}", err=True)
-    return number if "number" in kinds else text
+        _report(f"{said}, and {doubt}; {_CASTS}", not only_reads)
+        return text
+    if signs and not is_number:
+        _report(f"{said}, which stays text and may equal no number; {_CASTS}")
+    return number if is_number else text
+
+
+def _report(text: str, refuses: bool = False) -> None:
+    if refuses:
+        raise click.UsageError(text)
+    click.echo(f"Warning: {text}", err=True)
 
 
 def _number(text: str) -> int | float | None:
