@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from raft.tools.release.changes import Changes
 from tests.release.deploys import checked, described
 from tests.release.shop import keywords, method, shop
-from tests.release.test_edits import SIZE, SWEEP, UUIDS
+from tests.release.test_edits import SWEEP, UUIDS
 
 
 def with_field(text, *edits):
@@ -97,6 +97,16 @@ def test_a_new_migration_under_a_version_that_has_passed_is_refused():
     kept = checked(release(2, "first"), release(3, "first"))
     assert kept.ok
     assert "No migration will run." in texts(kept)
+
+
+def test_a_renamed_migration_is_only_reported():
+    def release(name):
+        body = method("@migration(2)", f"def {name}(self) -> None: ...")
+        return shop(*keywords("version=2"), *body)
+
+    report = checked(release("first"), release("second"))
+    assert report.ok
+    assert "second() replaces the migration first(). It will not run" in texts(report)
 
 
 def test_a_migration_that_gets_a_new_version_is_refused():

@@ -162,20 +162,34 @@ class Changes:
                 "Give the description of this service's deployed release.",
             )
 
-    def _compare_versions(self) -> None:
-        old, new = self.old.version, self.new.version
-        names = {each.partition("(")[0] for each in self.old.migrations}
-        for at, each in zip(self.served.plan.migrations, self.new.migrations, strict=True):
-            name, is_new = each.partition("(")[0], each not in self.old.migrations
-            if is_new and at <= old and self.old.format > 2:
-                self._change(name).refuse(
-                    f"The new migration {each} will never run.", "Give it a new version."
+    def _compare_migrations(self) -> None:
+        def names(of: Description) -> dict[int, str]:
+            return {int(each.split()[-1]): each.partition("(")[0] for each in of.migrations}
+
+        old, new = map(names, self._both)
+        for at, name in new.items() if self.old.format > 2 else ():
+            # A new version without a migration suggests that the decorator's number was forgotten.
+            is_renamed = at in old and (bool(self.due) or self.new.version == self.old.version)
+            if name == old.get(at):
+                continue
+            if is_renamed:
+                self._change(name, f"{name}() replaces the migration {old[at]}().").say(
+                    f"It will not run on data of version {at}. If it is new, give it a new version."
                 )
-            elif is_new and name in names:
+            elif at <= self.old.version:
+                self._change(name).refuse(
+                    f"The new migration {name}() for version {at} will never run.",
+                    "Give it a new version.",
+                )
+            elif any(it == name and was not in new for was, it in old.items()):
                 self._change(name).refuse(
                     f"The migration {name}() has run, and will run again.",
                     "Keep its version, or give a new migration a new name.",
                 )
+
+    def _compare_versions(self) -> None:
+        old, new = self.old.version, self.new.version
+        self._compare_migrations()
         if old == new:
             return
         change = self._change("version", f"The version was {old}, and is {new}.")
