@@ -111,6 +111,7 @@ class LazyGroup(click.Group):
     def invoke(self, ctx: click.Context) -> object:
         """Run the subcommand. Fail after a help that a value such as `-hello` may have caused."""
         words = ctx.args[:]
+        ctx.meta["has_separator"] = "--" in words
         try:
             return super().invoke(ctx)
         except click.exceptions.Exit:

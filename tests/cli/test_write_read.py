@@ -252,7 +252,7 @@ async def test_cas_says_why_what_get_printed_is_not_the_value(
     assert (code, said in err, node.store.query(["get", "k"])) == (1, True, stored), err
 
 
-async def test_a_dash_is_stored_only_as_json(raft: Any, node: Node) -> None:
+async def test_a_dash_is_stored_only_as_json_or_after_two_dashes(raft: Any, node: Node) -> None:
     at = ("-e", node.address)
     for words in (["set", "k"], ["cas", "--absent", "k"]):
         code, _, err = await raft("kv", *words, "-", *at)
@@ -260,6 +260,8 @@ async def test_a_dash_is_stored_only_as_json(raft: Any, node: Node) -> None:
     assert node.store.query(["count"]) == 0
     await raft("kv", "set", "k", '"-"', "--json", *at)
     assert (await raft("kv", "cas", "k", "-", "new", *at))[0] == 0
+    assert (await raft("kv", "set", *at, "--", "k", "-"))[0] == 0
+    assert node.store.query(["get", "k"]) == "-"
 
 
 async def test_a_default_stands_for_an_absent_key_but_not_for_a_failure(
