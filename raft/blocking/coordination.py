@@ -34,6 +34,7 @@ from raft.coordination.blocks import (
     ErrorType,
     block_exit,
     blocking_owner,
+    current_owner,
     entering,
 )
 from raft.coordination.client import Clauses
@@ -360,7 +361,8 @@ class BlockingLock:
             LeaseLost: the lease ended while the request waited.
             AlreadyHeld: this thread would wait for itself.
         """
-        owner = blocking_owner()
+        # With a timeout, an asyncio task cannot block the holder in its thread for ever.
+        owner = blocking_owner() if timeout is None else current_owner()
         call = self._lock.acquire(owner, timeout)
         try:
             hold = self._hold(call.wait())

@@ -9,7 +9,7 @@ import pytest
 
 from raft.aio import AsyncCoordination
 from raft.coordination import AlreadyHeld, HistoryGone, LeaseInDoubt, LeaseLost
-from raft.errors import BadConfiguration, CommandError
+from raft.errors import BadConfiguration, CommandError, Timeout
 from raft.replica import Replica
 from raft.replica.machine import adapted, take
 from raft.testing import InProcessCluster
@@ -87,6 +87,20 @@ def test_a_blocking_lock_refuses_a_second_task_of_its_thread(cluster):
     first, second = asyncio.run(main())
     assert (first, type(second)) == (None, AlreadyHeld)
     asyncio.run(view())
+
+
+def test_a_second_task_may_wait_for_a_blocking_lock_with_a_timeout(cluster):
+    c = cluster.blocking_coordination()
+
+    async def view():
+        with c.lock("a").acquire(timeout=1):
+            await asyncio.sleep(0)
+
+    async def main():
+        return await asyncio.gather(view(), view(), return_exceptions=True)
+
+    first, second = asyncio.run(main())
+    assert (first, type(second)) == (None, Timeout)
 
 
 def test_an_item_of_another_class_is_logged(caplog):
