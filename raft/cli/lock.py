@@ -150,7 +150,7 @@ def _warn_of_another_cluster(cluster: Cluster) -> None:
         other = Cluster.chosen((given or "").split(), path, None, False, context or None).endpoints
         ours = {each.removeprefix("tcp:") for each in cluster.endpoints}
         if other != DEFAULT_ENDPOINTS and ours.isdisjoint(it.removeprefix("tcp:") for it in other):
-            said = f"`raft` in the command will use {other[0]}, and not the cluster of the lock"
+            said = f"`raft` in the command will use {other[0]}, which may be another cluster"
             click.echo(f"raft: warning: {said}; RAFT_ENDPOINTS chooses both", err=True)
 
 

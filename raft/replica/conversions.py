@@ -27,7 +27,8 @@ def warn_of_conversions(machine: object, codec: Codec, value: object) -> None:
         except ENCODE_ERRORS:
             # The application's own hook converts it.
             continue
-        if arrived != each:
+        # A record arrives as a dict, which its own `__eq__` may not expect.
+        if type(arrived) is dict or arrived != each:
             name = type(each).__name__
             text = (
                 f"the {name} in a command or query reaches the state machine as the "

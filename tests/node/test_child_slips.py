@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 from twisted.application.internet import TimerService
 from twisted.application.service import MultiService, Service
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.task import Clock
 
 from raft import LeaderService, OrderedServices
@@ -111,3 +111,15 @@ def test_a_failed_stop_within_a_group_is_logged(cluster, logged_errors):
     Failing().setServiceParent(inner)
     cluster.run(leading(cluster, group).transfer_leadership())
     assert "loop" in str(logged_errors.flush())
+
+
+def test_a_stop_that_returns_its_cancelled_work_logs_no_error(cluster, logged_errors):
+    work = Deferred()
+
+    class Poller(Service):
+        def stopService(self):
+            work.cancel()
+            return DeferredList([work], consumeErrors=True)
+
+    cluster.run(leading(cluster, Poller()).transfer_leadership())
+    assert (work.called, logged_errors.flush()) == (True, [])

@@ -100,3 +100,14 @@ def test_a_command_that_contains_itself_is_refused_as_before():
     (command := []).append(command)
     with SimCluster(new_class(), nodes=1) as cluster, pytest.raises(BadCommand):
         cluster.write(command)
+
+
+def test_a_record_is_not_compared_with_the_dict_that_it_becomes(warned):
+    @dataclasses.dataclass(unsafe_hash=True)
+    class Account:
+        id: int
+
+    Account.__eq__ = lambda self, other: self.id == other.id
+    with SimCluster(new_class(), nodes=1) as cluster:
+        assert cluster.write(["open", Account(1)]) == "str"
+    assert len(warned()) == 1

@@ -85,6 +85,13 @@ def test_a_field_of_a_proxy_cannot_be_assigned(kind):
             each.limit = 5
 
 
+def test_a_private_field_may_have_the_name_of_an_attribute_of_proxies():
+    class Session(Gate):
+        _timeout: int = 30
+
+    assert Bench(Session).proxy.using(timeout=5).current_limit() == 100
+
+
 def test_a_setter_without_the_decorator_fails_in_a_proxy():
     with pytest.raises(AttributeError, match="@command"):
         Bench(Gate).proxy.set_limit(5)
