@@ -8,7 +8,7 @@ from typing import Final
 
 from raft.errors import BadCommand, BadConfiguration
 from raft.interfaces import LONGEST_WAIT_SECONDS, ReadTerms
-from raft.runtime.arguments import refuse_plain, require_text
+from raft.runtime.arguments import refuse_plain
 from raft.transport.endpoints import require_private, tidied
 
 LONGEST_SECONDS: Final = 86_400.0
@@ -37,7 +37,8 @@ def checked_setting(name: str, seconds: float) -> float:
 
 def check_options(cluster_id: object, session: object) -> None:
     """Raise `BadConfiguration` if one of these arguments of a client has the wrong type."""
-    require_text("cluster_id", cluster_id)
+    if not isinstance(cluster_id, str):
+        raise BadConfiguration(f"cluster_id is {cluster_id!r}; give a string")
     refuse_plain("session", session, "a raft.SavedSession")
 
 
