@@ -116,7 +116,7 @@ def test_the_advice_on_keys_contexts_and_backups(raft, serve):
     Path("FILE").write_text("-a\nb")
     follow(raft, "kv set k -", '-- "$(cat FILE)"', 'kv set k -- "$(cat FILE)"')
     assert raft("kv get k") == "-a\nb\n"
-    follow(raft, "kv set k -", """'"-"' with --json""", """kv set k '"-"' --json""")
+    follow(raft, "kv set k -", "-- - for a dash", "kv set k -- -")
     assert raft("kv get k") == "-\n"
     follow(raft, "kv set k -5", "after all options and --", "kv set k -- -5")
     follow(raft, "kv cas new 1", "--absent KEY NEW", "kv cas --absent new 1")
@@ -144,9 +144,10 @@ def test_the_advice_on_keys_contexts_and_backups(raft, serve):
 def test_the_advice_on_sql(raft, serve):
     serve("sqlite")
     raft("sql run \"CREATE TABLE t (n INTEGER, s TEXT); INSERT INTO t VALUES (1, '7'), (8, '')\"")
-    count = 'sql run "SELECT count(*) FROM t WHERE n + 0 > {} OR s = {}" --json-output 7'
-    said = follow(raft, count.format("?1", "?1"), "its own ?", count.format("?", "?") + " 7")
-    assert json.loads(said)["rows"] == [[2]]
+    both = 'sql run "UPDATE t SET n = n WHERE n + 0 > {} OR s = {} RETURNING n" --json-output 7'
+    cast = "CAST(? AS NUMERIC)"
+    said = follow(raft, both.format("?1", "?1"), cast, both.format("CAST(?1 AS NUMERIC)", "?1"))
+    assert json.loads(said)["rows"] == [[1], [8]]
     follow(raft, "sql --timeout 30 dump", "raft sql dump ...", "sql dump --timeout 30 d.sql")
     follow(raft, "sql load d.sql", "--replace")
     Path("FILE").write_bytes(gzip.compress(Path("d.sql").read_bytes()))

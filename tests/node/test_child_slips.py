@@ -60,7 +60,10 @@ def grouped(_term):
 
 @pytest.mark.parametrize(
     ("child", "cause"),
-    [(lambda _: Generator(), "add inlineCallbacks"), (grouped, "async startService of Coroutine")],
+    [
+        (lambda _: Generator(), "add inlineCallbacks"),
+        pytest.param(grouped, "async startService of Coroutine", marks=pytest.mark.real_clock),
+    ],
 )
 def test_a_start_that_would_never_run_is_in_the_status(cluster, child, cause, logged_errors):
     (effect,) = effects(leading(cluster, child))

@@ -15,7 +15,8 @@ TABLE = [
     (calls.NODE + calls.NODE_REFUSES + calls.CONSTRUCTORS + calls.TESTING, ["twisted"]),
 ]
 ROWS = [
-    (line, flavour)
+    # A pair as the peer is an address, which is dialled on the real reactor.
+    pytest.param(line, flavour, marks=[pytest.mark.real_clock] * ("peer=" in line))
     for lines, flavours in TABLE
     for line in filter(None, lines.splitlines())
     for flavour in flavours

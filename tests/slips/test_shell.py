@@ -3,6 +3,7 @@
 import os
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
 from contextlib import chdir
@@ -13,6 +14,7 @@ import pytest
 
 from raft.blocking import BlockingClient
 from raft.cli import main
+from raft.cli.lock import PASSED_ON
 from raft.testing.processes import ProcessCluster
 from tests.compat.offered import command_line
 from tests.slips import commands
@@ -55,7 +57,12 @@ def raft(capfd, monkeypatch, tmp_path):
         assert code == 0 or out or error, words
         return code, error
 
-    return run
+    # `raft lock` keeps its handlers, and a later node would then not interrupt an endless call.
+    handlers = {number: signal.getsignal(number) for number in PASSED_ON}
+    yield run
+    for number, handler in handlers.items():
+        if signal.getsignal(number) is not handler:
+            signal.signal(number, handler)
 
 
 def accepted(raft, lines, names, is_endless=False):
