@@ -202,6 +202,9 @@ def elections_cost_nothing(cluster: Any, audit: Audit) -> bool:
 def elections_do_not_feed(cluster: Any, audit: Audit) -> bool:
     cluster.run(cluster.client().write(["lease", 10]))
     for _ in range(3):
+        # The audited subclass counts as hand-written, and so would report its idle time.
+        for node in cluster.nodes.values():
+            node.components.reports.idle = lambda: None
         cluster.advance(8)
         cluster.crash(leader := cluster.leader)
         cluster.restart(leader)

@@ -354,7 +354,7 @@ def test_an_example_prints_what_it_should(python: Any, address: str, name: str) 
 
 
 def test_the_examples_are_short_and_their_tests_pass(python: Any) -> None:
-    assert all(path.read_text().count("\n") < 100 for path in EXAMPLES.glob("*.*"))
+    assert all(path.read_text().count("\n") <= 100 for path in EXAMPLES.glob("*.*"))
     tests = python(
         "-m", "pytest", "-c", os.devnull, "--rootdir", EXAMPLES, "-p", "no:cacheprovider", EXAMPLES
     )

@@ -1500,7 +1500,7 @@ def test_the_wait_behind_a_migration_ends_when_the_other_voters_are_removed(node
 @pytest.mark.parametrize(
     ("nodes", "codes", "cause"),
     [
-        (3, (Corrected, Exhausted), "needs a majority"),
+        (3, (Corrected, Exhausted), "needs a majority|no majority can store"),
         (2, (Corrected, Renamed), "states of the nodes differ"),
         (2, (Renamed, Corrected), "states of the nodes differ"),
     ],
