@@ -161,8 +161,11 @@ def test_a_timer_of_the_leader_runs_on_the_loop(run, tmp_path):
             ticks.put_nowait(await node.write("tick"))
 
         async with AsyncNode(path, Echo()) as node:
-            LeaderService(node.service, TimerService(0.01, tick)).startService()
+            service = LeaderService(node.service, TimerService(0.01, tick))
+            service.startService()
             assert [await ticks.get() for _ in range(3)] == ["tick"] * 3
+            # The end of the loop would cancel a tick that has just begun.
+            await service.stopService().asFuture(asyncio.get_running_loop())
 
     run(main)
 
