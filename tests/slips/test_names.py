@@ -21,6 +21,7 @@ EXEMPT = {
         answered next begin end contradiction is_idle matters planned put_back""",
     "a call of a ProcessCluster, which shows a slip at once": """
         credentials start statuses wait_for_leader wait_until_equal""",
+    "inherited from Python": "add_note with_traceback",
     "inherited from Twisted": "setName setServiceParent addService getServiceNamed removeService",
     "a base class of earlier releases, which has the checks of Durable": "Coordinated Replicated",
 }
@@ -37,6 +38,8 @@ def test_each_public_name_has_a_row():
     for name, arguments in names().items():
         *_, owner, own = name.split(".")
         is_called = any(each[0] != "self" for each in arguments or ())
+        # Newer versions of Python find a signature for an interface, which no program calls.
+        is_called &= not re.match("I[A-Z]", own)
         spellings = {own, re.sub("^(Async|Blocking)(?!Client|Coordination|Node|Proxy)", "", own)}
         if is_called and owner not in WITH_METHODS and known.isdisjoint(spellings):
             missing.add(name)
