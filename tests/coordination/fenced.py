@@ -16,6 +16,18 @@ from raft.coordination import Coordination, CoordinationMachine, Hold, Singleton
 from raft.tap import make_node
 
 
+class AnnouncedTimer(TimerService):
+    """Prints when it starts and when it stops."""
+
+    def startService(self) -> None:
+        print("started", flush=True)
+        super().startService()
+
+    def stopService(self) -> Any:
+        print("stopping", flush=True)
+        return super().stopService()
+
+
 async def main(reactor: Any, path: str, journal: str, lease_seconds: str) -> None:
     config = read_config(path)
     node = make_node(config, reactor, CoordinationMachine())
@@ -31,7 +43,7 @@ async def main(reactor: Any, path: str, journal: str, lease_seconds: str) -> Non
             os.write(effects, f"{hold.token} {node.id}\n".encode())
 
     def child(hold: Hold) -> TimerService:
-        return TimerService(0.02, act, hold)
+        return AnnouncedTimer(0.02, act, hold)
 
     node.startService()
     SingletonService(

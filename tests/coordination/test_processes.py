@@ -121,6 +121,16 @@ def test_effects_never_overlap_after_a_stop_and_a_kill_under_load(
         _, changes = client.read(["changes", "fence", 0, 10_000], PATIENCE)
         return [items[0][1] for _, items in changes]
 
+    def suspend_a_running_child() -> str | None:
+        # A stall of the host makes a child stop in good time, and then nothing becomes overdue.
+        process = nodes[id := active()]
+        process.send_signal(signal.SIGSTOP)
+        os.waitpid(process.pid, os.WUNTRACED)
+        if process.said().count("started") > process.said().count("stopping"):
+            return id
+        process.send_signal(signal.SIGCONT)
+        return None
+
     async def load() -> None:
         async with AsyncClient(files.addresses) as client:
             while not ended.is_set():
@@ -130,10 +140,9 @@ def test_effects_never_overlap_after_a_stop_and_a_kill_under_load(
 
     with ThreadPoolExecutor() as pool, BlockingClient(files.addresses) as client:
         until(fences)
-        stopped = until(active)
+        stopped = until(suspend_a_running_child)
         pool.submit(asyncio.run, load())
         try:
-            nodes[stopped].send_signal(signal.SIGSTOP)
             time.sleep(2 * lease_seconds)
             until(lambda: active() != stopped)
             nodes[stopped].send_signal(signal.SIGCONT)
