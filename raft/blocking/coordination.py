@@ -33,7 +33,6 @@ from raft.coordination.blocks import (
     Claim,
     ErrorType,
     block_exit,
-    blocking_owner,
     current_owner,
     entering,
 )
@@ -335,7 +334,7 @@ class BlockingLock:
         return f"<BlockingLock {self.name!r}>"
 
     def __enter__(self) -> BlockingHold:
-        block, owner = entering(self), blocking_owner()
+        block, owner = entering(self), current_owner()
         call = self._lock.acquire(owner, None)
         try:
             block.abandon = call.abandon
@@ -361,8 +360,7 @@ class BlockingLock:
             LeaseLost: the lease ended while the request waited.
             AlreadyHeld: this thread would wait for itself.
         """
-        # With a timeout, an asyncio task cannot block the holder in its thread for ever.
-        owner = blocking_owner() if timeout is None else current_owner()
+        owner = current_owner()
         call = self._lock.acquire(owner, timeout)
         try:
             hold = self._hold(call.wait())
@@ -374,7 +372,7 @@ class BlockingLock:
 
     def try_acquire(self) -> BlockingHold | None:
         """Acquire the lock if it is free, and otherwise return None without waiting."""
-        owner = blocking_owner()
+        owner = current_owner()
         call = self._lock.try_acquire(owner)
         try:
             granted = call.wait()
@@ -426,7 +424,7 @@ class BlockingHold:
     def __enter__(self) -> Self:
         block = entering(self)
         block.abandon = partial(recipes.abandon, self._hold)
-        block.own(self._claim, self, blocking_owner())
+        block.own(self._claim, self, current_owner())
         return self
 
     @block_exit

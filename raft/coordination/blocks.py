@@ -10,7 +10,6 @@ abandoned.
 
 from __future__ import annotations
 
-import asyncio
 import threading
 import weakref
 from collections.abc import Callable, Coroutine
@@ -74,13 +73,6 @@ def current_owner() -> Owner:
     owner = owner or Owner()
     owner.token = _owner.set(owner)
     return owner
-
-
-def blocking_owner() -> Owner:
-    """Return the owner of a blocking call. It blocks all asyncio tasks of its thread."""
-    if asyncio._get_running_loop() is None:
-        return current_owner()
-    return cast("Owner", vars(_looked_up).setdefault("owner", Owner()))
 
 
 class Conflict(Enum):

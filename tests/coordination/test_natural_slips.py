@@ -74,19 +74,31 @@ def test_a_loop_that_finishes_no_item_warns_and_one_that_does_is_silent(cluster)
     assert len(warned) == 1
 
 
-def test_a_blocking_lock_refuses_a_second_task_of_its_thread(cluster):
-    c = cluster.blocking_coordination()
+def test_a_second_task_of_a_thread_finds_a_blocking_lock_busy(cluster):
+    lock = cluster.blocking_coordination().lock("a")
 
-    async def view():
-        with c.lock("a"):
+    async def refresh():
+        if (hold := lock.try_acquire()) is None:
+            return "skipped"
+        with hold:
             await asyncio.sleep(0)
+        return "ran"
 
     async def main():
-        return await asyncio.gather(view(), view(), return_exceptions=True)
+        return await asyncio.gather(refresh(), refresh())
 
-    first, second = asyncio.run(main())
-    assert (first, type(second)) == (None, AlreadyHeld)
-    asyncio.run(view())
+    assert asyncio.run(main()) == ["ran", "skipped"]
+
+
+@pytest.mark.parametrize(("first", "second"), [(None, 1), (1, None), (1, 1), (None, None)])
+def test_a_task_cannot_wait_for_its_own_blocking_lock(cluster, first, second):
+    lock = cluster.blocking_coordination().lock("a")
+
+    async def main():
+        with lock.acquire(timeout=first), pytest.raises(AlreadyHeld):
+            lock.acquire(timeout=second)
+
+    asyncio.run(main())
 
 
 def test_a_second_task_may_wait_for_a_blocking_lock_with_a_timeout(cluster):
