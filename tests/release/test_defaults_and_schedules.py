@@ -118,6 +118,16 @@ def test_a_migration_that_gets_a_new_version_is_refused():
     assert (report.ok, "will run again" in texts(report)) == (False, True)
 
 
+def test_a_migration_that_gives_its_version_to_another_one_is_refused():
+    def release(*names):
+        pairs = [(f"@migration({at})", f"def {name}(self) -> None: ...") for at, name in names]
+        body = method(*(line for pair in pairs for line in pair))
+        return shop(*keywords(f"version={len(names) + 1}"), *body)
+
+    report = checked(release((2, "to_cents")), release((2, "merged"), (3, "to_cents")))
+    assert (report.ok, "to_cents() has run, and will run again" in texts(report)) == (False, True)
+
+
 def test_changed_dates_are_reported():
     def monthly(hour):
         return shop(*method(f"@command(cron='0 {hour} 1 * *')", "def bill(self) -> None: ..."))

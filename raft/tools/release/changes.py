@@ -181,7 +181,7 @@ class Changes:
                     f"The new migration {name}() for version {at} will never run.",
                     "Give it a new version.",
                 )
-            elif any(it == name and was not in new for was, it in old.items()):
+            elif any(it == name and new.get(was) != name for was, it in old.items()):
                 self._change(name).refuse(
                     f"The migration {name}() has run, and will run again.",
                     "Keep its version, or give a new migration a new name.",
