@@ -88,6 +88,7 @@ def test_a_field_of_a_proxy_cannot_be_assigned(kind):
 def test_a_private_field_may_have_the_name_of_an_attribute_of_proxies():
     class Session(Gate):
         _timeout: int = 30
+        _is_conditional: bool = False
 
     assert Bench(Session).proxy.using(timeout=5).current_limit() == 100
 
