@@ -11,6 +11,7 @@ from twisted.internet.task import Clock
 from raft import LeaderService, OrderedServices
 from raft.coordination import SingletonService
 from raft.errors import BadConfiguration
+from raft.runtime.child_services import ChildRun
 from raft.testing import InProcessCluster
 
 
@@ -126,3 +127,15 @@ def test_a_stop_that_returns_its_cancelled_work_logs_no_error(cluster, logged_er
 
     cluster.run(leading(cluster, Poller()).transfer_leadership())
     assert (work.called, logged_errors.flush()) == (True, [])
+
+
+def test_a_child_stops_on_a_reactor_that_calls_its_delay_seconds():
+    class OlderAsyncioReactor(Clock):
+        def callLater(self, seconds, f, *args, **kwargs):
+            return super().callLater(seconds, f, *args, **kwargs)
+
+    run, child = ChildRun(OlderAsyncioReactor(), "child", 1, 30), Service()
+    run.start(child, None, None)
+    assert child.running
+    Deferred.fromCoroutine(run.stop())
+    assert not child.running
