@@ -5,6 +5,7 @@ from __future__ import annotations
 import select
 import signal
 import socket
+import threading
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -23,14 +24,17 @@ Interrupt = Callable[[Any, str, Callable[..., object]], None]
 
 @pytest.fixture
 def interrupt(monkeypatch: pytest.MonkeyPatch) -> Iterator[Interrupt]:
-    """Let a signal with a handler arrive in the next call of a function."""
+    """Let a signal with a handler arrive in the main thread's next call of a function."""
 
     def arrange(owner: Any, name: str, handler: Callable[..., object]) -> None:
         def interrupted(*_: object, **__: object) -> Any:
-            monkeypatch.undo()
-            signal.raise_signal(signal.SIGUSR2)
-            return getattr(owner, name)(*_, **__)
+            # Background threads of earlier tests call `time.sleep` too.
+            if threading.current_thread() is threading.main_thread():
+                monkeypatch.undo()
+                signal.raise_signal(signal.SIGUSR2)
+            return original(*_, **__)
 
+        original = getattr(owner, name)
         signal.signal(signal.SIGUSR2, handler)
         monkeypatch.setattr(owner, name, interrupted)
 
