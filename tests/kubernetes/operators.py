@@ -90,7 +90,17 @@ class Operator:
         self.start_writer()
 
     def lose_volumes(self, *numbers):
-        self.run("kubectl delete" + "".join(f" pvc/data-raft-{n} pod/raft-{n}" for n in numbers))
+        names = " ".join(f"pvc/data-raft-{n} pod/raft-{n}" for n in numbers)
+
+        def uids():
+            listed = f"kubectl get {names} --ignore-not-found -o jsonpath={{..metadata.uid}}"
+            return set(re.findall(r"[0-9a-f-]{36}", self.run(listed)))
+
+        former = uids()
+        assert former
+        # kubectl 1.34 can wait for ever for the object that replaces one (Kubernetes issue 135562).
+        self.run(f"kubectl delete {names} --wait=false")
+        until(lambda: former.isdisjoint(uids()), 300)
 
     def awaits_bootstrap(self):
         until(lambda: "No pod has data" in self.attempt("kubectl logs -l app=raft-members").stdout)
