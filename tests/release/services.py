@@ -67,11 +67,15 @@ def send(job: BlockingItem[Mail]) -> None: ...
 
 
 _numbers = count()
+KEPT_MODULES = 16
+"""Each job type looks through the modules of all loaded classes, which is slow with thousands."""
 
 
 def _load(source):
     """Give it a package of its own, or a node would find the job's class of another release."""
-    module = sys.modules[name] = new_module(name := f"generated_service_{next(_numbers)}")
+    number = next(_numbers)
+    sys.modules.pop(f"generated_service_{number - KEPT_MODULES}", None)
+    module = sys.modules[name] = new_module(name := f"generated_service_{number}")
     exec(compile(IMPORTS + source, name, "exec", dont_inherit=True), vars(module))
     return module
 
