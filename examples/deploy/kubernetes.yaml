@@ -580,7 +580,6 @@ spec:
       # As process 1, the script ignores SIGTERM. It must not work on beside the next deploy's Job.
       terminationGracePeriodSeconds: 1
       automountServiceAccountToken: false
-      serviceAccount: ""
       securityContext:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
@@ -604,7 +603,7 @@ spec:
             - {name: RAFT_CERTIFICATE, value: /etc/raft-tls/admin.pem}
             - {name: RAFT_RELEASE, value: "raft"}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
-            - {name: RAFT_CONFIG, value: ""}
+            - {name: RAFT_CONFIG}
           resources: {requests: {cpu: 10m, memory: 64Mi}, limits: {"memory":"2Gi"}}
           volumeMounts:
             - {name: config, mountPath: /etc/raft}

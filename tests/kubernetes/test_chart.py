@@ -263,7 +263,9 @@ def test_each_pod_has_an_account_that_exists_when_it_starts(given, of_pods, of_h
 @pytest.mark.parametrize("given", ["create=false", "create=true", "name=own", "name=null"])
 def test_each_pod_sets_the_deprecated_key_from_which_kubernetes_would_restore_an_account(given):
     for name, pod in pods(EVERYTHING, f"--set=serviceAccount.{given}").items():
-        assert pod["spec"]["serviceAccount"] == pod["spec"].get("serviceAccountName", ""), name
+        unnamed = None if pod["metadata"]["labels"]["app"] in ("raft-hooks", "raft-members") else ""
+        account = pod["spec"].get("serviceAccountName", unnamed)
+        assert pod["spec"].get("serviceAccount") == account, name
         # An empty name would remove an account that was set with kubectl.
         assert pod["spec"].get("serviceAccountName") != "", name
 

@@ -5,6 +5,7 @@ Neither cert-manager nor Argo CD runs here. `issue` and `sync` do what their man
 
 import datetime
 import json
+import re
 import shutil
 
 import pytest
@@ -245,6 +246,10 @@ def test_a_sync_adds_the_members_after_a_recovery_and_never_makes_a_cluster(oper
     operator.change(deployedWith=tool, workers={}, backup={})
     sync(operator, waits=False)
     operator.awaits_bootstrap()
+    if tool == "kubectl":
+        # A patch would fail if the Job ended, and was deleted, just after kubectl had read it.
+        again = operator.run(f"{TEMPLATE} | kubectl apply -f -")
+        assert re.findall(r"job.batch/raft-members-\w+ (\w+)", again) == ["unchanged"]
     operator.follow("bootstrap")
     sync(operator)
     operator.start_writer()

@@ -54,7 +54,7 @@ storageClassName: {{ quote . }}
 {{- end }}
 {{- end }}
 
-{{/* What all pods have in common. The arguments are the root, and optionally whether it is a hook. */}}
+{{/* What all pods have in common. The arguments are the root, and for a Job whether it is a hook. */}}
 {{- define "txraft.pod" -}}
 {{- $ := first . }}
 {{- $account := $.Values.serviceAccount | default dict }}
@@ -67,8 +67,11 @@ automountServiceAccountToken: {{ $account.automount | default false }}
 serviceAccountName: {{ quote . }}
 {{- end }}
 {{- /* Kubernetes copies the name to this deprecated key, and back if only the key above is removed.
-       It is set even without a name, because the running release's chart may not have had it. */}}
+       It is set even without a name, because the running release's chart may not have had it.
+       A Job never changes, and must have no empty value: see txraft.job. */}}
+{{- if or $name (not (rest .)) }}
 serviceAccount: {{ $name | default "" | quote }}
+{{- end }}
 {{- $context := dict "runAsNonRoot" true "seccompProfile" (dict "type" "RuntimeDefault") "fsGroup" 10001 "fsGroupChangePolicy" "OnRootMismatch" }}
 {{- include "txraft.overridden" (list "securityContext" $context $.Values.podSecurityContext) }}
 {{- with omit ($.Values.pod | default dict) "affinity" "topologySpreadConstraints" }}
@@ -117,7 +120,8 @@ workingDir: /tmp
 {{- end }}
 
 {{/* The pod of a Job. The arguments are the root, and a map with the words for cluster.py, and
-     optionally isHook, its weight, and hasExtraVolumes. */}}
+     optionally isHook, its weight, and hasExtraVolumes. It has no empty strings. The server drops
+     them, so each `kubectl apply` would send a patch, which fails if the Job has just ended. */}}
 {{- define "txraft.job" -}}
 {{- $ := first . }}
 {{- $job := last . }}
@@ -143,7 +147,7 @@ spec:
       command: [python, /etc/raft/cluster.py]
       args: {{ $job.words | toStrings | toJson }}
       {{- include "txraft.script" $ | nindent 6 }}
-        - {name: RAFT_CONFIG, value: ""}
+        - {name: RAFT_CONFIG}
       {{- include "txraft.smallRequests" $ | nindent 6 }}
       volumeMounts:
         - {name: config, mountPath: /etc/raft}
