@@ -1,3 +1,0 @@
-"""The former path of `raft.storage.repair.plan`."""
-
-from raft.storage.repair.plan import *  # noqa: F403
