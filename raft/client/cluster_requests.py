@@ -99,8 +99,7 @@ class ClusterRequests:
         """Switch to the new version or schema; return whether one was pending."""
 
         async def step(link: Link, seconds: float) -> dict[str, Any]:
-            # Find the leader first: a node of txraft 0.1 does not know this request, and so would
-            # not redirect it.
+            # While the leader is sought, no failure leaves the outcome unknown.
             try:
                 await self.search.leading(link, seconds)
             except Diverged as error:

@@ -18,7 +18,13 @@ from attrs import Factory, define
 
 from raft.errors import CommandError, StateMachineFailed
 from raft.machines.sqlite.functions import function_refusal
-from raft.machines.sqlite.rules import RECENT_FUNCTIONS, STORED_PRAGMAS, may_command, reserved
+from raft.machines.sqlite.rules import (
+    RECENT_FUNCTIONS,
+    STORED_PRAGMAS,
+    may_command,
+    refuse_words,
+    reserved,
+)
 from raft.machines.sqlite.tables import Execute, quoted, row_id_of
 from raft.machines.sqlite.tokens import called, deferrals, generating, tokens, unquoted, verb_of
 
@@ -107,6 +113,15 @@ def refuse_deferral(sql: str) -> None:
     """
     if deferrals(sql):
         raise CommandError("sql", "a foreign key must not be INITIALLY DEFERRED; leave that out")
+
+
+TEXT_CHECKS: Final = {
+    2: (refuse_words, refuse_explanation),
+    3: (refuse_deferral, refuse_explanation),
+    4: (refuse_deferral, refuse_explanation, refuse_reserved),
+    5: (refuse_deferral, refuse_explanation, refuse_reserved, refuse_vacuum),
+}
+"""The checks of a statement's text, in their order, for each version that inspects statements."""
 
 
 class Unclear(Exception):

@@ -49,9 +49,9 @@ class NamedCaller:
         The leader may run a newer release, in which a name that is unknown here is an admin's.
         """
         self.check(payload)
-        chain = self._calls.replica.chain
-        if chain is not None and self.name.role != "admin":
-            chain.machine.check_known(self._calls.run("decode", self._codec.decode, payload))
+        machine = self._calls.replica.class_machine
+        if machine is not None and self.name.role != "admin":
+            machine.check_known(self._calls.run("decode", self._codec.decode, payload))
 
     def _check_role(self, payload: bytes) -> None:
         if len(payload) > WIDE_BYTES:

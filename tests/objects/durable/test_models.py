@@ -4,8 +4,10 @@ import pytest
 
 from raft.errors import BadCommand, CommandError
 from raft.objects import BlockingProxy
+from raft.objects.durable.machine import DurableMachine
 from raft.objects.durable.values import carried_fields
 from raft.objects.durable.values.nodes import report_once
+from raft.testing import InProcessCluster
 from tests.objects.durable.releases import Release, advised, refusal, with_keywords
 from tests.objects.durable.test_migrations import migrating
 
@@ -233,21 +235,26 @@ def test_extras_become_declared_fields_and_outlast_a_release_without_them(change
     assert found.model_dump(exclude_unset=True) == {"name": "b", "a": 5, "b": 2}
 
 
-@pytest.mark.parametrize(
-    "code",
-    [
-        "self.rows[1] = Row(more=1)",
-        "self.enqueue('jobs', Row(more=1))",
-        "self.start_timer('a', 1, self.save, 1, Row(more=1))",
-        "self.start_timer('a', 1, self.save, 1, Row(text='&'))",
-    ],
-)
-def test_what_the_last_release_would_lose_waits_for_the_machine_version(code):
-    release = Release(source(ESCAPED, base=OPEN))
-    release.machine.active_version = 1
-    assert "until the upgrade of txraft is complete" in release.failure(code)
-    release.machine.active_version = 2
-    release.do(code)
+ENQUEUING = """
+    @command
+    def send(self) -> None:
+        self.enqueue("jobs", Row(more=1))
+"""
+
+
+@pytest.mark.parametrize("is_command", [True, False])
+def test_a_job_keeps_its_marks_in_a_cluster_whose_upgrade_is_not_final(monkeypatch, is_command):
+    module = Release(source("text: str = ''", base=OPEN) + ENQUEUING).module
+    monkeypatch.setattr(DurableMachine, "version", 1)
+    with InProcessCluster(module.App, upgrades="manual") as cluster:
+        queue = cluster.coordination().queue("jobs", module.Row)
+        monkeypatch.undo()
+        cluster.deploy(module.App)
+        assert {it.status()["machine_version"] for it in cluster.nodes.values()} == {1}
+        cluster.run(
+            cluster.client().write(["send"]) if is_command else queue.put(module.Row(more=1))
+        )
+        assert cluster.run(queue.get()).value.more == 1
 
 
 @pytest.mark.parametrize(

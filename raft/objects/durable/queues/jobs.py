@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
 
 from raft.errors import CommandError
 from raft.interfaces import Context, Value
-from raft.machines.coordination import checks, queues, transactions
+from raft.machines.coordination import CoordinationMachine, checks, queues, transactions
 from raft.machines.coordination.machine import _not_ready
 from raft.machines.coordination.state import Queued, Tables
-from raft.objects.coordination import ClassCoordination
+from raft.objects.timers import CANCEL, RESUME, TIMER
 
 JOB_OVERHEAD_BYTES: Final = 400
 CHECKED_JOBS: Final = 20_000
@@ -37,8 +37,53 @@ def _try(state: Tables, operations: list[Any]) -> None:
     raise _Tried
 
 
-class Jobs(ClassCoordination):
+class _Tables(Tables):
+    # The coordination machine itself would need a new version for this.
+    recovery_gap = 1 << 28
+
+
+class Jobs(CoordinationMachine):
     """Applies the operations of one command, all or none, and delays the retries of its jobs."""
+
+    _tables_class = _Tables
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.active_version = 2
+        self._replaced_revision = 0
+
+    def restoring(self, chunks: Iterator[bytes]) -> Iterator[None]:
+        """See `IGradualStateMachine`."""
+        self._replaced_revision = self._state.head.revision
+        return super().restoring(chunks)
+
+    def continue_revisions(self) -> None:
+        """Stay above the revisions of the state that a backup has just replaced.
+
+        Otherwise a wrong clock could make fencing tokens fall, and watches wait for ever.
+        """
+        head = self._state.head
+        head.revision = max(head.revision, self._replaced_revision)
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether a tick has ended the pause that follows a restore or a recovery."""
+        return self._state.head.is_ready
+
+    def check(self, conditions: list[Any]) -> None:
+        """Raise `CommandError` unless all conditions are true; change nothing."""
+        # It is not ready after a restore or a recovery, which ends all leases.
+        if not (self.is_ready and transactions.are_true(self._current, conditions)):
+            raise CommandError("no-lease", "the lock or the job is no longer this caller's")
+
+    def role_in_class(self, command: Any, role_of_call: Callable[[Any], str]) -> str:
+        """Return the role that `command` needs. `role_of_call` decides for a call of the class."""
+        verb = command[0] if type(command) is list and command else None
+        if verb in (TIMER, CANCEL, RESUME):
+            return "admin"
+        # The schema may change before the command is applied, so this does not ask for it.
+        is_call = verb is not None and (len(command) == 1 or type(command[1]) is dict)
+        return role_of_call(command[:2]) if is_call and verb != "limits" else self.role_of(command)
 
     @property
     def size_bytes(self) -> int:
@@ -60,10 +105,10 @@ class Jobs(ClassCoordination):
                 state.pending_queues.add(queue)
         state.is_held = is_held
 
-    def marks_of(self, item: int) -> bytes | None:
-        """Return the marks of a job, or None while this version keeps none."""
+    def marks_of(self, item: int) -> bytes:
+        """Return the marks of a job, if it has any."""
         note = self._state.notes.get(item)
-        return None if self.active_version < 3 else b"" if note is None else note.marks
+        return b"" if note is None else note.marks
 
     def value_of(self, item: int) -> object:
         """Return the value of a job, or None."""
