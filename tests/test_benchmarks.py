@@ -36,12 +36,11 @@ RUNS = {
         r"(?s)with one [\d.]+ of that.*continuous writes reach",
     ),
     "pace": ({"ROUNDS": 1, "PACES": {"at once": (0.0, 10)}}, "", "main()", r"\d+ us of CPU"),
-    "objects": ({"WRITES": 10}, "--rounds 1 --rows 100", "react(b.main)", r"ratio: (?s:.*)memory"),
-    "coordinated": (
-        dict.fromkeys("NODES ROUNDS WRITES STARTS PENDING DUE LATE ROWS".split(), 1),
+    "timers": (
+        dict.fromkeys("NODES ROUNDS STARTS PENDING DUE LATE".split(), 1),
         "",
         "main()",
-        r"(?s)by CPU time.*1 pending.*each with a job.*were late.*1 rows migrated",
+        r"(?s)1 pending.*each with a job.*were late",
     ),
     "durable": ({"JOBS": 10}, "--rows 100", "main()", r"migration .* \d+ elections"),
     "columns": ({}, "--rows 200 400 --rounds 1", "main()", r"400 rows: .* as fast; .* \d+ KiB"),

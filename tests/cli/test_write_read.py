@@ -389,6 +389,7 @@ def say(node: Node, role: str, known: list[dict[str, object]]) -> None:
         "commit_index": 41,
         "last_applied": 40,
         "last_index": 42,
+        "writes_work": True,
         "members": known,
     }
 
@@ -438,16 +439,12 @@ async def test_a_switch_that_waits_is_told_below_the_table(raft: Any, node: Node
 async def test_who_has_diverged_is_told_below_the_table(raft: Any, node: Node) -> None:
     """sc-SM4: by whichever node says so; what cannot be read is left out."""
     say(node, "follower", members(node))
-    node.said |= {"diverged": {"[c]": 40, "d": "?"}, "disputed": [["a", "b"], ["c", "[d]"]]}
+    node.said |= {"diverged": {"[c]": 40, "d": "?"}}
     _, out, _ = await raft("status", "-e", node.address)
     told = " ".join(out.split())
     assert "The state of [c] has diverged at entry 40: keep a copy of its data directory" in told
-    assert "The states of the nodes differ (a, b | c, [d]), and no side is a majority" in told
-    known = members(node, n2="")
-    node.said["members"] = [each | {"engine": f"SQLite 3.{n}"} for n, each in enumerate(known)]
-    assert "remove no node" in " ".join((await raft("status", "-e", node.address))[1].split())
     for nothing in ({}, [], None, "?", [["a"], 7]):
-        node.said |= {"diverged": nothing, "disputed": nothing}
+        node.said |= {"diverged": nothing}
         assert "state" not in (await raft("status", "-e", node.address))[1]
 
 
@@ -493,7 +490,7 @@ async def test_what_a_node_says_is_never_taken_for_markup(raft: Any, node: Node)
 async def test_a_status_of_another_version_is_shown_as_far_as_it_goes(
     raft: Any, node: Node
 ) -> None:
-    node.said = {"role": "leader", "members": [{"name": "x"}, 3]}
+    node.said = {"role": "leader", "writes_work": True, "members": [{"name": "x"}, 3]}
     code, out, _ = await raft("status", "-e", node.address)
     assert code == 0
     assert out.splitlines()[2].split()[:2] == ["n1", "leader"]

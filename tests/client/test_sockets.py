@@ -20,6 +20,7 @@ from raft.codec import PLAIN
 from raft.interfaces import IClientService
 from raft.machines.kv import KeyValueStore
 from raft.numbering import OpenedSession, SessionCall
+from raft.release import VERSION
 from raft.transport import commands
 from raft.transport.arguments import pack_results, unpack_commands
 from raft.transport.handshake import Identity
@@ -409,7 +410,8 @@ class StockNode(amp.AMP):
 
     @commands.Hello.responder
     def hello(self, **_: Any) -> dict[str, Any]:
-        return {"version": 1, "cluster_id": "", "server_id": "s1", "incarnation": "1"}
+        names = {"cluster_id": "", "server_id": "s1", "incarnation": "1"}
+        return {"version": 1, "release": VERSION, **names}
 
     @commands.Leader.responder
     def leader(self) -> dict[str, str]:

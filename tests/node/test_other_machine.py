@@ -219,3 +219,10 @@ def test_a_first_member_with_the_default_store_does_not_join_others(logged_texts
     with pytest.raises(NeverHappened):
         InProcessCluster(lambda: next(machines))
     assert any("n1 runs kv, and n2 another state machine" in each for each in logged_texts)
+
+
+def test_a_class_refuses_the_commands_of_another_machine_in_an_unlabelled_log():
+    with filled(Adder) as cluster:
+        as_of_an_earlier_release(cluster)
+        with pytest.raises(errors.BadConfiguration, match="a command of another state machine"):
+            cluster.install("n1", Till)

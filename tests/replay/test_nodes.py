@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -41,13 +41,15 @@ async def alone(nodes: Nodes, machine: object) -> RaftService:
     return node
 
 
-async def replayed_alike(node: RaftService, machine: str, *words: object) -> Any:
+async def replayed_alike(
+    node: RaftService, machine: str, *words: object, notes: Sequence[str] = ()
+) -> Any:
     """Stop the node, and see that a replay from each snapshot has its digest, changing nothing."""
     await node.stopService()
     data, last = Path(node.settings.data_directory), node.replica.last_applied
     before, file = listing(data), data.with_name("results.jsonl")
     ran = replay(data, machine, "--to", last, "--record", file, "--json", *words)
-    assert (ran.code, ran.facts["digest"], ran.facts["notes"]) == (0, node.replica.digest, [])
+    assert (ran.code, ran.facts["digest"], ran.facts["notes"]) == (0, node.replica.digest, [*notes])
     assert ran.facts["committed_index"] >= last
     assert ran.facts["compared_snapshots"]
     for index in ran.facts["compared_snapshots"]:
@@ -109,13 +111,14 @@ async def test_a_database_is_replayed_beside_the_node_s_own(nodes: Nodes, tmp_pa
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_replicated_class_is_replayed(nodes: Nodes) -> None:
+async def test_a_durable_class_is_replayed(nodes: Nodes) -> None:
     node = await alone(nodes, Till())
     await gatherResults([node.write(["sell", {"item": str(n), "price": n}]) for n in range(50)])
     await node.take_snapshot()
     await outcome(node.write(["refund", {"item": "none"}]))
-    facts = await replayed_alike(node, "Till", "--query", '["takings"]')
-    assert (facts["answer"], facts["exceptions"]) == ({"result": sum(range(50))}, 1)
+    note = "The log of a Durable class holds rows, so no command was run again."
+    facts = await replayed_alike(node, "Till", "--query", '["takings"]', notes=[note])
+    assert facts["answer"] == {"result": sum(range(50))}
 
 
 @pytest_twisted.ensureDeferred

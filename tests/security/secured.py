@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from raft import Credentials, NodeCredentials, NodeSettings, RaftClient, RaftService
 from raft.core.server import Options
+from raft.release import VERSION
 from raft.security import authority
 from raft.security.authority import Authority
 from raft.security.names import Principal
@@ -138,7 +139,7 @@ async def ask(connection: ClientConnection, command: str, **pairs: str) -> Any:
 
 async def handshake_as_peer(connection: ClientConnection, id: str, **pairs: str) -> Any:
     said = {"version": "1", "cluster_id": "", "incarnation": "ab" * 8, "role": "peer"}
-    said |= {"oldest_machine": "1", "newest_machine": "2"} | pairs
+    said |= {"oldest_machine": "1", "newest_machine": "2", "release": VERSION} | pairs
     return await ask(connection, "Hello", server_id=id, **said)
 
 

@@ -83,6 +83,7 @@ context use $c
 context delete $c
 release describe $tests.slips.shop:Shop --worker $tests.slips.shop:worker
 release check $absent.json $tests.slips.shop:Shop
+convert --machine $tests.slips.shop:Shop $absent
 recover $absent --dry-run
 log show $absent
 log stat $absent

@@ -23,7 +23,6 @@ EXEMPT = {
         credentials start statuses wait_for_leader wait_until_equal""",
     "inherited from Python": "add_note with_traceback",
     "inherited from Twisted": "setName setServiceParent addService getServiceNamed removeService",
-    "a base class of earlier releases, which has the checks of Durable": "Coordinated Replicated",
 }
 WITH_METHODS = """CoordinationMachine KeyValueStore SQLiteDatabase Overlaid Replica Kind
     Options""".split()

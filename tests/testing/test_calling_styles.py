@@ -16,7 +16,7 @@ from raft.errors import AlreadyHeld, BadConfiguration, CommandError, LeaseLost, 
 from raft.objects import AsyncProxy, BlockingProxy
 from raft.testing import InProcessCluster, SimCluster
 from raft.testing.cluster.threads import STEP_SECONDS
-from tests.objects.coordinated_hall import Hall, Taken
+from tests.objects.timed_hall import Hall, Taken
 
 
 class AsyncHall(AsyncProxy, Hall): ...

@@ -19,6 +19,7 @@ from raft import errors
 from raft.core import messages as m
 from raft.core.configuration import Configuration, Member
 from raft.interfaces import IClientService
+from raft.release import VERSION
 from raft.transport.arguments import pack_results
 from raft.transport.client.dialling import dial
 from raft.transport.peer.network import Identity, PeerNetwork, SnapshotChunk
@@ -57,12 +58,14 @@ class Hello(amp.Command):
         (b"incarnation", amp.Unicode()),
         (b"role", amp.Unicode()),
         (b"target", amp.Unicode(optional=True)),
+        (b"release", amp.Unicode(optional=True)),
     ]
     response: ClassVar = [
         (b"version", amp.Integer()),
         (b"cluster_id", amp.Unicode()),
         (b"server_id", amp.Unicode()),
         (b"incarnation", amp.Unicode()),
+        (b"release", amp.Unicode()),
     ]
     errors: ClassVar = {errors.PeerRefused: b"PEER_REFUSED"}
 
@@ -154,7 +157,8 @@ class StockServer(amp.AMP):  # type: ignore[misc]
     @Hello.responder
     def hello(self, **names: Any) -> dict[str, Any]:
         self.seen.append(("Hello", names))
-        return {"version": 1, "cluster_id": "cluster", "server_id": "b", "incarnation": "i-b"}
+        own = {"cluster_id": "cluster", "server_id": "b", "incarnation": "i-b"}
+        return {"version": 1, "release": VERSION, **own}
 
     @Write.responder
     def write(self, commands: bytes, timeout_ms: int) -> dict[str, Any]:
@@ -304,6 +308,7 @@ async def test_a_stock_server_sends_messages_to_ours(until: Any) -> None:
         incarnation="i-b",
         role="peer",
         target="a",
+        release=VERSION,
     )
     assert (answer["server_id"], answer["incarnation"]) == ("a", "i-a")
     head = {"term": 3, "prev_log_index": 7, "prev_log_term": 2, "leader_commit": 6, "sequence": 4}

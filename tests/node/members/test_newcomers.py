@@ -16,7 +16,6 @@ from raft.machines.kv import KeyValueStore
 from raft.node.bounds import Bounds
 from raft.node.health.self_check import SelfCheck
 from raft.node.integrity import divergence
-from raft.node.upgrades.machine_versions import MachineVersions
 from raft.node.watchdog.calls import Call
 from raft.storage.memory import MemoryStorage
 from tests.node.deployment import Adder, Deployment
@@ -176,8 +175,7 @@ def test_the_timeout_counts_only_while_it_applies_nothing(cluster, is_working, o
     monkeypatch.setattr(type(applying), "_apply", slowly)
     monkeypatch.setattr(type(applying), "has_backlog", lambda _: False)
     # A node that has entries left to apply asks for its next turn at once.
-    monkeypatch.setattr(type(applying.limit), "awaits_majority", lambda it: it is applying.limit)
-    monkeypatch.setattr(MachineVersions, "_await_digests", lambda *_: None)
+    monkeypatch.setattr(type(applying), "_awaits_generator", lambda it: it is applying)
     if oldest:
         monkeypatch.setattr(divergence.DivergenceWatch, "ask", lambda *_: None)
         monkeypatch.setattr(type(cluster.first.replica.rolling), "oldest", oldest)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import random
 
 import pytest
@@ -10,13 +11,16 @@ from twisted.internet.task import Clock
 
 from raft.client.cluster_requests import ClusterRequests
 from raft.client.search import NodeSearch
-from raft.errors import BadBackup, NodeStopped, OutcomeUnknown, Refused, Timeout
+from raft.errors import BadBackup, NodeStopped, OutcomeUnknown, RaftError, Refused, Timeout
+from raft.node.bounds import Bounds
 from raft.node.requests.waiters import Waiters
 from tests.node.deployment import (
     SELL,
     Adder,
     Deployment,
+    Described,
     LargerTill,
+    Redescribed,
     Second,
     Till,
     backup_of,
@@ -53,7 +57,7 @@ def test_the_former_code_starts_until_the_upgrade_is_finalized(old, new, command
         assert cluster.run(cluster.caller.finalize_upgrade()) is True
         cluster.advance(2)
         assert state(cluster) == ("", "manual")
-        with pytest.raises(Exception, match=r"version 2|extra is gone"):
+        with pytest.raises(Exception, match="version 2"):
             cluster.install("n1", old)
 
 
@@ -98,6 +102,77 @@ def test_a_new_cluster_keeps_the_version_of_a_restored_backup(tmp_path):
         cluster.run(cluster.caller.restore(tmp_path / "backup"))
         cluster.advance(5)
         assert (state(cluster), cluster.read(0)) == (("ready", "manual"), 1)
+
+
+def test_a_leader_that_got_a_restored_state_as_a_snapshot_waits_for_finalize(tmp_path):
+    backup, bounds = backup_of(Adder, 1, tmp_path), Bounds(trailing_entries=0, trailing_bytes=0)
+    with Deployment(Second, upgrades="manual", bounds=bounds) as cluster:
+        cluster.cut_off(late := cluster.follower)
+        # The first leader would queue the entries for that follower in its connection.
+        (other,) = cluster.nodes.keys() - {late, cluster.leader}
+        cluster.run(cluster.caller.transfer_leadership(other))
+        cluster.run(cluster.caller.restore(backup, replace=True))
+        cluster.advance(2)
+        for id in sorted(cluster.nodes.keys() - {late}):
+            cluster.run(cluster.nodes[id].take_snapshot())
+        cluster.advance(1)
+        cluster.heal()
+        cluster.advance(10)
+        cluster.run(cluster.caller.transfer_leadership(late))
+        cluster.advance(5)
+        assert cluster.nodes[late].replica.copied_index
+        assert (state(cluster), cluster.read(0)) == (("ready", "manual"), 1)
+
+
+@pytest.mark.parametrize("timeout", [0.1, 20], ids=["timeout", "lost leadership"])
+def test_finalize_does_not_deny_a_switch_that_may_happen(timeout):
+    with Deployment(Till, upgrades="manual") as cluster:
+        cluster.write(SELL)
+        roll_out(cluster, LargerTill)
+        cluster.cut_off(leader := cluster.leader)
+        with pytest.raises(RaftError, match="may or may not"):
+            cluster.run(cluster.nodes[leader].finalize_upgrade(timeout))
+
+
+def test_a_switch_that_is_not_applied_in_time_is_not_appended_again():
+    with Deployment(Described, upgrades="manual") as cluster:
+        cluster.write(1)
+        roll_out(cluster, Redescribed)
+        leader = cluster.nodes[cluster.leader]
+        log = leader.context.server.log
+        first = log.last_index + 1
+        disks = [disk for id, disk in cluster._disks.items() if id != leader.id]
+        leader.finalize_upgrade(60).addErrback(lambda _: None)
+        for is_full in (True, False):
+            for disk in disks:
+                disk.full = is_full
+            cluster.advance(20)
+        entries = [cluster.run(leader.get_entry(at)) for at in range(first, log.last_index + 1)]
+        assert [each["kind"] for each in entries].count("schema") == 1
+
+
+def test_no_switch_is_appended_during_a_restore(tmp_path, monkeypatch):
+    backup = backup_of(Till, SELL, tmp_path)
+    with Deployment(LargerTill) as cluster:
+        cluster.write(SELL)
+        leader, appended = cluster.nodes[cluster.leader], []
+        machine = leader.replica.machine
+        restoring = machine.restoring_backup
+
+        def slowly(chunks):
+            yield from restoring(chunks)
+            # The backup's schema is active already, as while a large former state is freed.
+            for _ in range(5):
+                leader.turns.review()
+                appended.append(leader.status()["last_index"])
+                yield
+
+        monkeypatch.setattr(machine, "restoring_backup", slowly)
+        monkeypatch.setattr(leader.replica._work, "clock", lambda: math.inf)
+        index = cluster.run(cluster.caller.restore(backup, replace=True))
+        cluster.advance(3)
+        assert appended == [index] * 5
+        assert (leader.status()["class_version"], cluster.failures()) == (2, {})
 
 
 def test_finalize_goes_on_if_a_busy_node_does_not_name_the_leader_in_time():

@@ -1,6 +1,8 @@
 """Calls between releases: records as arguments, refusals, and JSON."""
 
 import json
+from decimal import Decimal
+from uuid import UUID
 
 import msgspec
 import pytest
@@ -191,3 +193,77 @@ def test_the_numbers_of_a_plain_refusal_stay_numbers():
     with pytest.raises(release.module.Short) as caught:
         release.do("raise Short(0, '1', None, 0.5, inf)")
     assert caught.value.args == (0, "1", None, 0.5, "inf")
+
+
+def refused(classes, code):
+    """Return the refusal that a proxy raises for a command that raises `code`."""
+    release = Release(f"{classes}\nclass App(Durable):\n    count: int = 0")
+    with pytest.raises(release.module.Bad) as caught:
+        release.do(f"raise {code}")
+    return caught.value
+
+
+WITH_VALUE = """
+class Bad(Refusal):
+    def __init__(self, value: {}):
+        super().__init__("bad")
+        self.value = value
+"""
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        ("UUID", str(UUID(int=1))),
+        ("float | str", "inf"),
+        ("Decimal", 1.1),
+        ("Decimal | float", Decimal("0.10")),
+        ("dict[int, str]", {1: "a"}),
+    ],
+)
+def test_an_attribute_of_a_refusal_keeps_its_type(hint, value):
+    assert repr(refused(WITH_VALUE.format(hint), f"Bad({value!r})").value) == repr(value)
+
+
+DRAFT = "@dataclass\nclass Draft:\n    number: {}\n"
+
+
+@pytest.mark.parametrize(
+    ("classes", "hint", "value"),
+    [
+        (DRAFT.format("int = dataclasses.field(init=False)"), "Draft", "object.__new__(Draft)"),
+        (DRAFT.format("int = 0"), "'the new draft'", "Draft()"),
+        (DRAFT.format("int\n    def __post_init__(self): 1 / 0"), "Draft", "object.__new__(Draft)"),
+        ("DEEP = []\nfor _ in range(900): DEEP = [DEEP]", "dict[str, str]", "dict(a=DEEP)"),
+    ],
+)
+def test_an_attribute_that_cannot_be_sent_does_not_hide_its_refusal(classes, hint, value):
+    assert refused(classes + WITH_VALUE.format(hint), f"Bad({value})").args == ("bad",)
+
+
+def test_a_refusal_gets_the_private_attributes_of_its_init_only_from_its_true_arguments():
+    source = "class Bad(Refusal):\n    def __init__(self, seat):\n"
+    source += "        super().__init__({})\n        self._seat = seat"
+    assert vars(refused(source.format("seat"), "Bad('A1')")) == {"_seat": "A1"}
+    assert vars(refused(source.format("f'no {seat}'"), "Bad('A1')")) == {}
+
+
+def test_a_refusal_may_have_its_own_new_and_repr():
+    source = """
+class Bad(Refusal):
+    def __new__(cls, seat): return super().__new__(cls, seat)
+    def __init__(self, seat): super().__init__(f"no {seat}")
+    def __repr__(self): return f"<Bad {self}>"
+"""
+    error = refused(source, "Bad(5)")
+    assert (error.args, str(error)) == (("no 5",), "<Bad ...>")
+
+
+def test_a_lazy_object_in_the_module_is_not_evaluated():
+    source = """
+class Lazy:
+    @property
+    def __class__(self): raise RuntimeError("the settings are not configured")
+settings, Alias = Lazy(), list[int]
+"""
+    assert refused(source + WITH_VALUE.format("int"), "Bad(1)").value == 1

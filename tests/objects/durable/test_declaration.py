@@ -6,6 +6,7 @@ import types
 import pytest
 
 from raft.errors import BadCommand, CommandError
+from raft.internal_interfaces import NewerState
 from tests.objects.durable.bench import Bench
 from tests.objects.durable.releases import Release, module_of, refusal
 
@@ -142,6 +143,8 @@ def test_a_query_cannot_assign(code):
         ("total: int = None", "the default of App.total: expected int, got None"),
         ("seats: Table", "App.seats: a table needs the types of its keys and rows"),
         ("_rows: dict[str, complex] = {}", "App._rows: complex cannot be stored"),
+        ("using: int = 0", "App.using: this name is reserved"),
+        ("@query\n    def usage(self): ...", "App.usage: this name is reserved"),
         ("changes: int = 0", "App.changes: this name is reserved"),
         ("@command\n    async def go(self): ...", "App.go(): it must return its result"),
         ("@query\n    def go(self, to: complex): ...", "App.go(): to: complex cannot be stored"),
@@ -190,3 +193,25 @@ def test_a_new_table_has_its_initial_rows_before_it_is_recorded_and_only_once():
     for earlier in None, older:
         assert Release(source, earlier, follows=True).see("dict(self.plans)") == {"free": 0}
     assert older.then(source).do("del self.plans['free']").then(source).see("len(self.plans)") == 0
+
+
+def test_a_reserved_name_may_be_the_former_name_of_a_field():
+    source = "class App(Durable):\n    limits: int = 0"
+    renamed = "class App(Durable, renamed={'quotas': 'limits'}):\n    quotas: int = 0"
+    assert Release(source).do("self.limits = 5").then(renamed).see("self.quotas") == 5
+
+
+def test_two_methods_cannot_have_one_stored_name():
+    source = "class App(Durable, renamed={'do': 'see'}):\n    total: int = 0"
+    assert "is stored under the name see" in refusal(source)
+
+
+def test_two_fields_that_begin_with_one_table_stay_apart():
+    source = "seed = Table()\n@define\nclass App(Durable):\n"
+    source += "".join(f"    {name}: Table[int, int] = Factory(lambda: seed)\n" for name in "ab")
+    assert Release(source).do("self.a[1] = 1").see("dict(self.a), dict(self.b)") == ({1: 1}, {})
+
+
+def test_data_of_a_later_format_asks_for_an_upgrade():
+    with pytest.raises(NewerState, match="format 4: upgrade txraft"):
+        Release(LOCAL).machine.check_schema(b'{"format":4,"version":1}')

@@ -1,5 +1,8 @@
 """Migrations convert what has changed its type, lose nothing, and erase what is retired."""
 
+import gc
+from functools import partial
+
 import pytest
 from msgspec.structs import replace
 
@@ -363,3 +366,38 @@ def test_data_whose_migration_was_deleted_is_refused(first):
         with pytest.raises(BadConfiguration, match="Put the deleted migrations back"):
             list(Release(source).machine.checking(first.machine.snapshot()))
     list(Release(both.replace("@migration(3)", "")).machine.checking(first.machine.snapshot()))
+
+
+@pytest.mark.parametrize(
+    ("body", "text"),
+    [
+        ("self.totl = '5'", "App.totl is no field"),
+        ("return (each for each in self.prices)", "TypeError"),
+        ("raise SystemExit", "SystemExit"),
+        ("raise dataclass(frozen=True)(type('Frozen', (Exception,), {}))()", "Frozen"),
+    ],
+)
+def test_a_migration_that_misses_its_field_or_does_not_end_normally_fails(first, body, text):
+    assert text in failure(first, migrating(FIRST, body))
+
+
+def test_a_migration_can_start_timers_for_the_rows_that_exist(first):
+    body = "for key in self.prices: self.start_timer(key, 60, self.do, 'pass')"
+    assert migrated(first, migrating(FIRST, body)).machine.timer_counts() == (2, 0)
+
+
+def test_the_fields_of_timers_cannot_be_retired(first):
+    first.do("self.start_timer('t', 60, self.do, 'pass')")
+    second = migrated(first, migrating(FIRST, "pass", retired=["_raft_timers"]))
+    assert second.machine.timer_counts() == (1, 0)
+
+
+def test_a_migration_collects_its_cyclic_garbage(first, request):
+    # The tests of the simulator's commands raise the thresholds of their process.
+    request.addfinalizer(partial(gc.set_threshold, *gc.get_threshold()))
+    gc.set_threshold(700, 10, 10)
+    cycle = "class Cycle:\n    def __init__(self): self.own = self\n"
+    cycle += "    def __del__(self): SEEN.append(1)\n"
+    body = "all(Cycle() for _ in range(50_000)); self.total = str(len(SEEN) > 25_000)"
+    assert migrated(first, migrating(cycle + FIRST, body)).see("self.total") == "True"
+    assert gc.get_threshold() == (700, 10, 10)

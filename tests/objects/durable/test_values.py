@@ -117,6 +117,7 @@ EXACT = {
     "datetime": ["datetime(2030, 1, 2)", "datetime(2030, 1, 2, tzinfo=timezone(HOUR))"],
     "tuple[time, timedelta, UUID]": ["(time(3, tzinfo=UTC), timedelta.min, UUID(int=1))"],
     "ZoneInfo": ["BERLIN"],
+    "Annotated[int, Meta(ge=0)] | tuple[int, int]": ["1", "(1, 2)"],
     "tuple[Color, Planet, Right, Right]": ["(Color.RED, Planet.EARTH, Right(3), Right(0))"],
     "Literal['a', 1, None, Color.RED]": ["'a'", "1", "None", "Color.RED"],
     "Any": ["{'a': [1, None, 2.5], '$type': 'x'}"],
@@ -179,6 +180,8 @@ def test_a_value_comes_back_the_same_as_argument_row_result_and_json(hint):
     ("hint", "given", "found"),
     [
         ("float", "3", "3.0"),
+        ("bytes", "bytearray(b'a')", "b'a'"),
+        ("bytes", "memoryview(b'a')", "b'a'"),
         ("Box[float]", "Box(2**53 + 1)", "Box(2**53 + 1)"),
         ("Decimal | None", "3", "Decimal(3)"),
         ("int", "Level.LOW", "1"),
@@ -210,6 +213,9 @@ def test_an_equal_value_of_another_class_comes_back_as_annotated(hint, given, fo
     [
         ("int", "'1'", "]: expected int, got str; convert it"),
         ("int", "1.5", "]: expected int, got float"),
+        ("str", "bytearray(b'a')", "]: expected str, got bytearray"),
+        ("tuple[int, ...]", "{1}", "got set"),
+        ("Item", "Item(UNSET)", "].name: it is missing"),
         ("list[int]", "[1, 2**64]", "][1]: an int has at most 64 bits; use a Decimal"),
         ("Item", "Item('\\ud800')", "].name: a string has a lone surrogate"),
         ("Item", "Item('a', ['b', None])", "].tags[1]: expected str, got None"),
@@ -356,3 +362,28 @@ def test_pydantic_is_not_imported_for_a_class_without_it():
     )
     root = __file__.rpartition("/tests/")[0]
     subprocess.run([sys.executable, "-c", code], check=True, cwd=root)
+
+
+@pytest.mark.parametrize("base", ["dict", "list", "frozenset", "float", "str", "Exception"])
+def test_a_record_that_inherits_from_a_built_in_type_is_refused(base):
+    source = f"@dataclass\nclass Row({base}):\n    name: str = ''{APP.format('Row')}"
+    assert "Row cannot be stored" in refusal(source)
+
+
+def test_an_attribute_that_an_undecorated_subclass_of_a_record_adds_fails_the_command():
+    release = Release(f"{CLASSES}class Row(Item):\n    total: int = 0{APP.format('Row')}")
+    assert "total is no field of Row" in release.failure(
+        "self.rows[1] = it = Row('a'); it.total = 1"
+    )
+
+
+def test_the_first_moment_of_an_eastern_zone_is_stored():
+    code = "datetime.min.replace(tzinfo=timezone(timedelta(seconds=3208)))"
+    release = release_for("datetime").do(f"self.rows[1] = {code}")
+    assert release.see("self.rows[1]") == release.value(code)
+
+
+@pytest.mark.parametrize("decorator", ["frozen", "dataclass"])
+def test_a_field_whose_name_is_not_ascii_does_not_fall_back_to_its_default(decorator):
+    release = Release(f"@{decorator}\nclass Fee:\n    gebühr: int = 0{APP.format('Fee')}")
+    assert release.proxy.put(release.module.Fee(2)) == release.proxy.get() == release.module.Fee(2)

@@ -1,8 +1,6 @@
-"""A Durable class for tests."""
+"""A `Durable` class with timers and jobs."""
 
 from __future__ import annotations
-
-from datetime import date
 
 from attrs import Factory, define
 
@@ -15,17 +13,16 @@ class Taken(Refusal):
 
 
 @define
-class Hall(Durable, version=2):
+class Hall(Durable):
     seats: Table[str, str] = Factory(Table)
     late: Table[str, float] = Factory(Table)
 
     @command
     def reserve(self, seat: str, name: str, seconds: float = 600) -> None:
-        if self.active_version >= 2:
-            self.start_timer(seat, seconds, self.expire, seat, due=self.context.time + seconds)
-            if seat in self.seats:
-                self.enqueue("mail", "never sent")
-                raise Taken(seat)
+        self.start_timer(seat, seconds, self.expire, seat, due=self.context.time + seconds)
+        if seat in self.seats:
+            self.enqueue("mail", "never sent")
+            raise Taken(seat)
         self.seats[seat] = name
 
     @command
@@ -36,11 +33,11 @@ class Hall(Durable, version=2):
     def expire(self, seat: str, due: float) -> None:
         name = self.seats.pop(seat)
         self.late[seat] = self.context.time - due
-        self.enqueue("mail", {"seat": seat, "day": date(2030, 1, 2)})
+        self.enqueue("mail", {"seat": seat})
         if name == "refuses":
             raise Taken(seat)
-        if name in ("fails", "stops"):
-            raise KeyError if name == "fails" else OSError(5, "on every node")
+        if name == "fails":
+            raise KeyError
 
     @command
     def rename(self, seat: str, name: str) -> None:

@@ -10,7 +10,6 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from attrs import define
 from click.testing import CliRunner
 
 from raft import Member
@@ -18,11 +17,10 @@ from raft.aio import AsyncClient, AsyncCoordination
 from raft.blocking import BlockingClient, BlockingCoordination
 from raft.cli.main import raft as command_line
 from raft.errors import CommandError, LeaseLost, Unauthorized
-from raft.objects import BlockingProxy, Durable, command
 from raft.testing.processes import ProcessCluster
 from tests.contract.callers import until
 from tests.integration.load import newcomer
-from tests.objects.coordinated_tickets import AsyncTickets, RemoteTickets, Unavailable
+from tests.objects.simple_tickets import AsyncTickets, RemoteTickets, Unavailable
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
@@ -33,7 +31,7 @@ EMAIL = "ada@example.com"
 def running(directory, tls=False, **settings):
     settings = {"machine_path": str(Path(__file__).parent), **settings}
     cluster = ProcessCluster(
-        directory, 1, machine="coordinated_tickets:Tickets", settings=settings, tls=tls
+        directory, 1, machine="simple_tickets:Tickets", settings=settings, tls=tls
     )
     try:
         cluster.start_processes()
@@ -212,15 +210,6 @@ def test_a_new_node_gets_timers_jobs_and_locks_from_a_snapshot(tmp_path):
         assert [mail(tickets, c) for _ in range(3)] == [paid, pending, expired]
 
 
-@define
-class LaterTickets(Durable):
-    @command
-    def pay(self, order: str, note: str = "") -> None: ...
-
-
-class RemoteLaterTickets(BlockingProxy, LaterTickets): ...
-
-
 @pytest.mark.parametrize("how", ["open_session", "session", "resumed"])
 def test_a_call_takes_one_number_of_a_saved_session(how, tmp_path):
     with running(tmp_path) as cluster, connect(BlockingClient, cluster) as client:
@@ -228,5 +217,5 @@ def test_a_call_takes_one_number_of_a_saved_session(how, tmp_path):
         saved = client.open_session() if how == "open_session" else client.session
         with BlockingClient(cluster.addresses, session=saved) as resumed:
             caller = resumed if how == "resumed" else client
-            RemoteLaterTickets(caller).pay(order, note="")
+            RemoteTickets(caller).pay(order)
             assert caller.session.next_sequence == saved.next_sequence + 1

@@ -5,33 +5,22 @@ from __future__ import annotations
 import sys
 
 import pytest
-from attrs import Factory, define
+from attrs import define
 
 from raft.codec import Codec
 from raft.errors import (
+    BadConfiguration,
     CommandError,
     LeaseLost,
     LimitReached,
     Timeout,
 )
 from raft.interfaces import IStateMachine
-from raft.objects import DeferredProxy, Durable, Table, command, query
+from raft.objects import DeferredProxy, Durable, command
 from raft.objects import timers as timers_module
-from tests.node.deployment import Deployment, skip_the_failure
-from tests.objects.coordinated_hall import Hall, Taken
-
-
-@define
-class PlainHall(Durable):
-    seats: Table[str, str] = Factory(Table)
-
-    @command
-    def reserve(self, seat: str, name: str, seconds: float = 600) -> None:
-        self.seats[seat] = name
-
-    @query
-    def holder(self, seat: str) -> str | None:
-        return self.seats.get(seat)
+from raft.testing import SimCluster
+from tests.node.deployment import Deployment
+from tests.objects.timed_hall import Hall, Taken
 
 
 class RemoteHall(DeferredProxy, Hall):
@@ -39,8 +28,8 @@ class RemoteHall(DeferredProxy, Hall):
 
 
 class Theatre(Deployment):
-    def __init__(self, code=Hall, **options):
-        super().__init__(code, **options)
+    def __init__(self, **options):
+        super().__init__(Hall, **options)
         self.hall, self.locks = RemoteHall(self.caller), self.coordination()
         self.mail = self.locks.queue("mail")
 
@@ -52,7 +41,7 @@ class Theatre(Deployment):
 
     def digests_agree(self):
         self.advance(3)
-        return not self.failures() and not self.problems()
+        return not self.failures() and {*self.problems()} <= {"backlog"}
 
 
 @pytest.fixture
@@ -72,7 +61,7 @@ def test_a_timer_applies_its_command_once_and_on_time(theatre):
     lateness = theatre.run(theatre.hall.lateness())
     assert len(lateness) == theatre.jobs() == len(waits)
     assert all(0 <= each <= 0.2 for each in lateness), lateness
-    assert theatre.run(theatre.mail.get()).value == {"seat": "A0", "day": "2030-01-02"}
+    assert theatre.run(theatre.mail.get()).value == {"seat": "A0"}
     assert theatre.timers() == {}
     assert theatre.digests_agree()
 
@@ -109,8 +98,9 @@ def test_timers_and_jobs_are_undone_with_their_command(theatre):
     theatre.run(theatre.hall.try_to_reserve("A1"))
     assert (theatre.timers(), theatre.jobs()) == (before, 1)
 
+    theatre.write(["limits", {"items": 5}])
     with pytest.raises(LimitReached):
-        theatre.run(theatre.hall.flood(129))
+        theatre.run(theatre.hall.flood(5))
     assert (theatre.run(theatre.hall.holder("flood")), theatre.jobs()) == (None, 1)
 
 
@@ -154,27 +144,6 @@ def test_a_failing_timer_is_tried_each_minute_and_blocks_no_other(theatre):
     theatre.run(theatre.hall.rename("A", "Ada"))
     assert [theatre.write(["$resume-timer", each]) for each in "AB"] == [True, False]
     assert (theatre.timers(), theatre.jobs(), theatre.problems()) == ({}, 2, [])
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("verb", ["$resume-timer", "$cancel-timer"])
-def test_a_timer_that_stops_the_nodes_is_paused_by_a_skip(theatre, verb):
-    theatre.run(theatre.hall.reserve("A", "stops", 5))
-    theatre.run(theatre.hall.reserve("B", "Ada", 100))
-    skip_the_failure(theatre)
-    theatre.advance(200)
-    assert [(name, each[0], each[3]) for name, each in theatre.timers().items()] == [
-        ("A", None, "Skipped")
-    ]
-    assert (theatre.jobs(), theatre.problems()) == (1, ["timers"])
-
-    for id in sorted(theatre.nodes):
-        theatre.install(id)
-        theatre.advance(2)
-    theatre.run(theatre.hall.rename("A", "Ada"))
-    assert theatre.write([verb, "A"]) is True
-    assert (theatre.timers(), theatre.jobs()) == ({}, 2 if verb == "$resume-timer" else 1)
-    assert theatre.digests_agree()
 
 
 def test_a_command_can_depend_on_a_lock(theatre):
@@ -226,15 +195,14 @@ def test_a_method_may_have_the_name_of_a_verb_of_coordination(theatre):
     assert theatre.run(theatre.locks.get("key")).value == 5
 
 
-@pytest.mark.parametrize("base", [Durable])
-def test_a_class_can_reserve_commands_for_admins(base):
+def test_a_class_can_reserve_commands_for_admins():
     @define
-    class Guarded(base):
+    class Guarded(Durable):
         def role_of(self, command):
             return "admin" if command[0] == "wipe" else "writer"
 
     @define
-    class WithUsers(base):
+    class WithUsers(Durable):
         def role_of(self, user):
             return "owner"
 
@@ -242,7 +210,7 @@ def test_a_class_can_reserve_commands_for_admins(base):
     assert [role_of(each) for each in (["wipe"], ["wipe", {}, {}], ["pay", {}])] == [
         *("admin", "admin", "writer")
     ]
-    assert getattr(IStateMachine(WithUsers()), "role_of", lambda _: "writer")(["wipe"]) == "writer"
+    assert IStateMachine(WithUsers()).role_of(["wipe"]) == "writer"
 
 
 @pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated at once")
@@ -285,25 +253,6 @@ def test_timers_jobs_and_locks_outlast_a_restart_of_all_nodes(theatre, from_snap
     assert theatre.digests_agree()
 
 
-@pytest.mark.parametrize("difference", ["timer", "job"])
-def test_nodes_compare_timers_and_jobs(difference):
-    def code(amount):
-        @define
-        class Odd(Durable):
-            @command
-            def go(self) -> None:
-                self.start_timer("t", amount if difference == "timer" else 99, self.go)
-                self.enqueue("q", amount if difference == "job" else 0)
-
-        return Odd
-
-    with Deployment(code(100)) as cluster:
-        cluster.install(odd := cluster.follower, code(200))
-        cluster.write(["go"])
-        cluster.until(cluster.failures)
-        assert list(cluster.failures()) == [odd]
-
-
 def test_a_restore_keeps_the_remaining_time_of_each_timer(tmp_path):
     with Theatre(nodes=1) as theatre:
         theatre.run(theatre.hall.reserve("A", "Ada", 20))
@@ -322,33 +271,6 @@ def test_a_restore_keeps_the_remaining_time_of_each_timer(tmp_path):
         assert list(theatre.timers()) == ["A"]
         theatre.advance(10)
         assert theatre.timers() == {}
-
-
-@define
-class Journal(Durable):
-    lines: tuple[str, ...] = ()
-
-    @command
-    def note(self, line: str) -> None:
-        self.lines += (line,)
-
-    @command
-    def mail(self, line: str) -> None:
-        self.lines += (line,)
-        self.enqueue("mail", line)
-
-    @query
-    def show(self) -> list[str]:
-        return list(self.lines)
-
-
-class LaterJournal(Journal):
-    @command
-    def note(self, line: str, author: str = "") -> None: ...
-
-
-class RemoteJournal(DeferredProxy, LaterJournal):
-    pass
 
 
 def test_batches_of_timers_do_not_grow_while_they_time_out(theatre, monkeypatch):
@@ -378,3 +300,57 @@ def test_timers_fire_in_batches_although_commits_outlast_the_election_timeout(th
     )
     theatre.advance(10)
     assert theatre.timers() == {}
+
+
+def test_using_refuses_what_is_no_hold_or_item(theatre):
+    lock = theatre.locks.lock("import")
+    with pytest.raises(BadConfiguration, match="hold of an acquired lock, not a Lock"):
+        theatre.hall.using(holding=lock)
+    with pytest.raises(BadConfiguration, match="queue's item, not a Hold"):
+        theatre.hall.using(finishing=theatre.run(lock.acquire()))
+
+
+def test_a_proxy_refuses_a_condition_that_an_attribute_would_bypass(theatre):
+    hold = theatre.run(theatre.locks.lock("import").acquire())
+    vars(theatre.hall)["pay"] = theatre.hall.pay
+    with pytest.raises(BadConfiguration, match="pay is an attribute of this proxy"):
+        theatre.hall.using(holding=hold)
+
+
+def test_a_call_with_the_name_of_a_verb_is_never_taken_for_coordination(theatre):
+    with pytest.raises(CommandError, match="unknown-command"):
+        theatre.write(["add", {"amount": 1}, {"if": [], "then": []}])
+
+
+def test_a_call_that_is_refused_after_a_restore_is_not_written_again(tmp_path, monkeypatch):
+    with Theatre(nodes=1) as theatre:
+        hold = theatre.run(theatre.locks.lock("import").acquire())
+        theatre.run(theatre.caller.backup(tmp_path / "backup"))
+        # Coordination stays paused until its first tick.
+        monkeypatch.setattr(
+            type(theatre.nodes["n1"].replica.machine), "wants_tick", lambda *_: False
+        )
+        theatre.run(theatre.caller.restore(tmp_path / "backup", replace=True))
+        hall = RemoteHall(client := theatre.client())
+        with pytest.raises(LeaseLost):
+            theatre.run(hall.using(holding=hold).rename("A", "Ada"))
+        first = client.session.next_sequence
+        with pytest.raises(CommandError, match="not-ready"):
+            theatre.run(hall.flood(1))
+        assert client.session.next_sequence == first + 1
+        assert [theatre.run(hall.holder(seat)) for seat in ("A", "flood")] == [None, None]
+
+
+@pytest.mark.slow
+def test_all_timers_run_through_random_faults():
+    def reserve(rng):
+        return [
+            "reserve",
+            {"seat": str(rng.randrange(40)), "name": "Ada", "seconds": rng.random() * 5},
+        ]
+
+    with SimCluster(Hall, seed=3) as cluster:
+        cluster.storm(150, reserve)
+        cluster.run(30)
+        assert cluster.read(["lateness"])
+        assert cluster.read(["$timers", False, 10]) == []

@@ -1,15 +1,12 @@
-"""Timers and migrations of a class: `python benchmarks/coordinated.py [PART...]`.
+"""The timers of a `Durable` class: `python benchmarks/timers.py [PART...]`.
 
-writes   `write_many` to one class as `Durable` and as `Durable`, by the nodes' CPU time.
-         Both clusters run at once and take turns; the ratio is the median of the rounds.
-start    The same for commands that start a timer with a random name, with a million pending and
-         with none.
+start    The nodes' CPU time for commands that start a timer with a random name, with a million
+         pending and with none. Both clusters run at once and take turns; the ratio is the median
+         of the rounds.
 due      100,000 timers fall due together, while a client writes one command after the other.
 late     The time from a timer's due moment until a client has heard of its effect.
-migrate  A migration rewrites a million rows, while a client writes one command after the other.
 
-Each cluster has three real nodes with the default settings. The class with timers is a `Durable`
-one, and that of `writes` and `migrate` a `Durable` one.
+Each cluster has three real nodes with the default settings.
 """
 
 from __future__ import annotations
@@ -32,26 +29,18 @@ from raft.errors import NotAppended
 from raft.objects import BlockingProxy
 from raft.testing.processes import ProcessCluster
 
-ROUNDS, WRITES, STARTS = 15, 20_000, 3000
-PENDING, DUE, LATE, ROWS = 1_000_000, 100_000, 100, 1_000_000
+ROUNDS, STARTS = 15, 3000
+PENDING, DUE, LATE = 1_000_000, 100_000, 100
 NODES, BATCH, HOUR, DAY = 3, 1000, 3600, 86_400
 
 CODE = """
 from attrs import Factory, define, frozen
-from raft.objects import Durable, Table, command, migration, query
+from raft.objects import Durable, Table, command
 
 @frozen
 class Guest:
     name: str
     age: int
-
-@define
-class AsReplicated(Durable):
-    rows: Table[str, int] = Factory(Table)
-
-    @command
-    def put(self, key: str, value: int) -> None:
-        self.rows[key] = value
 
 @define
 class App(Durable):
@@ -85,39 +74,18 @@ class App(Durable):
     def fill(self, first: int, end: int) -> None:
         self.guests.update((each, Guest(f"Guest {each}", 36)) for each in range(first, end))
 """
-DURABLE = CODE.replace("Durable", "Durable")
-MIGRATION = """
-@frozen
-class Person:
-    first: str
-    last: str
-    age: int
-
-@define
-class App(App, version=2, retired=["guests", "fill", "plan", "expire"]):
-    people: Table[int, Person] = Factory(Table)
-
-    @migration(2)
-    def split_names(self) -> None:
-        for number, guest in self.guests.items():
-            self.people[number] = Person(*guest.name.split(), guest.age)
-
-    @query
-    def count(self) -> int:
-        return len(self.people)
-"""
 
 
-def write_code(directory, code=CODE):
-    Path(directory, "app.py").write_text(code)
+def write_code(directory):
+    Path(directory, "app.py").write_text(CODE)
     return runpy.run_path(os.path.join(directory, "app.py"))["App"]
 
 
 @contextmanager
-def running(directory, name="App"):
-    settings = {"machine_path": directory, "upgrades": "manual"}
+def running(directory):
+    settings = {"machine_path": directory}
     cluster = ProcessCluster(
-        tempfile.mkdtemp(dir=directory), NODES, machine=f"app:{name}", settings=settings
+        tempfile.mkdtemp(dir=directory), NODES, machine="app:App", settings=settings
     )
     try:
         cluster.start_processes()
@@ -160,27 +128,12 @@ def spread(ratios):
 
 
 def cost_of(cluster, client, commands):
-    """Apply commands on all nodes; return their CPU time, and the time of the clock."""
+    """Apply commands on all nodes; return their CPU time."""
     catch_up(cluster, client)
-    cpu, began = sum(of_nodes(cluster, client, "cpu_seconds")), time.perf_counter()
+    cpu = sum(of_nodes(cluster, client, "cpu_seconds"))
     write_all(client, commands)
-    seconds = time.perf_counter() - began
     catch_up(cluster, client)
-    return max(sum(of_nodes(cluster, client, "cpu_seconds")) - cpu, 1e-6), seconds
-
-
-def writes(directory):
-    def turn(side, number):
-        return cost_of(
-            *side, (["put", {"key": f"{number}/{n}", "value": 1}] for n in range(WRITES))
-        )
-
-    write_code(directory)
-    with running(directory, "AsReplicated") as plain, running(directory) as coordinated:
-        pairs = [(turn(plain, each), turn(coordinated, each)) for each in range(ROUNDS + 1)][1:]
-    for at, measure in enumerate(("CPU time", "the clock")):
-        ratios = spread([one[at] / other[at] for one, other in pairs])
-        print(f"throughput as Durable, times that as Durable, by {measure}: {ratios}")
+    return max(sum(of_nodes(cluster, client, "cpu_seconds")) - cpu, 1e-6)
 
 
 def start(directory):
@@ -191,11 +144,11 @@ def start(directory):
         starts = [
             ["later", {"key": key, "seconds": rng.uniform(least_seconds, DAY)}] for key in keys
         ]
-        cpu, _ = cost_of(*side, starts)
+        cpu = cost_of(*side, starts)
         write_all(side[1], (["$cancel-timer", key] for key in keys))
         return 1e6 * cpu / NODES / STARTS
 
-    write_code(directory, DURABLE)
+    write_code(directory)
     with running(directory) as empty, running(directory) as full:
         in_batches(full[1], "scatter", PENDING)
         for name, least_seconds in (("equal", DAY), ("random", HOUR)):
@@ -242,7 +195,7 @@ def watching_writes(cluster, client):
 
 
 def due(directory):
-    write_code(directory, DURABLE)
+    write_code(directory)
     with running(directory) as (cluster, client):
         began = time.perf_counter()
         in_batches(client, "fill", DUE)
@@ -260,7 +213,7 @@ def due(directory):
 
 def late(directory):
     rng, delays = random.Random(0), []
-    remote = type("Remote", (BlockingProxy, write_code(directory, DURABLE)), {})
+    remote = type("Remote", (BlockingProxy, write_code(directory)), {})
     with running(directory) as (_, client):
         app = remote(client)
         for number in range(LATE):
@@ -275,26 +228,7 @@ def late(directory):
     print(f"median {statistics.median(delays):.0f} ms")
 
 
-def migrate(directory):
-    write_code(directory)
-    with running(directory) as (cluster, client):
-        in_batches(client, "fill", ROWS)
-        for id in cluster.nodes:
-            client.take_snapshot(id)
-        cluster.destroy()
-        write_code(directory, CODE + MIGRATION)
-        cluster.start_processes()
-        client.write(["put", {"key": "", "value": 0}])
-        catch_up(cluster, client)
-        with watching_writes(cluster, client):
-            began = time.perf_counter()
-            client.finalize_upgrade(300)
-            count = client.read(["count"])
-            catch_up(cluster, client)
-            print(f"{count:,} rows migrated on all nodes in {time.perf_counter() - began:.1f} s")
-
-
-PARTS = {each.__name__: each for each in (writes, start, due, late, migrate)}
+PARTS = {each.__name__: each for each in (start, due, late)}
 
 
 def main():

@@ -1,4 +1,4 @@
-"""The ticket service of the examples, as it is written with `Durable`."""
+"""A ticket service like that of the examples, which a node can import by itself."""
 
 from attrs import Factory, define
 
@@ -49,10 +49,3 @@ class RemoteTickets(BlockingProxy, Tickets): ...
 
 
 class AsyncTickets(AsyncProxy, Tickets): ...
-
-
-def mail_one(tickets, coordination, send):
-    with coordination.queue("mail").get() as job:
-        order, email, text = job.value
-        send(email, text, idempotency_key=order)
-        tickets.using(finishing=job).mailed(order)
