@@ -316,3 +316,10 @@ def test_a_new_member_does_not_take_over_the_rows_of_a_deleted_one():
     assert third.see("self.states[1].name") == "SETTLED"
     assert third.then(first.source).see("self.states[1].name") == "PAID"
     Release(source.format("PAID = 'paid'")).then(source.format("SETTLED = 'paid'"))
+
+
+@pytest.mark.parametrize("step", [1, -1])
+def test_a_literal_of_booleans_and_one_of_numbers_cannot_replace_each_other(step):
+    source = "class App(Durable):\n    rows: Table[int, Literal[{}]]"
+    before, after = ["False, True", "0, 1"][::step]
+    assert "rows was Literal[" in refusal(source.format(after), Release(source.format(before)))

@@ -401,3 +401,10 @@ def test_a_migration_collects_its_cyclic_garbage(first, request):
     body = "all(Cycle() for _ in range(50_000)); self.total = str(len(SEEN) > 25_000)"
     assert migrated(first, migrating(cycle + FIRST, body)).see("self.total") == "True"
     assert gc.get_threshold() == (700, 10, 10)
+
+
+def test_the_active_version_changes_with_the_migration(first):
+    second = first.then(migrating(FIRST, "pass"))
+    assert second.see("self.active_version") == 1
+    second.migrate()
+    assert second.see("self.active_version") == 2
