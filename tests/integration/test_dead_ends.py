@@ -138,7 +138,11 @@ async def test_after_a_regular_snapshot_that_lacks_state(make_cluster, install):
 @pytest.mark.deep
 @pytest.mark.no_fork
 @pytest_twisted.ensureDeferred
-async def test_after_the_restart_snapshots_of_0_6(make_cluster, install, releases, tmp_path):
+async def test_after_the_restart_snapshots_of_0_6(
+    make_cluster, install, releases, tmp_path, monkeypatch
+):
+    # Only the data of that release matters here, so the test's clients may talk to its nodes.
+    monkeypatch.setattr("raft.transport.client.boxes.is_too_old", lambda _: False)
     install([])
     cluster = make_cluster(machine="forgetful:Accounts")
     env, path = unpacked(COMMIT_0_6, releases)

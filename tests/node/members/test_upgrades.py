@@ -105,8 +105,8 @@ def test_a_new_cluster_keeps_the_version_of_a_restored_backup(tmp_path):
 
 
 def test_a_leader_that_got_a_restored_state_as_a_snapshot_waits_for_finalize(tmp_path):
-    backup, bounds = backup_of(Adder, 1, tmp_path), Bounds(trailing_entries=0, trailing_bytes=0)
-    with Deployment(Second, upgrades="manual", bounds=bounds) as cluster:
+    backup, bounds = backup_of(Till, SELL, tmp_path), Bounds(trailing_entries=0, trailing_bytes=0)
+    with Deployment(LargerTill, upgrades="manual", bounds=bounds) as cluster:
         cluster.cut_off(late := cluster.follower)
         # The first leader would queue the entries for that follower in its connection.
         (other,) = cluster.nodes.keys() - {late, cluster.leader}
@@ -121,7 +121,8 @@ def test_a_leader_that_got_a_restored_state_as_a_snapshot_waits_for_finalize(tmp
         cluster.run(cluster.caller.transfer_leadership(late))
         cluster.advance(5)
         assert cluster.nodes[late].replica.copied_index
-        assert (state(cluster), cluster.read(0)) == (("ready", "manual"), 1)
+        assert state(cluster) == ("ready", "manual")
+        assert cluster.nodes[late].status()["class_version"] == 1
 
 
 @pytest.mark.parametrize("timeout", [0.1, 20], ids=["timeout", "lost leadership"])
