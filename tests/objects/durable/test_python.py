@@ -507,3 +507,29 @@ class App(Durable):
 def test_a_cluster_in_the_process_asks_for_the_class():
     with pytest.raises(TypeError, match="give the class"):
         InProcessCluster(module_from(ROWS).App())
+
+
+SIZED = "class Base:\n    @cached_property\n    def size(self): return self.count\n"
+LIKE_WERKZEUG = """
+class cached_property(property):
+    def __get__(self, it, owner):
+        return self if it is None else vars(it).setdefault("size", self.fget(it))
+"""
+
+
+@pytest.mark.parametrize(
+    ("head", "override"),
+    [
+        (LIKE_WERKZEUG, ""),
+        ("", "    @property\n    def size(self): return super().size\n"),
+        ("", "    @cached_property\n    def size(self): return super().size\n"),
+    ],
+    ids=["subclass of property", "property with super", "cached property with super"],
+)
+def test_no_cached_property_outlasts_its_call(head, override):
+    node = node_of(
+        f"{head}{SIZED}class App(Base, Durable):\n    count: int = 0\n{override}"
+        "    @command\n    def grow(self) -> int:\n"
+        "        self.count += 1\n        return self.size\n"
+    )
+    assert [node.write(["grow"]) for _ in "ab"] == [1, 2]
