@@ -9,12 +9,8 @@ from typing import Any
 
 import msgspec
 
-from raft.formats.records import Kind
-from raft.interfaces import IStateMachine
 from raft.machines.coordination import CoordinationMachine
-from raft.replica import schemas
-from tests.replay.data import Raw, encoded, write_directory
-from tests.replay.machines import Till
+from tests.replay.data import encoded, write_directory
 
 HERE = Path(__file__).parent
 
@@ -34,13 +30,8 @@ def data_of(machine: str, home: Path) -> Path:
     if machine == "coordination":
         log = [record for record, _ in coordination_log()["entries"]]
         return write_directory(home / machine, log, CoordinationMachine(), [len(log) // 2])
-    till = IStateMachine(Till())
-    schema = Raw(Kind.SCHEMA, schemas.switch_payload(till, till.compatible_schema))
-    commands = {
-        "Till": [schema, ["sell", {"item": "pen", "price": 5}], ["refund", {"item": "ink"}]],
-        "Tally": [["add", "a", 1], ["echo", {"b": b"\xff"}], ["what"]],
-    }
-    return write_directory(home / machine, encoded(commands[machine]))
+    commands = [["add", "a", 1], ["echo", {"b": b"\xff"}], ["what"]]
+    return write_directory(home / machine, encoded(commands))
 
 
 def coordination_log() -> Any:

@@ -28,7 +28,7 @@ def test_a_log_of_the_second_release_replays_to_its_digest(tmp_path: Path) -> No
     assert (ran.code, ran.facts["digest"]) == (0, coordination_log()["digest"])
 
 
-@pytest.mark.parametrize("machine", ["kv", "sqlite", "coordination", "Till", "Tally"])
+@pytest.mark.parametrize("machine", ["kv", "sqlite", "coordination", "Tally"])
 def test_a_recording_of_format_1_has_the_same_results_and_states(
     tmp_path: Path, machine: str
 ) -> None:

@@ -12,6 +12,5 @@ STORED = bytes.fromhex(
 
 def test_a_header_with_the_error_of_a_migration_is_read():
     content = unwrap(iter([STORED]))
-    error = "the migration move() raised KeyError"
-    assert content.header == Header(7, 0, b"seed", {2: (8, 9)}, [], error, [6])
+    assert content.header == Header(7, 0, b"seed", {2: (8, 9)}, [])
     assert b"".join(content.rest()) == b"state"

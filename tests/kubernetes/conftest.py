@@ -6,12 +6,11 @@ import subprocess
 import pytest
 
 from raft.release import VERSION
-from tests.integration.releases import COMMIT_0_6
+from tests.integration.releases import COMMIT_0_9, LAST_COMMIT
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.images import Images
 from tests.kubernetes.operators import BLOCKS, CHECKOUT, SHOP, Operator
 
-FIRST_CHART = "423dd164"
 MIGRATED = """\
 class Shop(Durable, version=2):
     @migration(2)
@@ -26,11 +25,18 @@ def second_release(suffix):
     return imports + text.replace("class Shop(Durable):", MIGRATED % suffix)
 
 
+def coordinated_release():
+    imports = "from attrs import Factory, define\nfrom raft.objects import Coordinated\n"
+    text = SHOP.read_text().replace("@dataclass", "@dataclass(frozen=True)")
+    text = text.replace("class Shop(Durable)", "@define\nclass Shop(Coordinated)")
+    return imports + text.replace("Order]\n", "Order] = Factory(Table)\n")
+
+
 @pytest.fixture(scope="session")
 def checkouts(tmp_path_factory):
-    """The last release without a chart, and the first with one, by the tags of their images."""
+    """The last release, and the one before 0.10, by the tags of their images."""
     found = {}
-    for tag, commit in ("former", COMMIT_0_6), ("released", FIRST_CHART):
+    for tag, commit in ("former", COMMIT_0_9), ("released", LAST_COMMIT):
         found[tag] = directory = tmp_path_factory.mktemp(tag)
         archive = subprocess.check_output(["git", "-C", CHECKOUT, "archive", commit])
         subprocess.run(["tar", "x", "-C", directory], input=archive, check=True)
@@ -46,6 +52,7 @@ def cluster(tmp_path_factory, checkouts):
         )
     for tag, version, text in [
         ("former", "former", SHOP.read_text()),
+        ("coordinated", "former", coordinated_release()),
         ("released", "released", SHOP.read_text()),
         ("1", VERSION, SHOP.read_text()),
         ("2", VERSION, second_release("")),

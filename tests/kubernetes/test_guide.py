@@ -3,8 +3,8 @@
 The commands come from the blocks that the manual marks as `kubernetes`. `.ci/kubernetes` runs this.
 """
 
+import json
 import re
-from pathlib import Path
 
 import pytest
 
@@ -181,7 +181,7 @@ def test_a_single_pod_that_has_lost_its_data_is_no_failed_install(operator, time
     operator.awaits_bootstrap()
 
 
-def test_the_first_chart_is_upgraded_and_rolled_back_under_writes(operator, checkouts):
+def test_the_last_release_is_upgraded_and_rolled_back_under_writes(operator, checkouts):
     operator.follow("certificates", "secret")
     operator.change(image="registry.example/shop:released")
     operator.run(BLOCKS["apply"].replace("examples", f"{checkouts['released']}/examples"))
@@ -199,16 +199,49 @@ def test_the_first_chart_is_upgraded_and_rolled_back_under_writes(operator, chec
     assert operator.leader()["cluster_id"] == before
 
 
-def manifest_of(checkout, tag):
-    directory = Path(checkout, "examples/deploy")
-    text = "\n---\n".join(path.read_text() for path in directory.glob("kubernetes*.yaml"))
-    text = re.sub(r"txraft:[\d.]+", f"shop:{tag}", text).replace('    machine = "kv"\n', "")
+def install_former(operator, checkouts, tag):
+    """Install txraft 0.9, place an order, and run a job. Today's clients refuse its nodes."""
+    operator.follow("certificates", "secret")
+    operator.change(image=f"registry.example/shop:{tag}")
+    operator.run(BLOCKS["apply"].replace("examples", f"{checkouts['former']}/examples"))
+    for command in ["place", {"number": 7, "order": {"price": "1"}}], ["mail"]:
+        operator.run(f"kubectl exec raft-0 -- raft write '{json.dumps(command)}' -t 30")
+    until(lambda: operator.read("mailed_count") == 1)
+    return operator.leader()["cluster_id"]
+
+
+def test_a_release_before_0_10_is_upgraded_with_all_pods_stopped(operator, checkouts):
+    before = install_former(operator, checkouts, "former")
+    operator.change(image="registry.example/shop:1")
+    operator.follow("stop-all")
+    assert (operator.tags(), operator.read("numbers")) == (["1"] * 3, [7])
+    assert operator.leader()["cluster_id"] == before
+    operator.start_writer()
+    operator.sees_all_writes()
+
+
+def test_a_coordinated_class_moves_to_durable_by_a_restore(operator, checkouts):
+    before, workers = install_former(operator, checkouts, "coordinated"), operator.values["workers"]
+    operator.change(workers={})
+    stop_workers, _, backup = BLOCKS["last-backup"].partition("\n")
+    operator.run(stop_workers)
+    operator.run("""kubectl exec raft-0 -- raft write '["mail"]' -t 30""")
+    operator.run(backup)
+    operator.change(image="registry.example/shop:1")
+    operator.follow("reinstall")
+    assert (operator.read("numbers"), operator.read("mailed_count")) == ([7], 1)
+    assert operator.leader()["cluster_id"] != before
+    operator.apply(workers=workers)
+    until(lambda: operator.read("mailed_count") == 2)
+    operator.start_writer()
+    operator.sees_all_writes()
+
+
+def plain_manifest():
+    paths = (ROOT / "examples/deploy").glob("kubernetes*.yaml")
+    text = "\n---\n".join(path.read_text() for path in paths)
+    text = re.sub(r"txraft:[\d.]+", "shop:1", text).replace('    machine = "kv"\n', "")
     return text.replace("    [node]\n", '    [node]\n    machine = "shop:Shop"\n')
-
-
-def apply_manifest(operator, text):
-    (operator.directory / "plain.yaml").write_text(text)
-    operator.run("kubectl apply -f plain.yaml; kubectl rollout status statefulset/raft")
 
 
 def test_two_namespaces_have_different_ids_even_with_the_plain_manifest(operator, request):
@@ -217,25 +250,6 @@ def test_two_namespaces_have_different_ids_even_with_the_plain_manifest(operator
     operator.follow("certificates")
     for each in operator, staging:
         each.follow("secret")
-        apply_manifest(each, manifest_of(ROOT, "1"))
+        (each.directory / "plain.yaml").write_text(plain_manifest())
+        each.run("kubectl apply -f plain.yaml; kubectl rollout status statefulset/raft")
     assert operator.leader()["cluster_id"] != staging.leader()["cluster_id"]
-
-
-def test_the_chart_takes_over_a_cluster_of_the_former_manifest(operator, checkouts):
-    operator.follow("certificates")
-    files = "--from-file=orders/tls/{node1,node2,node3,authorities}.pem"
-    operator.run(f"kubectl create secret generic raft-tls {files}")
-    apply_manifest(operator, manifest_of(checkouts["former"], "former"))
-    operator.start_writer()
-
-    def identity():
-        leader = operator.leader()
-        keys = "peer_address", "client_address", "incarnation"
-        return leader["cluster_id"], [row[key] for row in leader["members"] for key in keys]
-
-    before = identity()
-    operator.follow("renew", "take-over")
-    assert (identity(), operator.leader()["upgrades"]) == (before, "automatic")
-    operator.sees_all_writes()
-    operator.apply(replicas=5)
-    operator.sees_all_writes(5)

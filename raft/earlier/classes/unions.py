@@ -39,10 +39,7 @@ def _check(annotation: Any, variables: _Variables, outer: tuple[Any, ...]) -> No
     members = list(_members(annotation, variables, False, outer))
     has_tuple = any(_is_fixed_tuple(each.type) for each in members)
     if len(members) > 1 and has_tuple and any(each.has_limits for each in members):
-        raise TypeError(
-            "msgspec cannot read a union of a tuple of fixed length and a type with limits; use a "
-            "record or tuple[X, ...], or drop the limits"
-        )
+        raise TypeError("a union of a tuple of fixed length and a type with limits")
     for member in members:
         for each in get_args(member.type):
             _check(each, member.variables, member.outer)

@@ -10,15 +10,10 @@
   "livenessProbe" (dict "exec" $live "periodSeconds" 10 "timeoutSeconds" 10 "failureThreshold" (divf (addf 50 $busy) 10 | ceil | int))
   "readinessProbe" (dict "httpGet" $ready "periodSeconds" 2 "timeoutSeconds" 5)
 }}
-{{- $takesOver := and .Release.IsInstall (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "txraft.name" .)) }}
 {{- range $kind, $probe := $probes }}
 {{- $given := get $.Values $kind | default dict }}
 {{- if compact (values (pick $given "exec" "httpGet" "tcpSocket" "grpc")) }}
 {{- $probe = omit $probe "exec" "httpGet" }}
-{{- end }}
-{{- /* Helm would keep the handler of a manifest that it takes over, and a probe can have only one. */}}
-{{- if and $takesOver (not (hasKey $probe "httpGet")) }}
-{{- $_ := set $probe "httpGet" nil }}
 {{- end }}
 {{- include "txraft.overridden" (list $kind $probe $given) }}
 {{- end }}
