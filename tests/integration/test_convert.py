@@ -27,7 +27,7 @@ pytestmark = [
     pytest.mark.parametrize("release", [LAST_COMMIT], indirect=True),
 ]
 
-CONVERT = "convert", "--machine", MACHINES["Durable"].name
+CONVERT = "convert", "--allow-unverified", "--machine", MACHINES["Durable"].name
 command, QUERY = MACHINES["Durable"].command, MACHINES["Durable"].query
 
 

@@ -72,10 +72,14 @@ async def test_the_data_of_a_release_is_whole(release, kind, make_cluster, conne
     install(nodes, release, kind)
     cluster.start_processes()
     await write_with(release, cluster, [*machine.first, *commands[:30], "backup", *commands[30:]])
-    cluster.destroy()
-
     is_former = kind in ("Replicated", "Coordinated")
     convert = "convert", "--machine", MACHINES["Durable"].name
+    if is_former and RELEASES["0.1-classes"] not in release[1]:
+        await cluster.wait_until_equal()
+        await cluster.stop()
+    else:
+        cluster.destroy()
+        convert += ("--allow-unverified",)
     install(nodes, twistd(), "Durable" if is_former else kind)
     if is_former:
         await raft(*convert, *(str(each.data_directory) for each in nodes))
