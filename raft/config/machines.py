@@ -58,11 +58,6 @@ def directory_with(name: str, directories: Iterable[Path]) -> Path | None:
 
 def _remedy(error: Exception) -> str:
     """Return what to do about a failed import: correct a line of the module, or install it."""
-    if re.search(r"'(Replicated|Coordinated)' from 'raft\.objects'", str(error)):
-        return (
-            "change that base class to Durable, and convert the data with `raft convert`; see "
-            '"Upgrade from an earlier release" in the manual'
-        )
     frames = traceback.extract_tb(error.__traceback__)
     places = [(each.filename, each.lineno) for each in frames if each.name == "<module>"]
     if isinstance(error, SyntaxError):

@@ -112,6 +112,29 @@ async def test_nodes_that_were_killed_with_different_tails_are_converted(
 
 
 @pytest.mark.deep
+@pytest_twisted.ensureDeferred
+async def test_a_class_that_has_switched_under_0_10_needs_no_conversion(
+    release, make_cluster, connect
+):
+    async def has_switched():
+        return all(it and not it["takeover"] for it in (await cluster.statuses()).values())
+
+    cluster = cluster_of(make_cluster, "Coordinated")
+    client = connect(cluster, timeout_seconds=30.0)
+    for number, kind in enumerate(["Coordinated", "Durable"]):
+        install(cluster.nodes.values(), release, kind)
+        await cluster.start()
+        await client.write(command(number))
+        await cluster.until(has_switched, 30.0, "the class has not switched")
+        await cluster.stop()
+    await client.close()
+    assert "the snapshot at entry" in await raft(
+        "replay", "-c", str(cluster.node("node1").config_path)
+    )
+    assert await numbers_of(cluster, connect) == [0, 1]
+
+
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("is_released", "kind", "states_with_leader"),
     [(False, "Durable", 2), (True, "Coordinated", 2), (True, "Durable", 4)],

@@ -95,6 +95,15 @@ def _starts(log: StoppedLog) -> tuple[list[int], list[str]]:
         # A newer snapshot is valid only once the log has recorded it.
         if index <= survey.snapshot_index:
             starts.append(index)
+    if starts[1:] and log.snapshots.verify(starts[-1]).machine == "objects":
+        from raft.earlier.classes.detection import is_former
+
+        # A class that has switched to `Durable` under 0.10 has kept what came before the switch.
+        while starts[1:] and is_former(
+            log.snapshots.verify(starts[0]) if starts[0] else None,
+            log.records(1, survey.last_index + 1),
+        ):
+            del starts[0]
     return starts, notes
 
 

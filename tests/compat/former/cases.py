@@ -67,7 +67,7 @@ def check_directory(case, home):
     with patch.multiple(directories, time=DATE_OF_SWITCH, secrets=SEED_OF_SWITCH):
         converted = directories.replay([path], class_of(case), NO_KEYS)
     # The digest covers the result and the writes of each command.
-    assert converted.verified_index == converted.source.last_index
+    assert converted.unverified_count == 0
     directories.install(converted)
     if case["switched"] is None:
         return
