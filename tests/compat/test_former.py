@@ -29,6 +29,7 @@ def note_modules():
 
 found = []
 with InProcessCluster(Shop, nodes=1) as cluster:
+    cluster.crash("n1")
     cluster.restart("n1")
     note_modules()
     cluster.run(cluster.client().restore(sys.argv[1]))
