@@ -18,11 +18,14 @@ CASES = [
 ]
 NODE = """
 import json, sys
-from raft.objects import Durable, Table
+from raft.objects import Durable, Table, command
 from raft.testing import InProcessCluster
 
 class Shop(Durable):
     sales: Table[str, int]
+
+    @command
+    def sell(self, name: str, price: int) -> None: ...
 
 def note_modules():
     found.append([it.split(".")[3] for it in sys.modules if it.startswith("raft.earlier.classes.")])
