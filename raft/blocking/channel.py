@@ -26,11 +26,13 @@ from raft.transport.boxes import CHUNK_BYTES, BadBox, Box, BoxParser
 from raft.transport.client.boxes import (
     ANSWER_BYTES,
     CHANGING_REQUESTS,
+    CHUNK_REQUESTS,
     error_in,
     request_box,
     response_values,
 )
 from raft.transport.client.failures import connection_lost, plain_address
+from raft.transport.progress import PROGRESS, ReportPace, progress_box, request_of
 
 T = TypeVar("T")
 
@@ -66,6 +68,9 @@ class Channel:
     Attributes:
         command_bytes: the size limit of the commands that the node accepts.
         serves: whether the node has named a leader on this connection.
+        reports_progress: whether the node sends and accepts `Progress`.
+        excuse: if set, all timeouts count from the last progress. It is called with the seconds for
+            which an answered request was in transit.
         is_retired: whether the connection accepts no new requests. It closes when the last one has
             ended.
     """
@@ -80,6 +85,10 @@ class Channel:
         self.command_bytes = 0
         self.handshake_seconds = 0.0
         self.serves = self.leads = self.relays = self.is_retired = self.lacks_cluster_id = False
+        self.reports_progress = False
+        self.excuse: Callable[[float], None] | None = None
+        self._report_pace = ReportPace()
+        self._progressed_at = 0.0
         self._socket = connected
         self._parser = BoxParser(ANSWER_BYTES, 64 + ANSWER_BYTES // CHUNK_BYTES)
         self._tags = count(1)
@@ -106,7 +115,7 @@ class Channel:
 
     @property
     def silent_seconds(self) -> float:
-        """The time since bytes last arrived or, if later, since the connection became busy."""
+        """The time since the last response or progress, or since the connection became busy."""
         return elapsed_seconds() - self._heard_at
 
     def close(self, reason: str = "the client closed it") -> None:
@@ -127,8 +136,9 @@ class Channel:
 
     async def request(self, name: str, timeout: float, /, **arguments: Any) -> dict[str, Any]:
         """See `Link`."""
-        body = request_box(name, arguments)
-        return await self.ask(body, response_values, name in CHANGING_REQUESTS, timeout)
+        body, is_chunk = request_box(name, arguments), name in CHUNK_REQUESTS
+        changes = name in CHANGING_REQUESTS
+        return await self.ask(body, response_values, changes, timeout, None, is_chunk)
 
     def post(self, body: bytes) -> Pending:
         """Tag and send the AMP box `body` without waiting; `ask` takes the result later."""
@@ -142,8 +152,11 @@ class Channel:
         changes: bool,
         seconds: float,
         watchdog: Watchdog | None = None,
+        is_chunk: bool = False,
     ) -> T:
         """Tag and send the AMP box `body` unless it is posted; return what `read` parses.
+
+        If it `is_chunk`, its `seconds` count from the connection's last progress.
 
         Raises:
             OutcomeUnknown: the connection was lost during a request that `changes` something.
@@ -155,13 +168,16 @@ class Channel:
         pending = body if isinstance(body, Pending) else Pending(next(self._tags))
         if self.is_retired and pending is not body:
             raise NotAppended("the connection is closed")
-        sent_at = elapsed_seconds()
+        began = sent_at = elapsed_seconds()
         # This avoids `finally`, whose body a KeyboardInterrupt at its start would skip.
         try:
             pending.thread = threading.get_ident()
             if isinstance(body, bytes):
                 self._send(pending, body)
-            await self._wait(pending, sent_at + seconds, watchdog)
+            await self._wait(pending, began + seconds, watchdog)
+            while (is_chunk or self.excuse) and self._progressed_at > began:
+                began = self._progressed_at
+                await self._wait(pending, began + seconds, watchdog)
             self._leave(pending, sent_at)
         except BaseException as error:
             self._leave(pending, sent_at)
@@ -170,13 +186,15 @@ class Channel:
             raise
         box, unknown = pending.box, OutcomeUnknown if changes else NotAppended
         if box is None:
-            if elapsed_seconds() >= sent_at + seconds:
+            if elapsed_seconds() >= began + seconds:
                 raise Timeout(changes, f"{plain_address(self.address)} did not answer")
             lost = self._lost or "the node does not answer"
             cause = lost if isinstance(lost, OSError) else None
             raise unknown(connection_lost(lost)) from cause
         if b"_error" in box:
             raise error_in(box)
+        if self.excuse is not None:
+            self.excuse(began - sent_at)
         try:
             return read(box)
         except (KeyError, ValueError, TypeError) as error:
@@ -209,9 +227,9 @@ class Channel:
             reads = reader.thread == pending.thread
             if not (reads or self._unsent):
                 pending.wake.acquire(timeout=seconds)
-            elif _is_ready(self._socket, reads, bool(self._unsent), seconds):
+            elif _is_ready(self._socket, reads, writes := bool(self._unsent), seconds):
                 with self._mutex:
-                    self._transfer(reads)
+                    self._transfer(reads, is_readable=not writes)
 
     async def _check(self, pending: Pending, watchdog: Watchdog, seconds: float) -> None:
         """Probe a silent node. If the probe gets no response, one caller runs the watchdog.
@@ -252,7 +270,7 @@ class Channel:
                         _release(other.wake)
                         break
 
-    def _transfer(self, reads: bool) -> None:
+    def _transfer(self, reads: bool, is_readable: bool = False) -> None:
         """Write and read as much as is possible without blocking. The caller holds the mutex."""
         if self._is_transferring:
             # An earlier transfer was interrupted, so it is unknown which bytes were sent or parsed.
@@ -264,7 +282,7 @@ class Channel:
             if self._unsent:
                 self._write()
             if reads:
-                self._read()
+                self._read(is_readable)
             self._is_transferring = False
         except OSError as error:
             self._close(error)
@@ -286,20 +304,43 @@ class Channel:
             else:
                 unsent[0] = memoryview(unsent[0])[sent:]
 
-    def _read(self) -> None:
+    def _read(self, is_readable: bool) -> None:
         # A TLS record is smaller than `READ_BYTES`, so no decrypted bytes are left buffered.
         try:
             octets = self._socket.recv(READ_BYTES)
         except OSError as error:
-            if would_block(error):
-                return
-            raise
+            if not would_block(error):
+                raise
+            if is_readable:
+                # It was a part of a TLS record, which may take seconds on a slow link.
+                self._box_arriving()
+            return
         if not octets:
             raise ConnectionError("the node hung up")
-        self._heard_at, self._is_probed = elapsed_seconds(), False
         self._parser.feed(octets, self._received)
+        if not self._parser.is_between_boxes:
+            self._box_arriving()
+
+    def _box_arriving(self) -> None:
+        """Count a part of a response as progress, and report it to the node."""
+        self._progressed(self._parser.beginning)
+        if not self.reports_progress or self._unsent:
+            return
+        if self._report_pace.is_due(self._parser.finished, elapsed_seconds()):
+            self._unsent.append(progress_box())
+            self._write()
+
+    def _progressed(self, box: Box) -> None:
+        # A transfer whose caller has given up only delays the others, who need a new connection.
+        if not (tag := request_of(box)) or tag in self._pending:
+            self._heard_at = self._progressed_at = elapsed_seconds()
+            self._is_probed = False
 
     def _received(self, box: Box) -> None:
+        if b"_command" in box and box[b"_command"] == PROGRESS:
+            self._progressed(box)
+            return
+        self._heard_at, self._is_probed = elapsed_seconds(), False
         pending = self._pending.get(box.get(b"_answer") or box.get(b"_error", b""))
         if pending is not None:
             pending.box = box

@@ -29,7 +29,7 @@ from raft.formats.backup_file import Backup, BackupReader, BackupWriter, chunks,
 from raft.security.keys import Keyring
 
 CHUNK_SECONDS: Final = 30.0
-"""The timeout for transferring one chunk."""
+"""How long the transfer of a chunk may make no progress."""
 CHUNK_TRIES: Final = 4
 PAUSE_SECONDS: Final = 0.5
 END_SECONDS: Final = 1.0

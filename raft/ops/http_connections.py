@@ -1,13 +1,12 @@
 """The HTTP server's connections, which have the same limits as those of the client port.
 
-Parsing and responding share a time budget in each turn of the reactor. A request must arrive before
-a deadline, and it is not served while earlier responses on its connection are unread.
+Parsing and responding share a time budget in each turn of the reactor. A request is not served
+while earlier responses on its connection are unread. Progress renews the deadline of a transfer.
 """
 
 from __future__ import annotations
 
 import resource
-from collections import deque
 from collections.abc import Callable
 from itertools import islice
 from typing import Any, Final, TypeVar
@@ -16,14 +15,14 @@ from attrs import frozen
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IAddress, IPushProducer
 from twisted.internet.protocol import connectionDone
-from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from raft.codec.scanning import Steps
-from raft.runtime.twisted_internals import write_offset
+from raft.runtime.twisted_internals import unsent_bytes
+from raft.transport.progress import StallCounter
 from raft.transport.server.answer_budget import PATIENT_TICKS
 from raft.transport.server.listener import OTHER_FILES, ClientLimits, most_connections
 from raft.transport.server.turns import READ_SECONDS, ReadingTurns
@@ -38,6 +37,9 @@ SLICE_BYTES: Final = 16 << 10
 
 LEAST_API_CONNECTIONS: Final = 320
 """The lowest connection limit. It fits into `OTHER_FILES`, and exceeds the API's request limit."""
+
+TICK_SECONDS: Final = 1.0
+"""The interval at which a transfer is checked for progress."""
 
 RETRY_SECONDS: Final = 0.05
 """How long to stop accepting while all connections are in use."""
@@ -113,6 +115,9 @@ class HttpConnection(ProtocolWrapper):
         self._unparsed = bytearray()
         self._process: Callable[[], object] | None = None
         self._deadline: Any = None
+        self._stall = StallCounter()
+        self._tick_call: Any = None
+        self._is_blocked: Callable[[], bool] = bool
         self._is_reading = True
         self._was_used = False
         self._is_paused = self._has_unread_answers = self._is_lost = False
@@ -176,6 +181,7 @@ class HttpConnection(ProtocolWrapper):
             self.factory.used(self)
         if not self.is_serving:
             self._start_deadline()
+            self._stall.received_bytes += len(data)
         self.wrappedProtocol.dataReceived(data)
 
     def _begin(self) -> None:
@@ -214,10 +220,38 @@ class HttpConnection(ProtocolWrapper):
         self.transport.registerProducer(_Backpressure(producer, self._set_unread), streaming)
 
     def _set_unread(self, has_unread_answers: bool) -> None:
-        self._has_unread_answers = has_unread_answers
+        had_unread_answers, self._has_unread_answers = self._has_unread_answers, has_unread_answers
         if not has_unread_answers:
             self._report_sent()
             self._proceed()
+        elif not had_unread_answers:
+            self._stop_ticks()
+            self._stall.restart()
+            self._tick()
+
+    def _tick(self) -> None:
+        """Renew the timeouts after progress, and abort a stalled transfer that blocks others."""
+        self._tick_call = None
+        if self._is_lost or not (self._deadline or self._has_unread_answers):
+            return
+        self._start_ticks()
+        if self._stall.tick(unsent_bytes(self.transport)):
+            channel: Any = self.wrappedProtocol
+            channel.resetTimeout()
+            self.factory.used(self)
+            if self._deadline is not None:
+                self._deadline.reset(LIMITS.stall_seconds)
+        elif self._sent and self._stall.ticks > PATIENT_TICKS and self._is_blocked():
+            self.abort()
+
+    def _start_ticks(self) -> None:
+        if self._tick_call is None:
+            self._tick_call = self.factory.reactor.callLater(TICK_SECONDS, self._tick)
+
+    def _stop_ticks(self) -> None:
+        if self._tick_call is not None:
+            self._tick_call.cancel()
+            self._tick_call = None
 
     def fire_when_sent(self, sent: Deferred[None], is_blocked: Callable[[], bool]) -> None:
         """Fire `sent` once the client has taken most of what was written, or is gone.
@@ -225,20 +259,9 @@ class HttpConnection(ProtocolWrapper):
         A client that takes nothing is disconnected if `is_blocked` says that other answers wait.
         """
         self._sent.append(sent)
+        self._is_blocked = is_blocked
         if self._is_lost or not self._has_unread_answers:
             self._report_sent()
-            return
-        offsets: deque[int] = deque(maxlen=PATIENT_TICKS + 1)
-
-        def check() -> None:
-            offsets.append(write_offset(self.transport))
-            if offsets.count(offsets[0]) > PATIENT_TICKS and is_blocked():
-                self.abort()
-
-        checks = LoopingCall(check)
-        checks.clock = self.factory.reactor
-        checks.start(1)
-        sent.addCallback(lambda _: checks.stop())
 
     def _report_sent(self) -> None:
         while self._sent:
@@ -278,11 +301,13 @@ class HttpConnection(ProtocolWrapper):
         self._is_lost, self._process = True, None
         self._report_sent()
         self._end_deadline()
+        self._stop_ticks()
         self.factory.forget(self)
 
     def _start_deadline(self) -> None:
         if self._deadline is None and not self._is_lost:
             self._deadline = self.factory.reactor.callLater(LIMITS.stall_seconds, self.abort)
+            self._start_ticks()
 
     def _end_deadline(self) -> None:
         deadline, self._deadline = self._deadline, None

@@ -87,6 +87,11 @@ class BoxParser:
         return bool(self._pending or self._fields)
 
     @property
+    def beginning(self) -> Box:
+        """The complete pairs of the box that is arriving."""
+        return self._fields
+
+    @property
     def position(self) -> tuple[int, int]:
         """The number of complete boxes, and the bytes of the next. It changes as bytes arrive."""
         return self.finished, self._base + len(self._pending)

@@ -2,9 +2,10 @@
 
 Flow control uses a window of bytes that the receiver acknowledges. A transfer resumes from the
 receiver's offset if it stalls (a chunk was lost, or the connection broke), or if that offset falls
-because the receiver restarted. The stall timeout adapts to the receiver's speed, so that a slow
-receiver is not flooded with duplicates. An optional rate limit covers all transfers together, and
-waiting for it does not count as a stall. A failed transfer is retried after a backoff.
+because the receiver restarted. Chunks that are still in flight are no stall, and the stall timeout
+adapts to the receiver's speed, so that neither a slow link nor a slow receiver gets duplicates. An
+optional rate limit covers all transfers together, and waiting for it does not count as a stall. A
+failed transfer is retried after a backoff.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from twisted.python.failure import Failure
 from raft.core import events as ev
 from raft.core import messages as ms
 from raft.core import outputs as out
+from raft.core.roles import Leader
 from raft.errors import NotFound, StorageDamaged
 from raft.interfaces import SnapshotMeta
 from raft.node.context import NodeContext
@@ -60,6 +62,8 @@ class Transfer:
     moved_at: float
     """The time at which the receiver last made progress."""
     acknowledged_bytes: int = 0
+    sent_sequence: int = 0
+    """The leader's sequence when the last chunk was sent."""
     stall_seconds: float = STALL_SECONDS
     fell_back: bool = False
     """Whether the receiver has lost bytes that it had acknowledged."""
@@ -209,7 +213,7 @@ class SendingSnapshots:
             await self._send_from_there(transfer)
             idle_since = clock()
             while not (transfer.installed or transfer.fell_back):
-                if clock() - max(idle_since, transfer.moved_at) >= transfer.stall_seconds:
+                if self._is_stalled(transfer, idle_since):
                     transfer.stalled()
                     break
                 await self._wait(WAIT_SECONDS)
@@ -229,7 +233,6 @@ class SendingSnapshots:
             reading.close()
 
     async def _send_chunks(self, transfer: Transfer, meta: SnapshotMeta, reading: Reading) -> None:
-        network = self.context.network
         origin = msgspec.msgpack.encode(Origin(meta.time_us, meta.machine, meta.machine_version))
         message = _message(transfer, meta)
         offset = 0
@@ -244,19 +247,37 @@ class SendingSnapshots:
                 if not await self._has_window(transfer, offset):
                     return
                 box = SnapshotChunk.of(offset - len(chunk), chunk, -1, origin)
-                if not network.send(transfer.peer, message, b"", box):
+                if not self._send_chunk(transfer, message, box):
                     return
                 self.sent_bytes += len(chunk)
                 await self._wait(0)
         last = SnapshotChunk.of(offset, b"", offset, origin, reading.hash.digest())
-        network.send(transfer.peer, evolve(message, done=True), b"", last)
+        self._send_chunk(transfer, evolve(message, done=True), last)
+
+    def _send_chunk(
+        self, transfer: Transfer, message: ms.InstallSnapshot, chunk: SnapshotChunk
+    ) -> bool:
+        if isinstance(leader := self.context.server.state, Leader):
+            transfer.sent_sequence = leader.sequence
+        return self.context.network.send(transfer.peer, message, b"", chunk)
+
+    def _is_stalled(self, transfer: Transfer, since: float) -> bool:
+        """Return whether to send again, after a wait for the receiver that began at `since`."""
+        now, leader = self.context.clock(), self.context.server.state
+        if now - max(since, transfer.moved_at) < transfer.stall_seconds:
+            return False
+        progress = leader.progress.get(transfer.peer) if isinstance(leader, Leader) else None
+        if progress is None or now - max(progress.heard_at, transfer.moved_at) > GIVE_UP_SECONDS:
+            return True
+        # A connection keeps the order. So the chunks are in flight until the receiver answers a
+        # heartbeat that was sent after them, and has not overtaken them.
+        return progress.acked_sequence > max(transfer.sent_sequence, progress.append_sequence)
 
     async def _has_window(self, transfer: Transfer, end: int) -> bool:
         """Wait until the window admits the chunk that ends at byte `end`, or return False."""
-        clock = self.context.clock
-        since = clock()
+        since = self.context.clock()
         while not transfer.fell_back and end - transfer.acknowledged_bytes > WINDOW_BYTES:
-            if clock() - max(since, transfer.moved_at) > transfer.stall_seconds:
+            if self._is_stalled(transfer, since):
                 return False
             await self._wait(WAIT_SECONDS)
         return not (transfer.fell_back or transfer.installed)

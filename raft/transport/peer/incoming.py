@@ -8,6 +8,7 @@ from typing import Final
 from attrs import define, field, frozen
 
 from raft.core.messages import KeepAlive
+from raft.runtime.clock import elapsed_seconds
 from raft.transport import wire
 from raft.transport.boxes import (
     BOX_BYTES,
@@ -105,6 +106,7 @@ class IncomingHooks:
     handshakes: IHandshakePolicy
     events: IPeerEvents
     message_bytes: int
+    clock: Callable[[], float] = elapsed_seconds
 
 
 class Incoming(BoxConnection):
@@ -150,6 +152,15 @@ class Incoming(BoxConnection):
         before = self._checked_position
         self._checked_position = self.parser.position
         return self.parser.unfinished and self._checked_position != before
+
+    def box_arriving(self) -> None:
+        """Count a part of a leader's message as contact, since its heartbeats wait behind it.
+
+        The node answers that as it does a heartbeat, so the leader sees the progress too.
+        """
+        is_due = self._report_pace.is_due(self.parser.finished, self._hooks.clock())
+        if is_due and (term := wire.leader_term(self.parser.beginning)) is not None:
+            self._hooks.events.fragment_received(self.speaker, term)
 
     def box_received(self, box: Box) -> None:
         """Handle the handshake, or pass a later box to `IPeerEvents` with the sender's id.

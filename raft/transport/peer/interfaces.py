@@ -46,7 +46,7 @@ class IPeerEvents(Interface):
         """Handle a steady-state message that was read alone. This is the fast path of `receive`."""
 
     def fragment_received(sender: str, term: int) -> None:
-        """Handle a fragment of an incomplete message. It counts as contact with that leader."""
+        """Handle a part of an incomplete message. It counts as contact with that leader."""
 
     def digest_received(sender: str, digest: StateDigest) -> None:
         """Handle the digest of another node's state."""

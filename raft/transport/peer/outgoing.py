@@ -9,6 +9,7 @@ entry before those records, which is equally valid and which the follower has.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable
 from typing import Final
@@ -20,7 +21,7 @@ from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 
 from raft.core.messages import AppendEntries, AppendEntriesResult, KeepAlive, Message
-from raft.runtime.twisted_internals import can_send_buffered, send_buffered
+from raft.runtime.twisted_internals import can_send_buffered, is_backed_up, send_buffered
 from raft.transport import wire
 from raft.transport.boxes import (
     HANDSHAKE_BOX_BYTES,
@@ -72,7 +73,7 @@ class Outgoing(BoxConnection):
     Attributes:
         answer: the peer's handshake response, once both sides have accepted.
         refusal: why either side has rejected the other's handshake, or None.
-        overtook: called with each heartbeat that is sent ahead of queued records.
+        overtook: called with each heartbeat that is sent ahead of queued records or chunks.
     """
 
     def __init__(
@@ -106,6 +107,8 @@ class Outgoing(BoxConnection):
         self._limit_bytes = queue_bytes
         self._ordered: deque[_Ordered] = deque()
         self._chunks: deque[bytes] = deque()
+        self._answered_at = -math.inf
+        self._is_excused = False
 
     def connectionMade(self) -> None:
         """Send the handshake."""
@@ -141,6 +144,18 @@ class Outgoing(BoxConnection):
         self.refusal = refusal
         self.abandon(refusal.text)
 
+    def check_backlog(self, has_answered: bool, now: float, unacknowledged_seconds: float) -> None:
+        """Keep a connection that takes no more bytes for now, as long as its peer answers."""
+        if has_answered:
+            self._answered_at = now
+            self._stall.restart()
+        # The kernel's time runs meanwhile, so it still notices a lost host as soon.
+        is_alive = now - self._answered_at < unacknowledged_seconds / 2
+        is_excused = is_alive and is_backed_up(self.transport)
+        if is_excused != self._is_excused:
+            self._is_excused = is_excused
+            self.give_up_unacknowledged(0 if is_excused else unacknowledged_seconds)
+
     def send(self, message: Message, records: bytes, chunk: wire.SnapshotChunk | None) -> bool:
         """Queue `message`; return False if the handshake is not done or the queue is full."""
         if not (self.has_handshake and self.is_open):
@@ -158,6 +173,8 @@ class Outgoing(BoxConnection):
             self._bulk_bytes += len(box)
         elif type(message) is AppendEntries:
             self.post_chunks(wire.cut_append(message, records))
+            if self._chunks:
+                self.overtook(message)
         elif type(message) is AppendEntriesResult:
             self.post(wire.encode_append_result(message))
         elif type(message) is KeepAlive:

@@ -3,8 +3,9 @@
 Behind a proxy or a tunnel, the acknowledgements come from the proxy. Only the peer's answers prove
 that a connection works. Every release answers every Raft request [RULES E4].
 
-A new connection loses the message in transit, so a slow link must not count as silent. The sender
-of a large message allows time for it, and its receiver waits as long as bytes arrive.
+A new connection loses the message in transit, so a slow link must not count as silent. The
+receiver of a large message waits as long as bytes arrive, and answers meanwhile. A node of 0.10
+does not answer then, so the sender also allows time for the message.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ The size of an answer is known only once it is built. So a query always runs, an
 does not fit, the node discards that, and runs the query again when the clients have taken enough.
 A small answer to a client that keeps reading always fits, so locks and leases never wait for
 another client's large reads. The results of writes count, but cannot be repeated and never wait.
+
+A long query is too expensive to discard, and builds its answer while it runs. So it starts only
+when the size that is expected of its answer fits beside those of the other long queries.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ MEMORY_PARTS: Final = 16
 SMALL_BYTES: Final = 16 << 10
 """The kernel takes this much at once from a connection that is not paused."""
 PATIENT_TICKS: Final = 3
-"""For how many ticks a connection may leave its answers unread while others wait for the budget."""
+"""For how many ticks a connection may read nothing while others wait for the budget."""
 
 
 class Receiver(Protocol):
@@ -82,6 +85,11 @@ class AnswerBudget:
             # The next flush may send its whole queue, and `count` would never hear of it.
             self._relieve()
         return False
+
+    def admits(self, expected_bytes: int, running_bytes: int) -> bool:
+        """Return whether a long query may start beside others that need `running_bytes`."""
+        total_bytes = self.unsent_bytes + running_bytes + expected_bytes
+        return not running_bytes or total_bytes <= self.limit_bytes
 
     def count(self, connection: Receiver) -> None:
         """Count again what `connection` holds, after it has paused, resumed, grown or closed."""

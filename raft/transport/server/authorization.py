@@ -17,6 +17,7 @@ from raft.security.access import hashed
 from raft.security.names import RANKS, Principal
 from raft.transport.boxes import HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS, Box
 from raft.transport.commands import QUESTIONS, Hello
+from raft.transport.progress import PROGRESS
 from raft.transport.rejections import (
     Rejection,
     RejectionKind,
@@ -89,6 +90,8 @@ class AuthorizingServer(ClientServer):
     def _authorize(self, command: bytes, box: Box) -> bool:
         ask = box.get(b"_ask")
         if not ask or len(ask) > TAG_BYTES:
+            if command == PROGRESS and self._reports_progress:
+                return False
             raise BadMessage(
                 "received an AMP box that is not a request: its _ask tag is missing or too long"
             )

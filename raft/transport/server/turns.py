@@ -12,6 +12,7 @@ would always be served first.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from raft.transport.boxes import BoxParser
@@ -46,6 +47,7 @@ class ReadingTurns:
     def __init__(self, reactor: Any, seconds: float = READ_SECONDS) -> None:
         """Give each turn `seconds` of the reactor's time."""
         self.node: NodeTurns | None = None
+        self.clock: Callable[[], float] = reactor.seconds
         self._reactor = reactor
         self._seconds = seconds
         self.end: float | None = None

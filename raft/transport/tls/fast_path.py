@@ -57,6 +57,9 @@ class TlsFastPath:
             failure = Failure()
         if chunks:
             self._protocol.dataReceived(b"".join(chunks))
+        elif failure is None:
+            # On a slow link, one record may take seconds to arrive.
+            self._protocol.part_received(size)
         if failure is not None:
             end_tls(self._layer, failure)
 

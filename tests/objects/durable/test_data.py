@@ -52,6 +52,9 @@ class Client:
     def write(self, command, timeout=None):
         return self.cluster.run(self.client.write(command, timeout))
 
+    def _excuse_transfers(self):
+        """Do nothing, since a simulated transfer takes no time."""
+
     def leader_status(self):
         return self.cluster.nodes[self.cluster.leader].status()
 

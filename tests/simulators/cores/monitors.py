@@ -291,6 +291,9 @@ class Monitors(LogMonitors):
         follower = self.nodes[peer]
         disk = follower.disk
         if answer.sequence <= self.sequences_at_loss.get((leader.incarnation, term, peer), -1):
+            if not answer.sequence:
+                # The answer to a part of a message has no number, so it may be of either disk.
+                return
             # What an answer says is true of the disk that was there when it was sent.
             disk = follower.lost_disks[-1]
         known = disk.hard_state.current_term
