@@ -7,9 +7,9 @@ value is the beginning of another, so entries are ordered by value and then by k
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from copy import copy
-from itertools import accumulate, chain
+from itertools import accumulate, chain, filterfalse
 from typing import Final
 
 from raft.objects.table import MISSING, SortedRows
@@ -172,7 +172,8 @@ class IndexContent:
         """Set the entries of a row, and return its former ones."""
         if (old := self.of(key)) != new:
             self.failed_count -= old is None
-            for entry in old or ():
+            kept = {*old}.intersection(new) if old and new and len(old) > 1 else ()
+            for entry in filterfalse(kept.__contains__, old or ()):
                 self.entries.remove(entry)
                 self.count -= 1
                 self.size_bytes -= len(entry) + ENTRY_OVERHEAD_BYTES
@@ -180,7 +181,7 @@ class IndexContent:
                     self.unknown_count -= 1
                 elif self.duplicate_count and self._has_value(entry, key):
                     self.duplicate_count -= 1
-            self._by_key.exchange(key, self._add(key, new))
+            self._by_key.exchange(key, self._add(key, new, kept))
             if self.on_replace is not None:
                 self.on_replace(key, old, new)
         return old
@@ -190,13 +191,13 @@ class IndexContent:
         if found := {key: self._add(key, new) for key, new in rows.items() if new != ()}:
             self._by_key.extend(tuple(found), tuple(found.values()))
 
-    def _add(self, key: bytes, new: RowEntries) -> object:
-        """Add the entries of a row, and return their smallest form."""
+    def _add(self, key: bytes, new: RowEntries, kept: Container[bytes] = ()) -> object:
+        """Add the entries of a row that it has not `kept`, and return the smallest form of all."""
         if new is None:
             self.failed_count += 1
             self.failed_key = key
             return None
-        for entry in new:
+        for entry in filterfalse(kept.__contains__, new) if kept else new:
             if entry > UNKNOWN:
                 self.unknown_count += 1
             elif self._is_unique and self._has_value(entry, key):

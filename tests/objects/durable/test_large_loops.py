@@ -1,0 +1,200 @@
+"""Loops over held rows and inner commands take linear time, and give the results of plain dicts."""
+
+import copy
+import random
+from dataclasses import dataclass, field
+from typing import TypedDict
+
+import attrs
+import msgspec
+import pydantic
+import pytest
+
+from raft.objects import Durable, Index, Refusal, Table, command, query
+from raft.objects.durable.rows import copying
+from raft.objects.durable.values import in_place
+from tests.objects.durable.bench import Bench
+
+
+@dataclass
+class Data:
+    name: str
+    tags: list[str]
+
+
+@attrs.define
+class Slotted:
+    name: str
+    tags: list[str]
+
+
+class Struct(msgspec.Struct):
+    name: str
+    tags: list[str]
+
+
+class Model(pydantic.BaseModel, validate_assignment=True):
+    name: str
+    tags: list[str]
+
+
+class Plain(TypedDict):
+    name: str
+    tags: list[str]
+
+
+CALLS = []
+
+
+def users_of(kind):
+    def name_of(_, row):
+        CALLS.append(None)
+        return row["name"] if kind is Plain else row.name
+
+    class Users(Durable):
+        rows: Table[int, kind]
+        by_name = Index[str, int, kind]("rows", name_of, unique=True)
+        by_tag = Index[str, int, kind](
+            "rows", lambda _, it: it["tags"] if kind is Plain else it.tags
+        )
+
+        @command
+        def fill(self, count: int) -> None:
+            for number in range(count):
+                self.rows[number] = kind(name=f"N{number}", tags=[])
+
+        @command
+        def lower(self, order: list[int]) -> int:
+            held, found = list(self.rows.values()), 0
+            while order:
+                row = held[number := order.pop()]
+                found += f"n{number}" not in self.by_name
+                if kind is Plain:
+                    row["name"] = row["name"].lower()
+                    row["tags"].append(f"t{number}")
+                else:
+                    row.name = row.name.lower()
+                    row.tags.append(f"t{number}")
+                found += f"n{number}" in self.by_name and len(self.by_tag.find(f"t{number}"))
+            return found
+
+        @command
+        def tag_through_references(self) -> list[int]:
+            lists = [row.tags for row in self.rows.values()]
+            counts = [len(self.by_tag.find("x"))]
+            for each in lists:
+                each.append("x")
+                counts.append(len(self.by_tag.find("x")))
+            return counts
+
+    return Users
+
+
+def calls_for(kind, count):
+    bench = Bench(users_of(kind))
+    bench.proxy.fill(count)
+    CALLS.clear()
+    assert bench.proxy.lower(random.Random(1).sample(range(count), count)) == 2 * count
+    return len(CALLS)
+
+
+@pytest.mark.parametrize("kind", [Data, Slotted, Struct, Model])
+def test_changing_held_records_in_any_order_is_linear_and_leaves_their_class_alone(kind):
+    names = "__getattribute__", "__setattr__"
+    before = [vars(kind).get(each) for each in names]
+    assert calls_for(kind, 200) < 5 * calls_for(kind, 50)
+    assert [vars(kind).get(each) for each in names] == before
+
+
+def test_held_dicts_are_seen_too():
+    assert calls_for(Plain, 40)
+
+
+def test_a_change_through_an_earlier_reference_is_seen():
+    bench = Bench(users_of(Data))
+    bench.proxy.fill(40)
+    assert bench.proxy.tag_through_references() == list(range(41))
+
+
+@dataclass
+class Invoice:
+    lines: list[int] = field(default_factory=list)
+
+
+class Full(Refusal):
+    pass
+
+
+def add(invoice, pending, number):
+    invoice.lines.append(pending.pop())
+    if (number + sum(invoice.lines)) % 7 == 0:
+        raise Full
+
+
+class Invoices(Durable):
+    invoices: Table[int, Invoice]
+
+    @command
+    def add(self, key: int, pending: list[int], number: int) -> None:
+        add(self.invoices.setdefault(key, Invoice()), pending, number)
+
+    @command
+    def add_all(self, keys: list[int], pending: list[int]) -> list[int]:
+        for number, key in enumerate(keys):
+            try:
+                self.add(key, pending, number)
+            except Full:
+                self.enqueue("refused", number)
+        return pending
+
+    @command
+    def append(self, number: int, refused: int) -> None:
+        self.invoices.setdefault(0, Invoice()).lines.append(number)
+        if number == refused:
+            raise Full
+
+    @command
+    def append_all(self, count: int, refused: int) -> int:
+        for number in range(count):
+            try:
+                self.append(number, refused)
+            except Full:
+                continue
+        return len(self.invoices[0].lines)
+
+    @query
+    def lines(self) -> dict[int, list[int]]:
+        return {key: each.lines for key, each in self.invoices.items()}
+
+
+class IndexedInvoices(Invoices):
+    by_line = Index[int, int, Invoice]("invoices", lambda _, it: it.lines, unique=True)
+
+
+@pytest.mark.parametrize("kind", [Invoices, IndexedInvoices])
+@pytest.mark.parametrize("seed", range(10))
+def test_inner_commands_without_copies_are_undone_all_the_same(monkeypatch, kind, seed):
+    rng = random.Random(seed)
+    for name in "FREE_ITEMS", "ITEMS_PER_COMMAND", "LARGE_COPIES":
+        monkeypatch.setattr(copying, name, rng.choice([0, 1]))
+    keys, pending = rng.choices(range(3), k=rng.randrange(5, 30)), rng.sample(range(99), 30)
+    bench, model, left, refused = Bench(kind), {}, list(pending), 0
+    for number, key in enumerate(keys):
+        before = copy.deepcopy((model, left))
+        try:
+            add(model.setdefault(key, Invoice()), left, number)
+        except Full:
+            (model, left), refused = before, refused + 1
+    assert bench.proxy.add_all(keys, pending) == left
+    assert bench.proxy.lines() == {key: each.lines for key, each in model.items()}
+    assert bench.read(["usage"])["used"]["items"] == refused
+
+
+@pytest.mark.parametrize("refused", [-1, 900])
+def test_inner_commands_on_a_growing_row_copy_it_a_few_times(monkeypatch, refused):
+    content, sizes = in_place._content, []
+    monkeypatch.setattr(
+        in_place, "_content", lambda it: sizes.append(len(content(it))) or content(it)
+    )
+    assert Bench(Invoices).proxy.append_all(1000, refused) == 1000 - (refused > 0)
+    assert sum(sizes) < 20_000
