@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import re
 import sqlite3
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Callable, Sequence
+from functools import cache, lru_cache, partial
 from typing import Final, NoReturn
 
 from attrs import Factory, define
@@ -127,7 +127,7 @@ class Functions:
         """Install the functions, which behave according to `version()` at the time of each call."""
         wrap = callbacks.wrap
         self._log, self._version = log, version
-        self._calculator = sqlite3.connect(":memory:", isolation_level=None)
+        self._calculator = sqlite3.connect(":memory:", isolation_level=None).cursor()
         self.refusal = ""
         self.is_query = False
         self.used_now: set[str] = set()
@@ -159,7 +159,7 @@ class Functions:
 
     def close(self) -> None:
         """Close the connection that calculates dates."""
-        self._calculator.close()
+        self._calculator.connection.close()
 
     def _refuse(self, reason: str) -> NoReturn:
         # Python does not pass the text of the exception on to SQLite.
@@ -177,12 +177,16 @@ class Functions:
     def _date(self, name: str, *given: Scalar) -> Scalar:
         # The format comes first, then the time, then its modifiers.
         at = 1 if name == "strftime" else 0
-        arguments = list(given)
         if self._version() < 3 and not self.is_query:
-            self._refuse_the_present(arguments[at:])
-        elif len(arguments) >= at:
-            arguments[at:] = self._at_the_logs_date(name, arguments[at:])
-        return self._calculate(name, arguments)
+            self._refuse_the_present(given[at:])
+        elif len(given) >= at:
+            time = given[at] if len(given) > at else "now"
+            # This runs for each row of a table. A text before "A" is no word such as "now".
+            is_given = time < "A" if type(time) is str else type(time) is not bytes
+            if not is_given or (len(given) > at + 1 and _names_zone(given[at + 1 :])):
+                given = *given[:at], *self._at_the_logs_date(name, given[at:])
+        result: Scalar = self._calculator.execute(_select(name, len(given)), given).fetchone()[0]
+        return result
 
     def _timediff(self, *times: Scalar) -> Scalar:
         return self._calculate(
@@ -190,12 +194,11 @@ class Functions:
         )
 
     def _calculate(self, name: str, arguments: list[Scalar]) -> Scalar:
-        places = ",".join("?" * len(arguments))
         result: Scalar
-        (result,) = self._calculator.execute(f"SELECT {name}({places})", arguments).fetchone()
+        (result,) = self._calculator.execute(_select(name, len(arguments)), arguments).fetchone()
         return result
 
-    def _refuse_the_present(self, arguments: list[Scalar]) -> None:
+    def _refuse_the_present(self, arguments: Sequence[Scalar]) -> None:
         if not arguments or (self._version() >= 2 and str(arguments[0]).lower() in _SUBSECOND):
             raise FunctionRefused("the present time is not the same on every server")
         for argument in arguments:
@@ -206,7 +209,7 @@ class Functions:
             if isinstance(text, str) and _NOW_OR_ZONE.search(text):
                 raise FunctionRefused("neither is a time zone")
 
-    def _at_the_logs_date(self, name: str, arguments: list[Scalar]) -> list[Scalar]:
+    def _at_the_logs_date(self, name: str, arguments: Sequence[Scalar]) -> Sequence[Scalar]:
         """Return the time and its modifiers, with the log's date in place of the current time."""
         time, *modifiers = arguments or ["now"]
         # The logs before version 5 may have entries whose queries have used a time zone.
@@ -218,6 +221,16 @@ class Functions:
             return arguments
         self.used_now.add(name)
         return [self._log.date(), *([word] if word in _SUBSECOND else []), *modifiers]
+
+
+@cache
+def _select(name: str, argument_count: int) -> str:
+    return f"SELECT {name}({','.join('?' * argument_count)})"
+
+
+@lru_cache(32)
+def _names_zone(modifiers: tuple[Scalar, ...]) -> bool:
+    return any(_ZONE.search(_as_read(each)) for each in modifiers)
 
 
 def _as_read(argument: Scalar) -> str:
