@@ -92,6 +92,24 @@ def test_a_benchmark_prints_its_result(name: str, tmp_path: Path) -> None:
     assert re.search(expected, output_of(["-c", program, *arguments.split()], tmp_path))
 
 
+@pytest.mark.deep
+@pytest.mark.slow
+@pytest.mark.integration
+@pytest.mark.skipif(sys.platform != "linux", reason="it reads the CPU time of other processes")
+@pytest.mark.parametrize(
+    "words",
+    [
+        "--nodes=3 --tls --only=App clients embedded background bulk",
+        "--only=sqlite clients bulk sqlite",
+        "tables held kv coordination tools starts",
+    ],
+)
+def test_the_timings_have_lines_for_each_section(words: str, tmp_path: Path) -> None:
+    output = output_of(["-m", "benchmarks.timings", "--scale=0.01", *words.split()], tmp_path, 280)
+    sections = [each for each in words.split() if not each.startswith("-")]
+    assert re.findall(r"## (\w+)\n.*\tx[\d.]+\n", output) == sections
+
+
 @pytest.mark.slow
 @pytest.mark.integration
 def test_the_comparison_measures_this_library_and_bare_tcp(tmp_path: Path) -> None:
