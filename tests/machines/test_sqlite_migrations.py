@@ -254,6 +254,12 @@ def test_the_largest_id_is_refused_whatever_the_names(node: Node, table: str, co
     assert run(node, "CREATE TABLE u (_rowid_)", f"INSERT INTO u VALUES ({LARGEST})") == [[], []]
 
 
+def test_the_largest_id_is_refused_after_its_column_was_renamed_in_the_command(node: Node) -> None:
+    first = "CREATE TABLE t (a INTEGER PRIMARY KEY)", "INSERT INTO t VALUES (1)"
+    then = "ALTER TABLE t RENAME a TO b", f"INSERT INTO t VALUES ({LARGEST})"
+    assert f"must not hold the id {LARGEST}" in run(node, *first, *then)
+
+
 @pytest.mark.parametrize("version", [3, 4])
 @pytest.mark.parametrize("conflict", ["IGNORE", "REPLACE"])
 @pytest.mark.parametrize("column", ["a", "_rowid_"])

@@ -220,13 +220,16 @@ class Inspected:
             return _TEMPORARY
         return _DENIALS_4.get(action) or reserved(first, second)
 
-    def check_ids(self, own: Execute) -> str:
+    def check_ids(self, own: Execute, found: dict[str, str]) -> str:
         """Return the text of a refusal if a written table contains the maximum rowid, or else "".
 
-        SQLite would pick further rowids at random (sqlite.org/autoinc.html).
+        SQLite would pick further rowids at random (sqlite.org/autoinc.html). `found` keeps the
+        expressions for the tables' ids, and must be cleared whenever the schema may have changed.
         """
-        for table, known in list(self.written.items()):
-            key = self.written[table] = known or _id_of(own, table, self.version)
+        for table, key in list(self.written.items()):
+            if not key:
+                key = found.get(table) or _id_of(own, table, self.version)
+                self.written[table] = found[table] = key
             try:
                 if key and has_row(own, table, f"{key} = {LARGEST_ID}"):
                     return f"{table} must not hold the id {LARGEST_ID}, behind which there is none"

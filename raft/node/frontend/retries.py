@@ -12,7 +12,8 @@ from itertools import islice
 from typing import Any, Final, TypeVar
 
 from attrs import Factory, define
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 
 from raft.errors import NotApplied, Timeout
 from raft.node.context import NodeContext, Serving
@@ -65,38 +66,30 @@ class Retries:
             delay = 0 if self._due else PAUSE_SECONDS
             self._timer = self.context.reactor.callLater(delay, self._resume)
 
-    def retried(self, send: Callable[[float], Deferred[T]], seconds: float) -> Deferred[T]:
-        """Call `send` with the remaining seconds, and retry while it fails with `NotApplied`.
+    def retried(self, read: Callable[[float], Deferred[T]], seconds: float) -> Deferred[T]:
+        """Call `read` with the remaining seconds, and again while it fails with `NotApplied`.
 
         Once `seconds` have nearly passed, the Deferred fails with `Timeout`. A node that has
         stopped does not retry.
         """
-        clock, is_cancelled = self.context.clock, False
-        deadline = clock() + seconds
+        deadline = self.context.clock() + seconds
+        # A coroutine for the first attempt would double the cost of a read.
+        return read(seconds).addErrback(self._failed, read, deadline, seconds)
 
-        async def attempts() -> T:
-            while True:
-                try:
-                    return await send(max(0.0, deadline - clock()))
-                except NotApplied as error:
-                    # A cancelled write fails with `NotApplied` too, but must not be retried.
-                    if is_cancelled:
-                        raise CancelledError from None
-                    if not self.serving.is_on:
-                        raise
-                    if clock() + PAUSE_SECONDS >= deadline:
-                        raise Timeout.because(error).after(seconds) from error
-                await self.pause(deadline)
+    def _failed(self, failure: Failure, *call: Any) -> Deferred[Any]:
+        failure.trap(NotApplied)
+        return Deferred.fromCoroutine(self._repeated(failure.value, *call))
 
-        def cancel(_: object) -> None:
-            nonlocal is_cancelled
-            is_cancelled = True
-            sending.cancel()
-
-        def ended(result: Any) -> None:
-            if not answer.called:
-                answer.callback(result)
-
-        answer: Deferred[T] = Deferred(cancel)
-        sending = Deferred.fromCoroutine(attempts()).addBoth(ended)
-        return answer
+    async def _repeated(
+        self, error: Any, read: Callable[[float], Deferred[T]], deadline: float, seconds: float
+    ) -> T:
+        clock = self.context.clock
+        while self.serving.is_on:
+            if clock() + PAUSE_SECONDS >= deadline:
+                raise Timeout.because(error).after(seconds) from error
+            await self.pause(deadline)
+            try:
+                return await read(max(0.0, deadline - clock()))
+            except NotApplied as again:
+                error = again
+        raise error
