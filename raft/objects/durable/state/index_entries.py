@@ -7,7 +7,7 @@ value is the beginning of another, so entries are ordered by value and then by k
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Collection, Iterator
 from copy import copy
 from itertools import accumulate, chain, filterfalse
 from typing import Final
@@ -191,7 +191,7 @@ class IndexContent:
         if found := {key: self._add(key, new) for key, new in rows.items() if new != ()}:
             self._by_key.extend(tuple(found), tuple(found.values()))
 
-    def _add(self, key: bytes, new: RowEntries, kept: Container[bytes] = ()) -> object:
+    def _add(self, key: bytes, new: RowEntries, kept: Collection[bytes] = ()) -> object:
         """Add the entries of a row that it has not `kept`, and return the smallest form of all."""
         if new is None:
             self.failed_count += 1

@@ -22,13 +22,16 @@ from raft.objects.durable.values.scalars import Native, Text
 from raft.objects.durable.values.unions import Union
 
 
-def writer_for(node: Node) -> Dump:
-    """Return an equivalent of `node.dump`, but not for arguments, jobs, JSON or unknown fields."""
+def writer_for(node: Node, is_json: bool = False) -> Dump:
+    """Return an equivalent of `node.dump`, but not for arguments, jobs or unknown fields.
+
+    `is_json` must be that of the `Dumping` with which it is called.
+    """
     if all(isinstance(each, Native) for each in _inlined(node)):
         return node.dump
     source = FunctionSource("value, how, old")
     with source.block("try"):
-        source.add(f"return {_write(source, node, source.variable('value'), 0)}")
+        source.add(f"return {_write(source, node, source.variable('value'), 0, is_json)}")
     source.add("except MemoryError: raise")
     source.add("except Exception: pass")
     return source.function(f"{source.constant(node.dump)}(value, how, old)")
@@ -48,14 +51,14 @@ def _inlined(node: Node) -> list[Node]:
     return [node] if type(node) in (Native, Text, Items) else []
 
 
-def _write(source: FunctionSource, node: Node, name: str, level: int) -> str:
+def _write(source: FunctionSource, node: Node, name: str, level: int, is_json: bool) -> str:
     """Add the code that replaces the variable `name` with its plain form, and return `name`."""
     keyword = "if"
     for each in _inlined(node) if level < MOST_LEVELS else ():
         if isinstance(each, Record) and not source.reserve(len(each.slots)):
             continue
         with source.block(f"{keyword} {_condition(source, each, name)}"):
-            plain = _plain(source, each, name, level + 1)
+            plain = _plain(source, each, name, level + 1, is_json)
             source.add("pass" if plain == name else f"{name} = {plain}")
         keyword = "elif"
     source.add(f"{keyword} {name} is {source.constant(msgspec.UNSET)}: raise LookupError")
@@ -77,19 +80,20 @@ def _condition(source: FunctionSource, node: Node, name: str) -> str:
     return " and ".join(tests)
 
 
-def _plain(source: FunctionSource, node: Node, name: str, level: int) -> str:
+def _plain(source: FunctionSource, node: Node, name: str, level: int, is_json: bool) -> str:
     """Add the code for the parts of a value, and return the expression of its plain form."""
     if isinstance(node, Record):
         parts = {}
         for slot in node.slots:
             part = source.variable(source.attribute(name, slot.name))
-            parts[slot.stored_name] = _write(source, slot.node, part, level)
+            key = slot.name if is_json else slot.stored_name
+            parts[key] = _write(source, slot.node, part, level, is_json)
         return dict_display(parts)
     if isinstance(node, Items):
         found = source.variable("[]")
         item = source.variable()
         with source.block(f"for {item} in {name}"):
-            source.add(f"{found}.append({_write(source, node.items[0], item, level)})")
+            source.add(f"{found}.append({_write(source, node.items[0], item, level, is_json)})")
         return f"tuple({found})"
     if isinstance(node, Text):
         convert = str if node.classes[0] is Decimal else msgspec.to_builtins

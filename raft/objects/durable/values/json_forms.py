@@ -7,13 +7,20 @@ its own JSON text. Fields have their present names.
 from __future__ import annotations
 
 import math
+import re
+from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
+from raft.codec.encoding import encode_json
 from raft.objects.durable.values.check import compare, dumped, encoded
-from raft.objects.durable.values.nodes import Dumping, Loading, Node
+from raft.objects.durable.values.generated_writer import writer_for
+from raft.objects.durable.values.nodes import Dump, Dumping, Loading, Node, pack
+
+_NOT_FINITE: Final = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")
+"""The start of such a float in MessagePack. A match within another value only costs time."""
 
 
 class JsonInput(Loading):
@@ -53,12 +60,34 @@ def to_json(node: Node, value: Any, is_exact: bool = False) -> Any:
 
     With `is_exact` it must come back equal, which bytes without an annotation would not.
     """
-    (how := Dumping()).is_json = True
-    how.has_marks = False
-    found = spelled_out(dumped(node, value, how))
+    return spelled_out(_dumped(node, node.dump, is_exact, value))
+
+
+def json_encoder(node: Node, is_exact: bool = False) -> Callable[[Any], bytes]:
+    """Return a function that gives the text of `to_json`, and is faster for many records."""
+    write = writer_for(node, is_json=True)
+
+    def encode(value: Any) -> bytes:
+        plain = _dumped(node, write, is_exact, value)
+        try:
+            # msgspec writes null for a float that is not finite, and refuses most other keys.
+            text = encode_json(plain)
+            if b"null" not in text or not _NOT_FINITE.search(pack(plain)):
+                return text
+        except (TypeError, OverflowError):
+            pass
+        return encode_json(spelled_out(plain))
+
+    return encode
+
+
+def _dumped(node: Node, dump: Dump, is_exact: bool, value: Any) -> Any:
+    how = Dumping()
+    how.is_json, how.has_marks = True, False
+    plain = dumped(node, value, how, None, dump)
     if is_exact and how.has_any:
-        compare(value, node.load(found, Loading(is_json=True)))
-    return found
+        compare(value, node.load(spelled_out(plain), Loading(is_json=True)))
+    return plain
 
 
 def spelled_out(plain: Any) -> Any:

@@ -98,7 +98,7 @@ class Schemas:
         has_dict, found = any(each.kind == "dict" for each in node.items), []
         for member, shape in zip(node.items, node.head().items, strict=True):
             schema, tag = self.of(member), {TAG: {"const": shape.tag}}
-            if not shape.tagged or member.exact is str:
+            if (not shape.tagged and member is not node.like_text) or member.exact is str:
                 found.append(schema)
             elif member.kind == "record" and not has_dict:
                 found.append({"allOf": [schema, object_of(tag, [TAG])]})
