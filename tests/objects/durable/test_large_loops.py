@@ -2,6 +2,7 @@
 
 import copy
 import random
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TypedDict
 
@@ -162,6 +163,21 @@ class Invoices(Durable):
                 continue
         return len(self.invoices[0].lines)
 
+    @command
+    def append_unless_full(self, most: int) -> None:
+        (lines := self.invoices.setdefault(0, Invoice()).lines).append(0)
+        if len(lines) > most:
+            raise Full
+
+    @command
+    def append_until_it_fits(self, count: int) -> int:
+        for most in (*[count] * count, *range(count, 2 * count)):
+            with suppress(Full):
+                self.append_unless_full(most)
+                if most > count:
+                    return most
+        return 0
+
     @query
     def lines(self) -> dict[int, list[int]]:
         return {key: each.lines for key, each in self.invoices.items()}
@@ -198,3 +214,10 @@ def test_inner_commands_on_a_growing_row_copy_it_a_few_times(monkeypatch, refuse
     )
     assert Bench(Invoices).proxy.append_all(1000, refused) == 1000 - (refused > 0)
     assert sum(sizes) < 20_000
+
+
+def test_no_run_goes_on_after_an_inner_command_that_was_not_undone(monkeypatch):
+    seen = []
+    monkeypatch.setattr(Full, "__init__", lambda _: seen.append(None))
+    assert Bench(Invoices).proxy.append_until_it_fits(300) == 301
+    assert len(seen) == 2

@@ -12,6 +12,8 @@ from contextlib import ExitStack, suppress
 from threading import Lock, get_ident
 from typing import Any, Final
 
+from msgspec import Struct
+
 _CHANGING_CLASSES: Final = Lock()
 """Two watches in different threads could put a class's methods back in the wrong order."""
 
@@ -41,7 +43,9 @@ class AccessWatch(ExitStack):
             # Built-in classes such as dict cannot be changed.
             with suppress(TypeError):
                 self._wrap(kind, "__getattribute__")
-                self._wrap(kind, "__setattr__")
+                # The setter of a Struct is no method, so it could not be put back.
+                if not issubclass(kind, Struct):
+                    self._wrap(kind, "__setattr__")
         self._notices[id(record)] = notice
 
     def _wrap(self, kind: type, name: str) -> None:

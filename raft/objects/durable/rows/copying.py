@@ -2,7 +2,7 @@
 
 Copying a large row or argument for each inner command of a loop would be quadratic, and few inner
 commands raise. So once the copies have become too many, the further inner commands get none. If one
-of those raises, the run does not count, and the command runs again with copies for it.
+of those raises, the run ends, and the command runs again with copies for it.
 """
 
 from __future__ import annotations
@@ -17,6 +17,10 @@ ITEMS_PER_COMMAND: Final = 32
 LARGE_COPIES: Final = 4
 """A run may copy that many items, so many more for each inner command, and its largest value so
 many times."""
+
+
+class MissedUndo(BaseException):
+    """Ends a run in which an inner command could not be undone."""
 
 
 class Copying:
@@ -50,6 +54,6 @@ class Copying:
 
     def for_next_run(self) -> Copying:
         """Return the rules for the run after this one, which did not count."""
-        # After a missed undo the state was wrong, so the next run may raise in other places.
+        # A further run for each inner command that raises would cost more than all copies.
         is_exact = self.is_exact or bool(self.missed and self._wanted)
         return Copying(is_exact=is_exact, wanted=self._wanted | self.missed)
