@@ -24,7 +24,7 @@ from pathlib import Path
 from twisted.internet import task
 
 from raft import Credentials, RaftClient
-from raft.aio import AsyncClient
+from raft.aio import AsyncClient, AsyncCoordination
 from raft.blocking import BlockingClient
 from raft.errors import RaftError, Timeout
 from raft.security.authority import found_directory
@@ -174,6 +174,20 @@ def twisted(hosts: Hosts) -> None:
 
 def aio(hosts: Hosts) -> None:
     asyncio.run(_there_and_back(hosts, AsyncClient([hosts.alone()], **hosts.options)))
+
+
+def reloading_watch(hosts: Hosts) -> None:
+    """Its first page takes longer than the client's default timeout."""
+    address = hosts.alone("coordination")
+    hosts.store({f"a/{key}": value for key, value in rows(8, 60_000).items()})
+
+    async def load() -> None:
+        options = hosts.options | {"timeout_seconds": 3}
+        async with AsyncClient([address], **options) as client, AsyncCoordination(client) as keys:
+            change = await asyncio.wait_for(anext(keys.watch("a/", reload=True)), SECONDS)
+        assert len(change.items) == 8
+
+    asyncio.run(load())
 
 
 def timeouts(hosts: Hosts) -> None:

@@ -21,7 +21,8 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow]
 AT_ONCE = 8
 TRANSFERS = """small_memory http_small_memory http_answer catch_up_by_log catch_up_by_snapshot
 http_request long_request timeouts forwarding backup_and_restore backup_through_follower
-kv_import_and_export data_import_and_export sql_load_and_dump blocking twisted aio""".split()
+kv_import_and_export data_import_and_export sql_load_and_dump reloading_watch blocking twisted
+aio""".split()
 """The longest come first."""
 
 

@@ -167,6 +167,14 @@ def kernel_timeouts(transport):
 
 
 @pytest.mark.skipif(not hasattr(socket, "TCP_USER_TIMEOUT"), reason="Linux has this option")
+def test_a_connection_is_closed_if_only_an_abandoned_response_is_arriving():
+    _, connection, transport = dialled()
+    asked = connection.call(commands.Status).addErrback(lambda _: None)
+    connection.dataReceived(pair(b"_answer", b"1"))
+    asked.cancel()
+    assert transport.disconnecting
+
+
 def test_the_kernel_gives_up_no_request_whose_progress_is_reported():
     clock, connection, transport = dialled()
     timeouts = kernel_timeouts(transport)

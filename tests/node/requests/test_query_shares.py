@@ -57,3 +57,13 @@ async def test_queries_that_never_end_leave_half_of_the_budget_to_other_kinds(no
     assert not second.called
     gate.set()
     assert (await first, await second) == (0, 1)
+
+
+@ensureDeferred
+async def test_slow_queries_of_new_kinds_keep_no_other_waiting_for_long(nodes):
+    node, views = await started(nodes, most=4)
+    slow = [await gated(node, views, kind) for kind in ("first", "second")]
+    assert await node.read(["third", 0, "now"], 5) == 0
+    for read, gate in slow:
+        gate.set()
+        assert await read == 0
