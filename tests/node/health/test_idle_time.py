@@ -55,3 +55,18 @@ def test_time_without_a_leader_does_not_count():
         cluster.advance(50)
         cluster.restart(gone[0])
         assert cluster.write(1) - before <= 13
+
+
+def test_it_counts_if_the_same_leader_is_elected_again():
+    with Deployment(InMemory) as cluster:
+        for _ in range(20):
+            before, former = cluster.write(1), cluster.leader
+            cluster.advance(8)
+            for id in cluster.nodes:
+                cluster.cut_off(id)
+            cluster.advance(3)
+            cluster.heal()
+            assert cluster.write(1) - before >= 8
+            if cluster.leader == former:
+                break
+        assert cluster.leader == former
