@@ -1,0 +1,45 @@
+"""A typed codec refuses a misnamed field, and accepts the fields of other releases."""
+
+import msgspec
+import pytest
+
+from raft.codec import PLAIN, Codec
+from raft.errors import BadCommand
+from raft.formats.records import Kind, encode
+from raft.replica import Replica
+from tests.node.deployment import Adder
+
+
+class Line(msgspec.Struct):
+    count: int = 1
+
+
+class Order(msgspec.Struct, tag=True, rename="camel"):
+    lines: list[Line] = []
+    sales_discount: int = 0
+
+
+CODEC = Codec(Order)
+
+
+@pytest.mark.parametrize(
+    ("fields", "text"),
+    [
+        ({"rebate": 10}, "Order has no field 'rebate'"),
+        ({"lines": [{"amount": 2}]}, "Line has no field 'amount'"),
+    ],
+)
+def test_an_unknown_field_in_place_of_a_known_one_is_refused(fields, text):
+    with pytest.raises(BadCommand, match=text):
+        CODEC.check(PLAIN.encode({"type": "Order", **fields}))
+
+
+@pytest.mark.parametrize("fields", [{}, {"lines": [], "salesDiscount": 0, "added": 1}])
+def test_a_missing_or_a_further_field_is_accepted(fields):
+    assert CODEC.decode(PLAIN.encode({"type": "Order", **fields})) == Order()
+
+
+def test_such_a_command_in_the_log_is_still_applied():
+    replica = Replica(machine := Adder(), CODEC)
+    replica.apply(encode(1, 1, 0, Kind.COMMAND, PLAIN.encode({"type": "Order", "rebate": 10})))
+    assert machine.total == 1
