@@ -11,6 +11,7 @@ import gc
 import inspect
 import os
 import signal
+import sys
 from collections.abc import Callable, Generator, Iterator
 from typing import Any
 
@@ -184,6 +185,15 @@ def logged_texts() -> Iterator[list[str]]:
     globalLogPublisher.addObserver(observe)
     yield heard
     globalLogPublisher.removeObserver(observe)
+
+
+@pytest.fixture
+def forks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let snapshots be checked, whatever earlier tests have imported, mapped or allocated."""
+    if sys.platform != "linux":
+        pytest.skip("a child is isolated only on Linux")
+    monkeypatch.setattr("raft.runtime.forked.fork_obstacle", str)
+    monkeypatch.setattr("raft.node.snapshots.checking.unused_bytes", lambda: float("inf"))
 
 
 def selectables(reactor: Any) -> set[Any]:

@@ -18,7 +18,7 @@ from raft.node.bounds import Bounds
 from raft.node.health import self_check
 from raft.node.health.memory import MIB, automatic_quota
 from raft.ops.metrics import Metrics
-from raft.ops.process_usage import memory_limit_bytes
+from raft.ops.process_usage import memory_limit_bytes, unused_bytes
 from raft.testing.processes import ProcessCluster
 from tests.node.running import Nodes, outcome, until
 
@@ -70,6 +70,33 @@ def test_the_limit_of_a_cgroup_counts(tmp_path: Path, groups: str, files: dict[s
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
     assert memory_limit_bytes(tmp_path) == 5000
+
+
+@pytest.mark.parametrize(
+    ("groups", "files"),
+    [
+        (
+            "0::/\n",
+            {"memory.max": "5000", "memory.current": "4000", "memory.stat": "inactive_file 300"},
+        ),
+        (
+            "4:memory:/\n",
+            {
+                "memory/memory.limit_in_bytes": "5000",
+                "memory/memory.usage_in_bytes": "4000",
+                "memory/memory.stat": "total_active_file 100\ntotal_inactive_file 200",
+            },
+        ),
+    ],
+)
+def test_the_other_processes_of_a_cgroup_leave_less_for_a_child(
+    tmp_path: Path, groups: str, files: dict[str, str]
+) -> None:
+    texts = {f"sys/fs/cgroup/{name}": text for name, text in files.items()}
+    for name, text in (texts | {"proc/self/cgroup": groups}).items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    assert unused_bytes(tmp_path) == 1300
 
 
 def test_a_limit_of_the_process_counts(monkeypatch: pytest.MonkeyPatch) -> None:
