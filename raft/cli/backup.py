@@ -72,6 +72,7 @@ def backup(
                     saved = client.backup(target, wait_seconds, progress=done, keys=keys)
                 if not saved.key_id:
                     _warn_if_encrypted(client)
+                _warn_if_doubted(client, saved.meta.server_id)
         except BrokenPipeError as error:
             raise click.ClickException(
                 f"the reader has closed {error.filename}, so the backup is incomplete"
@@ -91,6 +92,15 @@ def _warn_if_encrypted(client: BlockingClient) -> None:
                 "it, give --encryption-keys, or a node's file with --config.",
                 err=True,
             )
+
+
+def _warn_if_doubted(client: BlockingClient, id: str) -> None:
+    """Say so if the node that has served the backup doubts its snapshots."""
+    with suppress(RaftError):
+        status: Any = client.status()
+        rows = (each for each in (status, *status.get("members", ())) if each.get("id") == id)
+        if doubt := next((each.get("snapshot_doubt") for each in rows), ""):
+            click.echo(printable(f"raft: this backup may lack data: {doubt}."), err=True)
 
 
 def _warn_if_foreign(cluster: Cluster, found: Backup) -> None:

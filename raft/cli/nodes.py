@@ -102,7 +102,14 @@ def version(cluster: Cluster, as_json: bool) -> None:
     The last two columns are about the state machine or class: the version as which it runs now,
     and the versions that the node's code can run. They differ while an upgrade is waiting.
     """
-    keys = ("version", "machine_version", "machine_versions", "class_version", "code_version")
+    keys: tuple[str, ...] = (
+        "version",
+        "machine_version",
+        "machine_versions",
+        "class_version",
+        "code_version",
+    )
+    keys += ("log_machine_version",)
     nodes = [
         {"id": row.id or None, "address": row.address, "error": row.error}
         | {key: (row.status or {}).get(key) for key in keys}
@@ -123,5 +130,13 @@ def version(cluster: Cluster, as_json: bool) -> None:
         heads = ("node", "txraft release", "state machine's version", "its code can run")
         own = ("(this command)", VERSION, "", "")
         print_table(heads, [*rows, own])
+        for each in nodes:
+            if (oldest := each["log_machine_version"]) and oldest != each["machine_version"]:
+                click.echo(
+                    printable(
+                        f"The log of {each['id']} begins in version {oldest}. Before a release "
+                        f"drops that version, run: raft snapshot {each['id']}"
+                    )
+                )
     if all(each["error"] for each in nodes):
         raise click.ClickException(f"no node answered: {nodes[0]['error']}")

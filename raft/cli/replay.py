@@ -27,6 +27,7 @@ from raft.config.machines import as_machine
 from raft.errors import BadConfiguration, RaftError
 from raft.formats.backup_file import BackupMeta, BackupWriter, encode_meta
 from raft.interfaces import IOnDiskStateMachine, SnapshotMeta
+from raft.replica.versions import VersionRetired
 from raft.security.keys import NO_KEYS, Keyring
 from raft.storage.repair.inspection import stopped_log
 from raft.tools.replay import run
@@ -146,6 +147,21 @@ def replay(**given: Any) -> None:
 
 
 def _replayed(request: _Request, check_signals: Callable[[], None]) -> Replayed:
+    """Replay from the earliest point that the state machine's `oldest_version` allows."""
+    first = request.first
+    while True:
+        replayed = _attempt(request, first, check_signals)
+        source, report = replayed.source, replayed.report
+        is_too_early = request.first is None and isinstance(report.failure, VersionRetired)
+        if not (is_too_early and source.later_snapshots):
+            break
+        first = source.later_snapshots[0] + 1
+    if first != request.first:
+        report.note("Earlier entries are of a version that this code no longer supports.")
+    return replayed
+
+
+def _attempt(request: _Request, first: int | None, check_signals: Callable[[], None]) -> Replayed:
     config = read_tables(request.config) if request.config else None
     directory = request.directory or (config and str(config.node.data_directory))
     if not directory:
@@ -158,7 +174,7 @@ def _replayed(request: _Request, check_signals: Callable[[], None]) -> Replayed:
         with progress("Reading"):
             log = stack.enter_context(stopped_log(directory, request.keys))
             only_migrates = request.migrate and not (request.compare or request.record)
-            source = Source.of(log, request.first, request.last, as_a_node=only_migrates)
+            source = Source.of(log, first, request.last, as_a_node=only_migrates)
             recording = Recording.read(request.compare, request.keys) if request.compare else None
         writer = None
         if request.record is not None:

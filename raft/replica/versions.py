@@ -26,6 +26,10 @@ SECTION: Final = ("version", 1)
 _decode: Final = msgspec.msgpack.Decoder(int).decode
 
 
+class VersionRetired(StateMachineFailed):
+    """An entry or a snapshot is of a version below the state machine's `oldest_version`."""
+
+
 @define(eq=False)
 class Versions:
     """The supported and active versions of one node's state machine.
@@ -91,7 +95,7 @@ class Versions:
             StateMachineFailed: the state machine does not support that version.
         """
         if not self.oldest <= version <= self.newest:
-            raise StateMachineFailed(f"{what} is of {self._mismatch(version)}")
+            raise self._mismatch(f"{what} is of", version)
         self._set(version)
 
     def switch(self, version: int, index: int) -> None:
@@ -106,7 +110,7 @@ class Versions:
             return
         if not self.oldest <= version <= self.newest:
             steps = _after_wrong_machine(index) if version > self.newest else ""
-            raise StateMachineFailed(f"entry {index} switches to {self._mismatch(version)}{steps}")
+            raise self._mismatch(f"entry {index} switches to", version, steps)
         try:
             if self.machine is not None:
                 self.machine.switch(version)
@@ -124,15 +128,18 @@ class Versions:
 
         This node's state machine no longer supports the version that is active at that entry.
         """
-        raise StateMachineFailed(f"entry {index} is a command for {self._mismatch(self.active)}")
+        raise self._mismatch(f"entry {index} is a command for", self.active)
 
-    def _mismatch(self, version: int) -> str:
+    def _mismatch(self, what: str, version: int, steps: str = "") -> StateMachineFailed:
         can = f"{self.oldest} to {self.newest}" if self.oldest < self.newest else f"{self.newest}"
+        text = f"{what} version {version} of the machine, this node supports {can}"
         if version > self.newest:
-            remedy = "upgrade it"
-        else:
-            remedy = f"first run an intermediate release that also supports version {version}"
-        return f"version {version} of the machine, this node supports {can}: {remedy}"
+            return StateMachineFailed(f"{text}: upgrade it{steps}")
+        return VersionRetired(
+            f"{text}: first run an intermediate release that also supports version {version}. "
+            f"Once the cluster has switched to version {self.oldest}, run `raft snapshot` for "
+            "each node"
+        )
 
     # The section of a snapshot.
 

@@ -150,6 +150,7 @@ class SnapshotWriter:
     _count: int = 0
     _size_bytes: int = 0
     _open: bool = True
+    _is_finished: bool = False
 
     def write(self, chunk: bytes) -> None:
         """Append snapshot data. On StorageFull or StorageFailed, the file has been deleted."""
@@ -163,11 +164,25 @@ class SnapshotWriter:
             self._count += 1
             self._size_bytes += len(chunk)
 
-    def commit(self) -> None:
-        """Make the file durable under its name: sync, rename, sync the directory."""
+    def finish(self) -> None:
+        """Write the end of the file, unless that is done. It keeps its temporary name."""
+        if self._is_finished and self._open:
+            return
         self._put_chunk(b"")
         footer = FOOTER.pack(0, self._checksum, self._count, self._size_bytes)
         self._put([footer, crc32(footer).to_bytes(4, "little")])
+        self._is_finished = True
+
+    def read(self) -> Iterator[bytes]:
+        """Return the chunks of the finished file. They stay readable after `commit` or `abort`."""
+        try:
+            return self._snapshots.open_path(self._path)[1]
+        except OSError as error:
+            raise failure(self._path, error, "reading a snapshot") from error
+
+    def commit(self) -> None:
+        """Make the file durable under its name: sync, rename, sync the directory."""
+        self.finish()
         snapshots, meta, final = self._snapshots, self._meta, self._final
         try:
             sync(snapshots.files, self._fd)
@@ -275,11 +290,14 @@ class SnapshotFiles:
         Raises KeyError if there is none. The file stays readable to the end even if it is removed
         meanwhile.
         """
-        path = self.path(index)
         try:
-            fd = self.files.open(path)
+            return self.open_path(self.path(index))
         except FileNotFoundError as error:
             raise KeyError(index) from error
+
+    def open_path(self, path: str) -> tuple[SnapshotMeta, Iterator[bytes]]:
+        """Like `open`, for the file `path`."""
+        fd = self.files.open(path)
         try:
             meta, offset, checksum, cipher = self._read_header(fd, path)
         except BaseException:

@@ -29,6 +29,8 @@ SAVED = %r
 
 @implementer(IStateMachine)
 class Accounts:
+    check_snapshots = False
+
     def __init__(self):
         self.names = []
 

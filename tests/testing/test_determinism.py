@@ -241,7 +241,7 @@ class ForgetsWhatKeysWere(Jobs):
 
 def test_keys_that_came_back_as_text_are_named() -> None:
     """The commonest bug of machines that write JSON, and its reports do not show it."""
-    hint = r"(?s)self.jobs\[[0-9]+\].*its key has become '[0-9]+'.*JSON turns keys into strings"
+    hint = r"(?s)self.jobs\[[0-9]+\].*its key has become '[0-9]+', as in JSON"
     commands: list[Value] = [["join", "ann"], ["assign", 1], *[["join", "bob"]] * 9, ["finish", 1]]
     with pytest.raises(MachineFault, match=hint):
         check_determinism(ForgetsWhatKeysWere, commands, processes=0)

@@ -5,14 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+import msgspec
 import pytest
 from zope.interface import implementer
 
 import raft
+from raft.codec import Codec
 from raft.core import keepalives
 from raft.machines.echo import Echo
+from raft.node.turn import ticks
 from raft.node.turn.ticks import GRACE_SECONDS, LONGEST_DELAY_SECONDS
 from raft.testing import InProcessCluster
+from tests.node.deployment import Adder
 
 
 @implementer(raft.ITimedStateMachine)
@@ -89,3 +93,51 @@ def test_a_tick_that_is_slow_to_make_is_appended_after_the_clients_had_their_tim
     machine.tick_seconds, count = 2.0, len(machine.ticks)
     alone.until(lambda: len(machine.ticks) == count + 2, 20)
     assert machine.ticks[-1] - machine.ticks[-2] >= 2.0 + GRACE_SECONDS
+
+
+class Lease(msgspec.Struct, tag=True): ...
+
+
+class Expire(msgspec.Struct, tag=True): ...
+
+
+@implementer(raft.ITimedStateMachine)
+class NeverDone(Adder):
+    codec = Codec(Lease | Expire)
+    is_due = True
+
+    def wants_tick(self, time: float, date: float) -> bool:
+        return self.is_due
+
+    def tick(self, date: float) -> Any:
+        return Expire()
+
+
+class LacksTheTick(NeverDone):
+    codec = Codec(Lease)
+
+
+def problems_of(cluster: InProcessCluster, id: str) -> dict[str, str]:
+    return {each["kind"]: each["effect"] for each in cluster.nodes[id].status()["problems"]}
+
+
+def test_every_node_reports_ticks_that_are_refused_until_none_is_due(logged_texts) -> None:
+    with InProcessCluster(LacksTheTick) as cluster:
+        cluster.advance(6)
+        for id in cluster.nodes:
+            assert "The codec must have the tick's type" in problems_of(cluster, id)["ticks"]
+        assert sum("Each tick is refused" in each for each in logged_texts) == 1
+        cluster.nodes[cluster.leader].replica.machine.is_due = False
+        cluster.advance(3)
+        assert not problems_of(cluster, cluster.leader)
+
+
+def test_a_tick_that_stays_due_is_reported_and_slowed_down(monkeypatch) -> None:
+    monkeypatch.setattr(ticks, "LONGEST_RUN_SECONDS", 0.2)
+    with InProcessCluster(NeverDone) as cluster:
+        cluster.advance(4)
+        machine = cluster.nodes[cluster.leader].replica.machine
+        before = machine.total
+        cluster.advance(2)
+        assert 0 < machine.total - before <= 2 / ticks.PACE_SECONDS
+        assert "wants_tick() must return False" in problems_of(cluster, cluster.leader)["ticks"]

@@ -1,0 +1,286 @@
+"""A real node lets a child check the snapshots of a hand-written state machine [RULES N10]."""
+
+import json
+import shutil
+import time
+from types import SimpleNamespace
+
+import pytest
+import pytest_twisted
+from twisted.internet.defer import Deferred
+from twisted.internet.threads import deferToThread
+from zope.interface import implementer
+
+import raft
+from raft.errors import NodeStopped
+from raft.machines.overlaid import Overlaid
+from raft.node.bounds import Bounds
+from raft.node.snapshots import checking, generator_wait, policy
+from raft.runtime import forked
+from tests.node.running import Nodes, outcome, until
+from tests.replay.data import typed
+
+pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("forks")]
+
+
+@pytest.fixture
+def nodes(tmp_path):
+    made = Nodes(tmp_path)
+    yield made
+    pytest_twisted.blockon(Deferred.fromCoroutine(made.stop()))
+
+
+@implementer(raft.IStateMachine)
+class Counts:
+    def __init__(self):
+        self.rows = {}
+
+    def apply(self, command, context):
+        self.rows[command] = self.rows.get(command, 0) + 1
+
+    def query(self, query):
+        return self.rows.get(query)
+
+    def snapshot(self):
+        return [json.dumps({"rows": self.rows}).encode()]
+
+    def restore(self, chunks):
+        self.rows = json.loads(b"".join(chunks)).get("rows", {})
+
+
+class Forgets(Counts):
+    calls = 0
+
+    def apply(self, command, context):
+        self.calls += 1
+        super().apply(command, context)
+
+
+class ForgetsInItsClass(Counts):
+    banned = []  # noqa: RUF012
+
+    def apply(self, command, context):
+        self.banned.append(command)
+
+
+class CannotRestore(Counts):
+    def restore(self, chunks):
+        raise KeyError("a secret")
+
+
+class SplitsItsRows(Counts):
+    """While a snapshot is read, the former rows are set aside, deep within an attribute."""
+
+    def __init__(self):
+        self.tables = [{"rows": {}, "frozen": {}}]
+
+    def apply(self, command, context):
+        self.tables[0]["rows"][command[1]] = command[2]
+
+    def snapshot(self):
+        table = self.tables[0]
+        table["frozen"], table["rows"] = table["rows"], {}
+        yield json.dumps(table["frozen"]).encode()
+        table["frozen"], table["rows"] = {}, table["frozen"] | table["rows"]
+
+    def restore(self, chunks):
+        self.tables = [{"rows": json.loads(b"".join(chunks)), "frozen": {}}]
+
+
+class CopyOnWrite(Counts):
+    def __init__(self):
+        self.rows = Overlaid()
+
+    def apply(self, command, context):
+        self.rows.written[command[1]] = command[2]
+
+    def snapshot(self):
+        return self.rows.view(lambda rows: iter([json.dumps(rows).encode()]))
+
+    def restore(self, chunks):
+        self.rows = Overlaid(json.loads(b"".join(chunks)))
+
+
+class Hangs(Counts):
+    def restore(self, chunks):
+        time.sleep(60)
+
+
+async def started(nodes, machine, *commands, **changes):
+    (node,) = await nodes.found("a", machine=machine, **changes)
+    for command in commands:
+        await node.write(command)
+    return node
+
+
+async def restarted(nodes, machine):
+    former = nodes.all["a"]
+    ports = nodes.fixed(former)
+    await former.stopService()
+    del nodes.all["a"]
+    return nodes.start("a", machine, **ports)
+
+
+def problems(node):
+    return [each["kind"] for each in node.status()["problems"] if each["kind"] != "no-spare"]
+
+
+def files(nodes):
+    return [each.suffix for each in (nodes.path / "a").glob("snapshot-*")]
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_right_snapshot_passes(nodes):
+    node = await started(nodes, Counts(), "a")
+    assert await node.take_snapshot() == node.replica.last_applied
+    assert node.status()["snapshot_doubt"] == node.status()["snapshot_unchecked"] == ""
+    assert json.loads((nodes.path / "a/filled").read_text())[2] == ["rows"]
+
+
+@pytest.mark.parametrize(
+    ("machine", "command", "text"),
+    [
+        (Forgets, "a", "back self.calls."),
+        (ForgetsInItsClass, "a", "back self.banned."),
+        (Counts, 7, "back self.rows."),
+        (CannotRestore, "a", "raises KeyError for"),
+    ],
+)
+@pytest_twisted.ensureDeferred
+async def test_a_doubt_keeps_the_log(nodes, machine, command, text):
+    node = await started(nodes, machine(), command)
+    assert text in str(await outcome(node.take_snapshot()))
+    assert text in node.status()["snapshot_doubt"]
+    assert (node.status()["snapshot_index"], files(nodes)) == (0, [])
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_start_makes_one_check_that_stores_nothing(nodes):
+    class Counted(Forgets):
+        def snapshot(self):
+            taken.append(1)
+            return super().snapshot()
+
+    taken = []
+    node = await started(nodes, Counted(), "a")
+    await until(lambda: problems(node))
+    assert (problems(node), files(nodes), taken) == (["snapshot-doubt"], [], [])
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_child_takes_the_snapshot_whose_chunks_have_shown_later_commands(
+    nodes, monkeypatch
+):
+    class Lazy(Counts):
+        def snapshot(self):
+            yield b" "
+            while is_held():
+                yield b""
+            yield from super().snapshot()
+
+    def is_held():
+        return machine.rows["a"] < 2
+
+    monkeypatch.setattr(generator_wait, "WAIT_SECONDS", 0.0)
+    node = await started(nodes, machine := Lazy(), "a")
+    taken = node.take_snapshot()
+    await node.write("a")
+    assert await taken == node.replica.last_applied
+    assert (node.status()["snapshot_doubt"], files(nodes)) == ("", [".snap"])
+    assert (await restarted(nodes, Counts())).replica.machine.rows == {"a": 2}
+
+
+@pytest.mark.parametrize("machine", [SplitsItsRows, CopyOnWrite])
+@pytest_twisted.ensureDeferred
+async def test_an_open_snapshot_may_change_the_form_of_the_state(nodes, machine):
+    node = await started(nodes, machine())
+    for key in "ab":
+        await node.write(["set", key, 1])
+        assert await node.take_snapshot() == node.replica.last_applied
+        assert node.status()["snapshot_doubt"] == node.status()["snapshot_unchecked"] == ""
+
+
+@pytest.mark.parametrize("bound", ["periods", "replay", "disk"])
+@pytest_twisted.ensureDeferred
+async def test_the_log_is_compacted_at_a_bound_and_the_problem_stays(nodes, monkeypatch, bound):
+    node = await started(nodes, Forgets(), bounds=Bounds(snapshot_entries=5))
+    for _ in range(7):
+        await node.write("a")
+    await until(lambda: node.snapshots.policy.is_in_doubt)
+    assert not node.status()["snapshot_index"]
+    if bound == "periods":
+        for _ in range(5 * policy.DOUBT_PERIODS):
+            await node.write("a")
+    elif bound == "replay":
+        node.snapshots.policy.replay_seconds = 20 * policy.DOUBT_REPLAY_SECONDS
+    else:
+        monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=1 << 20))
+    await until(lambda: node.status()["snapshot_index"])
+    assert "self.calls" in node.status()["snapshot_doubt"]
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_damaged_snapshot_is_replaced_in_spite_of_a_doubt(nodes):
+    node = await started(nodes, Forgets(), "a")
+    node.snapshots.take_anew()
+    assert await node.take_snapshot() == node.replica.last_applied
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_backup_is_served_in_spite_of_a_doubt_with_a_warning(nodes, tmp_path):
+    node = await started(nodes, Forgets(), "a", "a")
+    await until(lambda: problems(node))
+    address = nodes.member(node).client_address
+    ran = await deferToThread(typed, "backup", "-e", address, tmp_path / "backup")
+    assert (ran.code, files(nodes)) == (0, [])
+    assert "this backup may lack data: restore() does not bring back self.calls" in ran.err
+    await node.write("a")
+    await node.restore(str(tmp_path / "backup"), replace=True)
+    assert await node.read("a") == 2
+
+
+@pytest.mark.parametrize("is_too_old", [False, True])
+@pytest_twisted.ensureDeferred
+async def test_a_backup_does_not_wait_for_a_slow_check(nodes, monkeypatch, tmp_path, is_too_old):
+    monkeypatch.setattr(forked, "IDLE_SECONDS", 60)
+    monkeypatch.setattr(checking, "BACKUP_WAIT_SECONDS", 0)
+    node = await started(nodes, Hangs(), "a")
+    taken = node.take_snapshot()
+    if is_too_old:
+        await node.write("a")
+    assert (await node.backup(str(tmp_path / "backup"))).index == node.replica.last_applied
+    assert ("backup could not wait" in node.status()["snapshot_unchecked"]) is is_too_old
+    await node.stopService()
+    assert isinstance(await outcome(taken), int if is_too_old else NodeStopped)
+    assert files(nodes) == [".snap"] * is_too_old
+
+
+@pytest.mark.parametrize("reason", ["memory", "check_snapshots", "file"])
+@pytest_twisted.ensureDeferred
+async def test_a_snapshot_that_cannot_be_checked_counts(nodes, monkeypatch, tmp_path, reason):
+    class Publishes(Forgets):
+        check_snapshots = reason != "check_snapshots"
+
+        def restore(self, chunks):
+            (tmp_path / "published").touch()
+
+    if reason == "memory":
+        monkeypatch.setattr(checking, "unused_bytes", lambda: 1 << 20)
+    node = await started(nodes, Publishes(), "a")
+    assert await node.take_snapshot() == node.replica.last_applied
+    assert reason in node.status()["snapshot_unchecked"]
+    assert not problems(node)
+    assert not (tmp_path / "published").exists()
+
+
+@pytest_twisted.ensureDeferred
+async def test_new_code_that_leaves_a_container_empty_does_not_start(nodes):
+    class Renamed(Counts):
+        def restore(self, chunks):
+            self.rows = json.loads(b"".join(chunks)).get("counts", {})
+
+    await (await started(nodes, Counts(), "a")).take_snapshot()
+    with pytest.raises(raft.RaftError, match=r"has items in self\.rows"):
+        await restarted(nodes, Renamed())
+    (nodes.path / "a/filled").unlink()
+    assert nodes.start("a", Renamed()).serves
