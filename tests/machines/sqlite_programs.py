@@ -352,12 +352,12 @@ def datetime_with_a_zone(db):
     return stored(db, datetime(2030, 5, 1, tzinfo=UTC))
 
 
-@differs("a `Decimal`, `UUID` or `time`", [("1.50", "text"), (str(uuid.UUID(int=0)), "text")])
+@differs("a `Decimal`, `UUID` or `time`", "a Decimal would not come back equal")
 def values_without_an_adapter(db):
     return stored(db, Decimal("1.50"), uuid.UUID(int=0))
 
 
-@differs("a `Decimal`, `UUID` or `time`", [("P1D", "text"), ("red", "text")])
+@differs("a `Decimal`, `UUID` or `time`", "a timedelta would not come back equal")
 def duration_and_enum(db):
     return stored(db, timedelta(days=1), Enum("Color", {"RED": "red"}).RED)
 

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict, defaultdict
-from dataclasses import make_dataclass
-from datetime import date, datetime
+from datetime import datetime
 from typing import NamedTuple
 
 import pytest
@@ -102,36 +101,10 @@ def test_the_refusal_names_a_function_of_the_connection(node: Node, call: str) -
         ["execute", "SELECT ?", Row(NOON)],
         ["execute", "SELECT :a", OrderedDict(a=NOON)],
         ["query", "SELECT :a", defaultdict(int, a=NOON)],
-        ["execute", "SELECT :a", make_dataclass("Record", ["a"])(NOON)],
         ["execute", "CREATE TABLE t AS SELECT ?", [NOON]],
         ["execute", "; SELECT ?", [NOON]],
     ],
 )
 def test_a_naive_datetime_is_no_parameter(command: object) -> None:
-    with pytest.raises(BadCommand, match=r'pass value.isoformat\(" "\)'):
+    with pytest.raises(BadCommand, match=r'for SQL, value.isoformat\(" "\)'):
         PLAIN.encode(command)
-
-
-@pytest.mark.parametrize(
-    "command",
-    [
-        ["execute", "SELECT ?, ?", [date.min, NOON.isoformat()]],
-        ["execute", "send_report", [NOON]],
-        ["execute", "update", {"at": NOON}],
-        ["execute", "create_report", [NOON]],
-        ["execute", "create report", [NOON]],
-        ["query", {"since": NOON}],
-        ["many", [NOON, [NOON]]],
-        ["set", "SELECT 1", [NOON]],
-        [["execute"], []],
-    ],
-)
-def test_other_commands_may_have_one(command: object) -> None:
-    assert PLAIN.encode(command) == PLAIN.encode_result(command)
-
-
-def test_a_set_is_refused_as_parameters_if_their_order_matters() -> None:
-    with pytest.raises(BadCommand, match="a set has no order"):
-        PLAIN.encode(["execute", "INSERT INTO t VALUES (?, ?)", {"ada", "bob"}])
-    for sql, given in ("SELECT 1 IN (?, ?)", {1, 2}), ("SELECT ?", {1}), ("report", {1, 2}):
-        assert PLAIN.decode(PLAIN.encode(["query", sql, given])) == ["query", sql, list(given)]

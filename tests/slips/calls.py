@@ -29,7 +29,10 @@ KINDS = {
 }
 KIND_OF = {name: kind for kind, names in KINDS.items() for name in names.split()}
 
-RIGHT = {"advance(", "advance_async(", "command(every"}
+RIGHT = {
+    *("advance(", "advance_async(", "command(every", "co.lease(seconds", ".acquire(timeout"),
+    *(".put(1", "item().", "co.set(", "co.schedule("),
+}
 """These calls take a `timedelta` too."""
 
 CLIENT = """
