@@ -347,7 +347,7 @@ def naive_datetime(db):
     return db.execute("DELETE FROM sale WHERE made < ?", [limit]).rowcount
 
 
-@differs("a `datetime` as a parameter", "plain scalars")
+@differs("a `datetime` as a parameter", "is a datetime")
 def datetime_with_a_zone(db):
     return stored(db, datetime(2030, 5, 1, tzinfo=UTC))
 

@@ -90,7 +90,7 @@ def test_an_own_version_5_has_the_results_of_release_0_7(kind: Any, tmp_path: Pa
         "SQLITE_ERROR: changes() is not the same on every server; pass the value as a parameter",
     ]
     command: Any = ["execute", "SELECT jsonb(1)"]
-    assert machine._portable(command, 5, {"a": "SQLite 3.40.1", "b": "SQLite 3.50.0"}) is command
+    assert machine._screened(command, 5, {"a": "SQLite 3.40.1", "b": "SQLite 3.50.0"}) is command
 
 
 @pytest.mark.parametrize("kind", [SQLiteDatabase, Unversioned])

@@ -26,6 +26,7 @@ from zope.interface import implementer
 
 from raft.errors import CommandError, StateMachineFailed
 from raft.interfaces import IReadView, LongQuery, Value
+from raft.machines.sqlite.advice import datetime_among
 from raft.machines.sqlite.callbacks import FunctionRefused
 from raft.machines.sqlite.files import connection
 from raft.machines.sqlite.parameters import Statement
@@ -72,11 +73,19 @@ def _schema(query: Value) -> list[Value] | None:
     return None
 
 
-def statement_of(query: Value) -> Statement:
-    """Return the statement of a query; raise `CommandError` if it has none."""
+def statement_of(query: Value, is_logged: bool = False) -> Statement:
+    """Return the statement of a query; raise `CommandError` if it has none.
+
+    With `is_logged`, a command runs the query, so the text of a refusal must never change.
+    """
     match query:
         case ["query", sql, given] if isinstance(sql, str):
-            return sql, checked_parameters(given)
+            try:
+                return sql, checked_parameters(given)
+            except CommandError:
+                if not is_logged and (text := datetime_among(given)):
+                    raise CommandError("sql", text) from None
+                raise
         case ["query", str(sql)]:
             return sql, []
     raise CommandError("bad-command", 'expected ["query", sql, parameters]')
