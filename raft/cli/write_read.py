@@ -10,7 +10,9 @@ import click
 from raft.blocking import BlockingClient
 from raft.cli.cluster_options import Cluster, cluster_options
 from raft.cli.coordination import usage_of
+from raft.cli.json_output import from_json
 from raft.cli.kv import Context
+from raft.cli.kv_transfer import has_keys
 from raft.codec import LIMIT_OF_NODES, PLAIN
 from raft.errors import RaftError
 from raft.interfaces import CONSISTENCIES
@@ -63,7 +65,17 @@ def read(
     with context.connect() as client:
         value = _with_place(client, value)
         answer = client.read(value, consistency=consistency or "", max_age=max_age)
-        click.echo(context.text(answer))
+        text = context.text(answer)
+        match value:
+            # A script may write these answers back.
+            case ["get" | "scan" as verb, str(), *_] if from_json(text) != answer and has_keys(
+                client
+            ):
+                raise click.ClickException(
+                    "the answer has what JSON lacks, such as bytes, a timestamp or a key that is "
+                    f"no string; use `raft kv {verb} --json`"
+                )
+        click.echo(text)
         return 0
 
 

@@ -13,8 +13,10 @@ import os
 import re
 import sys
 from collections.abc import AsyncIterator, Callable
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
+from unittest.mock import ANY
 
 import click
 import pytest
@@ -143,7 +145,7 @@ async def test_any_command_and_query_are_json_in_and_out(raft: Any, node: Node) 
     assert await raft("read", '["get", "k"]', *at) == (0, '{"a": [1.5, null, "ü"]}\n', "")
     assert await raft("read", '["count"]', "--consistency", "local", *at) == (0, "1\n", "")
     node.store.apply(["set", "b", b"\xff\x00"], None)  # type: ignore[arg-type]
-    assert await raft("read", '["get", "b"]', *at) == (0, '{"base64": "/wA="}\n', "")
+    assert await raft("read", '["get", "b"]', *at) == (1, "", ANY)
 
 
 async def test_a_value_keeps_its_escape_sequences_in_a_pipe(raft: Any, node: Node) -> None:
@@ -236,9 +238,7 @@ async def test_cas_stores_only_where_the_value_is_the_expected_one(raft: Any, no
         (8080, [], "holds that as JSON, so give --json"),
         ({"a": [True]}, [], "holds that as JSON, so give --json"),
         ("line\n", [], "ends with a line break, so give --json"),
-        (b"raw", [], "JSON cannot express"),
-        (b"raw", ["--json"], "JSON cannot express"),
-        ({1: 2}, ["--json"], "JSON cannot express"),
+        (b"raw", [], "holds bytes, so give --json"),
         (None, [], "there is no key"),
     ],
 )
@@ -250,6 +250,24 @@ async def test_cas_says_why_what_get_printed_is_not_the_value(
     printed = (await raft("kv", "get", "k", *at))[1].rstrip("\n")
     code, _, err = await raft("kv", "cas", "k", printed, "1", *at)
     assert (code, said in err, node.store.query(["get", "k"])) == (1, True, stored), err
+
+
+async def test_json_keeps_the_types_of_a_value(raft: Any, node: Node) -> None:
+    at = ("-e", node.address, "--json")
+    record = {"key": b"\xff", "made": datetime(2030, 1, 1, tzinfo=UTC), "seats": {1: {"$map": 1}}}
+    node.store.apply(["set", "k", record], None)  # type: ignore[arg-type]
+    printed = (await raft("kv", "get", "k", *at))[1]
+    assert await raft("kv", "cas", "k", printed, printed, *at) == (0, "", "")
+    assert node.store.query(["get", "k"]) == record
+    for query in '["get", "k"]', '["scan", "", 5]':
+        code, out, err = await raft("read", query, *at)
+        assert (code, out, "use `raft kv" in err) == (1, "", True)
+
+
+async def test_bytes_are_printed_as_they_are(node: Node, capsysbinary: Any) -> None:
+    node.store.apply(["set", "k", b"\x30\x82\xff"], None)  # type: ignore[arg-type]
+    await deferToThread(main.run, ["kv", "get", "k", "-e", node.address])
+    assert capsysbinary.readouterr().out == b"\x30\x82\xff"
 
 
 async def test_a_dash_is_stored_only_as_json_or_after_two_dashes(raft: Any, node: Node) -> None:
