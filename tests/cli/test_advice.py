@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raft.cli.all_nodes import Row, of_one_cluster
+from raft.cli.data import set_
 from raft.cli.main import run
 from raft.cli.status import _print_problems, _print_stale_endpoints, problems_in
 from raft.client.route import FoundCluster
@@ -119,3 +120,8 @@ def test_empty_nodes_that_the_survivor_has_not_met_yet_are_not_blamed_on_the_net
         empty = survivor | {"id": id, "members": []}
         rows.append(Row(f"{id}:1", id, empty | {"problems": problems(empty)}))
     assert "raft recover --survey /data" in commands(problems_in(rows))
+
+
+def test_a_negative_number_with_an_exponent_is_no_option_of_data_set() -> None:
+    given = set_.make_context("set", ["readings", "-2e3", "-1e-05", "-t", "5"]).params
+    assert (given["words"], given["timeout_seconds"]) == (("-2e3", "-1e-05"), 5)

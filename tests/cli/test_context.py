@@ -126,7 +126,7 @@ def test_a_node_of_another_cluster_than_the_files_is_refused(
     monkeypatch.setattr(BlockingClient, "status", lambda *_, **__: {"cluster": "prod"})
     name, *words = command.split()
     words = [*words, "-c", "typed.toml"] if name == "kv" else ["-c", "typed.toml", *words]
-    assert main.run([name, *words]) == 1
+    assert main.run([name, *words]) == (3 if name == "kv" else 1)
     assert "typed.toml belongs to the cluster typed, but the node" in capsys.readouterr().err
 
 

@@ -144,10 +144,9 @@ def test_the_advice_on_keys_contexts_and_backups(raft, serve):
 def test_the_advice_on_sql(raft, serve):
     serve("sqlite")
     raft("sql run \"CREATE TABLE t (n INTEGER, s TEXT); INSERT INTO t VALUES (1, '7'), (8, '')\"")
-    both = 'sql run "UPDATE t SET n = n WHERE n + 0 > {} OR s = {} RETURNING n" --json-output 7'
-    cast = "CAST(? AS NUMERIC)"
-    said = follow(raft, both.format("?1", "?1"), cast, both.format("CAST(?1 AS NUMERIC)", "?1"))
-    assert json.loads(said)["rows"] == [[1], [8]]
+    query = 'sql run "SELECT n FROM t WHERE n + 0 > ?" --json'
+    said = follow(raft, f"{query} 7", "--number", f"{query} --number 7")
+    assert json.loads(said)["rows"] == [[8]]
     follow(raft, "sql --timeout 30 dump", "raft sql dump ...", "sql dump --timeout 30 d.sql")
     follow(raft, "sql load d.sql", "--replace")
     Path("FILE").write_bytes(gzip.compress(Path("d.sql").read_bytes()))

@@ -366,3 +366,8 @@ def test_a_nested_lock_of_the_same_name_gets_a_warning(shell: Shell) -> None:
     words = [*shell.words, "--", *shell.words, "--no-wait", "--", "true"]
     done = subprocess.run(words, capture_output=True, check=False)
     assert (done.returncode, b"an enclosing `raft lock` holds" in done.stderr) == (75, True)
+
+
+def test_a_command_does_not_take_the_place_of_a_missing_name(capsys: Any) -> None:
+    assert main.run(["lock", "--ttl", "5", "--", "echo", "touch", "done"]) == 2
+    assert "NAME before --" in capsys.readouterr().err

@@ -110,7 +110,7 @@ async def test_a_database_is_loaded_used_and_given_back(sql: Typed) -> None:
     assert content_of(Path("back.db")) == content_of(music)
     script = (await sql("dump"))[1]
     assert content_of(made("script.db", script)) == content_of(music)
-    assert (await sql("INSERT INTO album (title) VALUES (?)", "it's"))[2] == "1 row changed.\n"
+    assert (await sql("INSERT INTO album (title) VALUES (?)", "--text", "it's"))[2] == "1 row changed.\n"
     assert "FOREIGN KEY" in (await sql("DELETE FROM artist"))[2]
     Path("music.sql").write_text(script)
     assert "such as album, artist, tag; --replace" in (await sql("load", "music.sql"))[2]
@@ -199,12 +199,12 @@ async def test_a_table_that_is_made_during_a_load_is_not_lost(
 @ensureDeferred
 async def test_rows_are_printed_as_a_table_or_as_json(sql: Typed) -> None:
     rows = "SELECT 'pen' AS name, 1.5 AS price, x'00ff' AS code UNION ALL SELECT ?, 100, NULL"
-    assert (await sql(rows, "a\nb"))[1].splitlines() == [
+    assert (await sql(rows, "--text", "a\nb"))[1].splitlines() == [
         "name  price  code",
         "pen     1.5  x'00ff'",
         "a\\nb    100  NULL",
     ]
-    found = json.loads((await sql("--json", "SELECT ? + 1 AS n", "2"))[1])
+    found = json.loads((await sql("--json", "SELECT ? + 1 AS n", "--number", "2"))[1])
     assert found == {"columns": ["n"], "rows": [[3]]}
     both = "BEGIN; CREATE TABLE t (a); INSERT INTO u VALUES (1); COMMIT;"
     assert (await sql(both))[2] == "raft: SQLITE_ERROR: no such table: u (statement 2 of 2)\n"
@@ -423,37 +423,6 @@ def test_the_count_is_the_statements_own_if_there_is_one(
 
 @pytest.mark.integration
 @ensureDeferred
-async def test_a_cutoff_is_a_number_and_json_output_leaves_values_alone(sql: Typed) -> None:
-    await sql("CREATE TABLE sale (release TEXT, price INT, made DEFAULT CURRENT_TIMESTAMP)")
-    await sql("INSERT INTO sale VALUES ('old', 1, '2020-01-01')")
-    insert = "INSERT INTO sale (release, price) VALUES (?, ?) RETURNING release"
-    assert json.loads((await sql(insert, "1.10", "7", "--json-output"))[1])["rows"] == [["1.10"]]
-    delete = "DELETE FROM sale WHERE unixepoch(made) < ?"
-    code, _, said = await sql(delete, "")
-    assert (code, "give a number" in said) == (2, True)
-    assert (await sql(delete, "1600000000"))[2] == "1 row changed.\n"
-    query = "SELECT release FROM sale GROUP BY 1 HAVING max(price) > ?"
-    assert (await sql(query, "6"))[1] == "release\n1.10\n"
-    await sql("CREATE VIEW Sums AS SELECT sum(price) AS s FROM sale")
-    assert "CAST(? AS NUMERIC)" in (await sql("SELECT * FROM sums WHERE s = ?", "7"))[2]
-    assert "give a number" in (await sql('DELETE FROM "Sale" WHERE price < ?', ""))[2]
-    assert (await sql('DELETE FROM "Sale" WHERE price < ?', "8"))[2] == "1 row changed.\n"
-
-
-@pytest.mark.integration
-@ensureDeferred
-async def test_json_output_overrides_the_variable(sql: Typed, monkeypatch: Any) -> None:
-    monkeypatch.setenv("RAFT_JSON", "1")
-    for options, value in (
-        ([], 1.1),
-        (["--json-output"], "1.10"),
-        (["--json-output", "--json"], 1.1),
-    ):
-        assert json.loads((await sql("SELECT ?", "1.10", *options))[1])["rows"] == [[value]]
-
-
-@pytest.mark.integration
-@ensureDeferred
 async def test_a_rollback_is_refused_in_the_terms_of_a_script(sql: Typed) -> None:
     assert "no ROLLBACK or lone BEGIN" in (await sql("BEGIN; SELECT 1; ROLLBACK"))[2]
 
@@ -475,3 +444,19 @@ def test_a_script_may_define_the_tables_of_sqlite_as_dot_schema_does(tmp_path: P
     (tmp_path / "script").write_text(table + own)
     assert staging.stage(tmp_path / "script", "script", tmp_path / "copy") == []
     assert content_of(tmp_path / "copy") == content_of(made(str(tmp_path / "plain"), table))
+
+
+@pytest.mark.integration
+@ensureDeferred
+async def test_each_value_has_the_type_of_its_option(sql: Typed, monkeypatch: Any) -> None:
+    monkeypatch.setenv("RAFT_JSON", "1")
+    words = "--text 1.10 --number -1e-05 --value null --text=--json --number 007 --value true"
+    printed = (await sql("SELECT ?, ?, ?, ?, ?, ?", *words.split()))[1]
+    assert json.loads(printed)["rows"] == [["1.10", -1e-05, None, "--json", 7, 1]]
+    await sql("""CREATE TABLE doc (j); INSERT INTO doc VALUES ('{"n": 5}'), ('{"n": 6}')""")
+    delete = "DELETE FROM doc WHERE NOT (j->>'n' = ?)"
+    code, _, said = await sql(delete, "5")
+    assert (code, "put --text or --number before" in said) == (2, True)
+    for word in "", "null", "1,000", "nan", "1e999", "1" * 20:
+        assert (await sql(delete, "--number", word))[0] in (1, 2)
+    assert json.loads((await sql(delete, "--number", "5"))[1])["rowcount"] == 1

@@ -270,6 +270,23 @@ async def test_bytes_are_printed_as_they_are(node: Node, capsysbinary: Any) -> N
     assert capsysbinary.readouterr().out == b"\x30\x82\xff"
 
 
+async def test_the_variable_for_json_does_not_change_what_is_stored(
+    raft: Any, node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("RAFT_JSON", "1")
+    for words in ("set", "k", "1.10"), ("cas", "--absent", "k", "1.10"):
+        code, _, err = await raft("kv", *words, "-e", node.address)
+        assert (code, "give --json" in err, node.store.query(["count"])) == (2, True, 0)
+    assert (await raft("kv", "set", "k", "1.10", "--json", "-e", node.address))[0] == 0
+
+
+async def test_a_failure_does_not_look_like_an_absent_key(raft: Any, node: Node) -> None:
+    node.error = errors.Unauthorized("no")
+    for words in "get k", "delete k", "cas k 1 2":
+        assert (await raft("kv", *words.split(), "-e", node.address))[0] == 3
+    assert (await raft("kv", "get", "k", "--default", "0", "-e", node.address))[0] == 1
+
+
 async def test_a_dash_is_stored_only_as_json_or_after_two_dashes(raft: Any, node: Node) -> None:
     at = ("-e", node.address)
     for words in (["set", "k"], ["cas", "--absent", "k"]):
@@ -550,7 +567,7 @@ async def test_no_error_of_the_command_itself_is_a_traceback(node: Node) -> None
         ("-e", node.address.replace("127.0.0.1", "0.0.0.0")),
     ):
         code, out, err = await process("kv", "get", "k", *arguments)
-        assert (code, out) == (1, "")
+        assert (code, out) == (3, "")
         assert err.startswith("raft: ")
         assert err.count("\n") == 1
 

@@ -38,7 +38,7 @@ write $'["set","k",1]'
 read $'["get","k"]'
 """,
     "sqlite": """
-sql run $"SELECT ?" %1
+sql run $"SELECT ?" --number %1
 sql dump %d.sql
 sql load $d.sql --yes
 """,
