@@ -26,7 +26,7 @@ Previous = weakref.ref["DeferredBulkWrite"] | None
 
 
 class DeferredBulkWrite(BulkWrite, Deferred[list[Any]]):
-    """A `BulkWrite` that is also a Deferred for the list of all outcomes.
+    """A `BulkWrite` that is also a Deferred for the list of all results.
 
     `async for` takes the outcomes instead, and from then on sets the pace of the writes. Cancelling
     stops taking commands, and fails with `CancelledError`; `unknown` then lists those in flight.
@@ -93,6 +93,8 @@ class DeferredBulkWrite(BulkWrite, Deferred[list[Any]]):
             self._collector.cancel()
         if not self._is_awaited:
             self._ready.extend(self._outcomes)
+            if self._outcomes:
+                self.addErrback(_unless_all_were_written)
         self._outcomes = []
 
     async def _advance_iteration(self) -> bool:
@@ -114,6 +116,14 @@ class DeferredBulkWrite(BulkWrite, Deferred[list[Any]]):
             self._is_awaited = True
             await succeed(None).addCallback(lambda _: self)
         return False
+
+
+def _unless_all_were_written(failure: Failure) -> Any:
+    """Drop the failure for refused commands, whose errors a loop gets as outcomes."""
+    error = failure.value
+    if isinstance(error, BulkWriteStopped) and not (error.unknown or error.not_applied):
+        return []
+    return failure
 
 
 def as_of_now(commands: Iterable[object]) -> Iterable[object]:

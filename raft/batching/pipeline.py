@@ -182,7 +182,7 @@ class Pipeline:
             outcomes = [_converted(self.typed, each) for each in outcomes]
         for offset, error in chunk.refused.items():
             outcomes.insert(offset, error)
-        if any(issubclass(kind, RaftError) for kind in set(map(type, outcomes))):
+        if _has_errors(outcomes):
             for position, each in enumerate(outcomes, self._settled):
                 if isinstance(each, RaftError) and not _concerns_one_command(each):
                     self._fail(position, each)
@@ -229,6 +229,32 @@ class Pipeline:
             raise stopped
         if raised is not None:
             raise raised
+
+    def results(self, outcomes: list[Any], stopped: BulkWriteStopped | None = None) -> list[Any]:
+        """Return the last `outcomes` if all are results; else raise `BulkWriteStopped` with them.
+
+        `stopped` is what `finish` has raised.
+        """
+        if stopped is None and not _has_errors(outcomes):
+            return outcomes
+        numbered = enumerate(outcomes, self.taken - len(outcomes))
+        errors = {at: each for at, each in numbered if isinstance(each, RaftError)}
+        if stopped is None:
+            at, first = next(iter(errors.items()))
+            stopped = BulkWriteStopped(
+                f"of {self.taken} commands, {len(errors)} ended with an error, the first at "
+                f"position {at}; {cause_of(first)}"
+            )
+            stopped.taken, stopped.__cause__ = self.taken, first
+        stopped.outcomes = outcomes
+        stopped.refused = tuple(
+            at for at, it in errors.items() if isinstance(it, Refused) and _concerns_one_command(it)
+        )
+        raise stopped
+
+
+def _has_errors(outcomes: list[Any]) -> bool:
+    return any(issubclass(kind, RaftError) for kind in set(map(type, outcomes)))
 
 
 def require_session(has_sessions: bool) -> None:

@@ -97,7 +97,7 @@ def test_a_looping_call_waits_for_each(cluster, writer):
 
 
 def test_an_endless_stream_is_taken_only_as_fast_as_it_is_written(cluster, writer):
-    many = writer.write_many(["add", "total", 1] for _ in count())
+    many = writer.write_many(["set", "total", 1] for _ in count())
     cluster.until(lambda: many.taken > 100)
     many.cancel()
     with pytest.raises(CancelledError):
@@ -162,3 +162,26 @@ def test_closing_the_client_fails_those_that_have_not_started(cluster):
     closed: Deferred[None] = client.close()
     assert [each.type for each in ends] == [BulkWriteStopped] * 2
     cluster.run(closed)
+
+
+MIXED = [["set", "a", 1], ["append", "a", 2], ["set", "b", {1}], ["append", "n", 3]]
+
+
+def check_refusals(error: BulkWriteStopped) -> None:
+    assert (error.refused, error.taken, error.unknown, error.not_applied) == ((1, 2), 4, (), ())
+    assert (error.outcomes[::3], error.__cause__) == ([None, 1], error.outcomes[1])
+    assert "not-a-list" in str(error)
+
+
+def test_a_refusal_fails_the_wait_after_the_last_command(cluster, writer):
+    with pytest.raises(BulkWriteStopped) as raised:
+        cluster.run(writer.write_many(MIXED))
+    check_refusals(raised.value)
+
+
+@pytest.mark.parametrize("seconds", [0, 5])
+def test_a_loop_gets_refusals_as_outcomes_however_late_it_begins(cluster, writer, seconds):
+    many = writer.write_many(MIXED)
+    cluster.advance(seconds)
+    kinds = [type(each).__name__ for each in cluster.run(iterated(many, []))]
+    assert kinds == ["NoneType", "CommandError", "BadCommand", "int"]

@@ -110,7 +110,9 @@ async def test_a_database_is_loaded_used_and_given_back(sql: Typed) -> None:
     assert content_of(Path("back.db")) == content_of(music)
     script = (await sql("dump"))[1]
     assert content_of(made("script.db", script)) == content_of(music)
-    assert (await sql("INSERT INTO album (title) VALUES (?)", "--text", "it's"))[2] == "1 row changed.\n"
+    assert (await sql("INSERT INTO album (title) VALUES (?)", "--text", "it's"))[
+        2
+    ] == "1 row changed.\n"
     assert "FOREIGN KEY" in (await sql("DELETE FROM artist"))[2]
     Path("music.sql").write_text(script)
     assert "such as album, artist, tag; --replace" in (await sql("load", "music.sql"))[2]

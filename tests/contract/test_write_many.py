@@ -251,3 +251,12 @@ def test_an_unused_one_does_not_hide_the_exception_of_a_block() -> None:
         with pytest.raises(ZeroDivisionError):
             program()
         kept.pop().stop()
+
+
+def test_wait_gives_the_results_or_raises_after_the_last_command(address: str) -> None:
+    commands = [["add", "w", 1], ["add", "w", "two"], ["delete", "w"]]
+    with BlockingClient([address], timeout_seconds=30) as client:
+        assert client.write_many(commands[::2]).wait() == [1, True]
+        with pytest.raises(errors.BulkWriteStopped) as raised:
+            client.write_many(commands).wait()
+    assert (raised.value.refused, raised.value.outcomes[::2]) == ((1,), [1, True])

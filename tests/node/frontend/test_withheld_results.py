@@ -41,7 +41,8 @@ def test_each_write_of_a_box_gets_its_result(is_forwarded):
 
 def test_only_a_result_that_fits_no_answer_is_dropped():
     async def outcomes():
-        return await cluster.client().write_many([0] * 50 + [300_000, 600_000, 300_000, 0])
+        sizes = [0] * 50 + [300_000, 600_000, 300_000, 0]
+        return [each async for each in cluster.client().write_many(sizes)]
 
     with InProcessCluster(Sized) as cluster:
         kinds = [type(each) for each in cluster.run(outcomes())]

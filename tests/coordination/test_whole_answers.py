@@ -1,0 +1,72 @@
+"""Lists have all their rows, and watches all their changes."""
+
+import asyncio
+from datetime import timedelta
+
+import pytest
+
+from raft.aio import AsyncCoordination
+from raft.coordination import HistoryGone, pages
+from raft.errors import CommandError
+
+
+def test_a_scan_has_all_keys_or_its_limit(cluster, monkeypatch):
+    monkeypatch.setattr(pages, "PAGE_ROWS", 4)
+    c, keys = cluster.blocking_coordination(), [f"k/{n:02}" for n in range(12)]
+    c.commit([], [["set", key, True] for key in [*keys, "other"]])
+    for limit in None, 1, 4, 5, 12, 50_000:
+        assert [row[0] for row in c.scan("k/", limit)] == keys[:limit]
+    assert [row[0] for row in c.scan("k/", after="k/02")] == keys[3:]
+    with pytest.raises(CommandError, match="limit"):
+        c.scan("k/", 0)
+
+
+def test_large_values_end_no_list_early(cluster):
+    c = cluster.blocking_coordination()
+    queue = c.queue("q")
+    for number in range(6):
+        c.set(str(number), bytes(250_000))
+        queue.put(bytes(250_000), attempts=1)
+        queue.get().back()
+    assert (len(c.scan()), len(queue.failed()), len(queue.failed(2))) == (6, 6, 2)
+
+
+def test_a_watch_begins_when_it_is_made(cluster):
+    c, other = cluster.blocking_coordination(), cluster.blocking_coordination()
+    watch = c.watch("results/")
+    other.set("results/1", "first")
+    assert next(watch).items == [("results/1", "first")]
+
+
+def test_no_write_overtakes_the_start_of_a_watch(cluster):
+    async def main():
+        c = AsyncCoordination(cluster.async_client())
+        await c.set("opens the session", 1)
+        watch = c.watch("k")
+        await c.set("k", 1)
+        return await anext(watch)
+
+    assert asyncio.run(main()).items == [("k", 1)]
+
+
+def test_a_call_waits_only_for_the_watches_before_it(cluster):
+    c = cluster.coordination()
+    first, written, cancelled = c.watch("k"), c.set("k", value := [1]), c.set("k", 2)
+    value.clear()
+    cancelled.addErrback(lambda _: None).cancel()
+    c.watch("k")
+    revision = cluster.run(written)
+    assert cluster.run(anext(first)).revision == revision
+    assert cluster.run(c.get("k")).value == [1]
+
+
+def test_a_watch_starts_after_a_key_that_is_older_than_the_history(cluster):
+    c = cluster.blocking_coordination()
+    cluster.run(cluster.client().write(["limits", {"history": 4}]))
+    missed, seen = c.set("k", 0), c.set("k", 1)
+    for _ in range(10):
+        c.counter("traffic").add()
+    with pytest.raises(HistoryGone, match="reload=True"):
+        next(c.watch("k", after=missed))
+    c.schedule("t", at=cluster.date + timedelta(seconds=5), operation=["set", "k", 2])
+    assert next(c.watch("k", after=seen)).items == [("k", 2)]
