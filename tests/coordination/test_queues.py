@@ -21,7 +21,7 @@ def test_a_transaction_that_finishes_too_late_changes_nothing(cluster: Any, bran
     slow, second = cluster.run(c.queue("q").get(seconds=1)), cluster.run(c.queue("q").get())
 
     def pay(item: Any, conditions: list[Any]) -> Any:
-        both = {"then": [], branch: [["add", "paid", item.value], item.finish]}
+        both = {"then": [item.finish], branch: [["add", "paid", item.value], item.finish]}
         return cluster.run(c.commit(conditions, **both))
 
     conditions = [] if branch == "then" else [["created", "absent", ">", 0]]
@@ -112,11 +112,9 @@ def test_an_item_comes_again_if_the_commit_of_its_result_did_not_happen(
         lambda c, item: [c.commit(each, [BOOK, item.finish]) for each in (FALSE, [])],
         lambda c, item: c.commit(FALSE, [BOOK, item.finish], [item.finish]),
         lambda c, item: (c.commit(FALSE, [BOOK, item.finish]), item.done()),
-        lambda c, item: (c.commit(FALSE, [item.finish], [BOOK]), item.done()),
-        lambda c, item: c.commit([], [BOOK], [item.finish]),
         lambda c, _: c.commit(FALSE, [BOOK]),
     ],
-    ids=["again", "otherwise", "done", "done after otherwise", "true", "without finish"],
+    ids=["again", "otherwise", "done", "without finish"],
 )
 def test_an_item_ends_once_if_its_worker_deals_with_a_false_commit(
     cluster: Any, caplog: Any, work: Any
@@ -126,32 +124,6 @@ def test_an_item_ends_once_if_its_worker_deals_with_a_false_commit(
     with c.queue("q").get() as item:
         work(c, item)
     assert (stages(c.queue("q")), caplog.text) == ([], "")
-
-
-def test_a_commit_that_has_run_otherwise_is_not_repeated(cluster: Any, caplog: Any) -> None:
-    c = cluster.blocking_coordination()
-    c.queue("q").put("payment")
-    with c.queue("q").get() as item:
-        c.commit(FALSE, [BOOK, item.finish], [["put", "unpaid", item.value]])
-    assert (stages(c.queue("q")), c.queue("unpaid").counts()["ready"]) == ([], 1)
-    assert "Add item.finish to `otherwise`" in caplog.text
-
-
-@pytest.mark.parametrize("puts_back", [False, True])
-def test_a_worker_warns_of_otherwise_only_if_it_removes_the_job(
-    cluster: Any, caplog: Any, puts_back: bool
-) -> None:
-    c, worker = cluster.coordination(), Worker()
-
-    @worker.handler("q")
-    async def pay(item: Item[str]) -> None:
-        await c.commit(FALSE, [item.finish], [BOOK])
-        if puts_back:
-            await item.back()
-
-    cluster.run(c.queue("q").put("payment", attempts=1))
-    worker.drain(cluster)
-    assert ("has run `otherwise`" in caplog.text) is not puts_back
 
 
 def test_a_commit_after_the_delivery_is_not_logged_as_put_back(cluster: Any, caplog: Any) -> None:

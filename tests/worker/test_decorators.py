@@ -1,10 +1,12 @@
 """A decorator above `@worker.handler` is not part of the registered function."""
 
-import warnings
 from contextlib import closing
 from functools import wraps
 
+import pytest
+
 from raft.blocking import BlockingItem
+from raft.errors import BadConfiguration
 from raft.testing import InProcessCluster
 from raft.worker import Worker
 
@@ -25,10 +27,14 @@ def bypassed(job: BlockingItem[int]) -> None: ...
 def wrapped(job: BlockingItem[int]) -> None: ...
 
 
-def test_only_a_bypassed_decorator_gives_a_warning():
-    with closing(InProcessCluster(nodes=1)) as cluster, warnings.catch_warnings(record=True) as got:
-        warnings.simplefilter("always", RuntimeWarning)
-        wrong.drain(cluster), right.drain(cluster)
-    assert [str(each.message).partition(" above")[0] for each in got] == [
-        "jobs bypass the decorators of bypassed()"
-    ]
+def plain(job: BlockingItem[int]) -> None: ...
+
+
+right.handler("other")(atomic(plain))
+
+
+def test_only_a_bypassed_decorator_stops_the_worker():
+    with closing(InProcessCluster(nodes=1)) as cluster:
+        assert right.drain(cluster) == 0
+        with pytest.raises(BadConfiguration, match=r"bypass the decorators of bypassed\(\)"):
+            wrong.drain(cluster)

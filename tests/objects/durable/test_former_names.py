@@ -29,7 +29,7 @@ def job_class(name, field):
 def test_a_worker_reads_a_job_under_any_of_its_names(written, read, tag, name, is_union):
     cls, plain = job_class(name, read), {written: "down", "$type": tag}
     reader = JobType(cls | job_class("Other", "text") if is_union else cls)
-    facts = JobFacts(renamed={"Notice": "Alert", "Notice.title": "subject"})
+    facts = JobFacts(b"", renamed={"Notice": "Alert", "Notice.title": "subject"})
     assert reader.typed(plain, facts) == cls("down")
 
 

@@ -12,7 +12,7 @@ from pydantic import BaseModel
 from raft.aio import AsyncCoordination
 from raft.errors import BadCommand, BadConfiguration, CommandError, Timeout
 from raft.objects import BlockingProxy, Durable, command
-from raft.objects.durable.queues.job_values import JobType, plain_job
+from raft.objects.durable.queues.job_values import JobFacts, JobType, plain_job
 from raft.testing import check_determinism
 
 
@@ -82,7 +82,7 @@ def test_the_worker_s_class_may_have_another_name_and_fewer_fields(raft_cluster)
 
 def test_a_field_that_is_renamed_with_its_class_does_not_get_its_default():
     with pytest.raises(ValueError, match="it has amount and lacks total"):
-        JobType(Renamed).typed(plain_job(CHARGE)[0])
+        JobType(Renamed).typed(plain_job(CHARGE)[0], JobFacts(marks=b""))
 
 
 def test_a_job_of_another_type_is_put_back_and_ends_as_failed(raft_cluster, caplog):
