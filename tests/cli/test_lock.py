@@ -362,10 +362,11 @@ def test_a_missing_interpreter_is_named(shell: Shell) -> None:
 
 
 @integration
-def test_a_nested_lock_of_the_same_name_gets_a_warning(shell: Shell) -> None:
-    words = [*shell.words, "--", *shell.words, "--no-wait", "--", "true"]
-    done = subprocess.run(words, capture_output=True, check=False)
-    assert (done.returncode, b"an enclosing `raft lock` holds" in done.stderr) == (75, True)
+def test_a_nested_lock_of_the_same_name_fails(shell: Shell) -> None:
+    between = [each if each != shell.name else "between" for each in shell.words]
+    words = [*shell.words, "--", *between, "--", *shell.words, "--", "true"]
+    done = subprocess.run(words, capture_output=True, check=False, timeout=WAIT_SECONDS)
+    assert (done.returncode, b"through an enclosing `raft lock`" in done.stderr) == (1, True)
 
 
 def test_a_command_does_not_take_the_place_of_a_missing_name(capsys: Any) -> None:
