@@ -63,9 +63,11 @@ def object_of(line: str, decode: Callable[[str], Any], form: str) -> dict[str, A
     return found
 
 
-def row_of(line: str, decode: Callable[[str], Any], advice: str = "") -> dict[str, Any]:
+def row_of(
+    line: str, decode: Callable[[str], Any], advice: str = "", optional: tuple[str, ...] = ()
+) -> dict[str, Any]:
     """Decode a line; raise ValueError, which says why, unless it has a key and a value."""
-    if (found := object_of(line, decode, FORM)).keys() != {"key", "value"}:
+    if (found := object_of(line, decode, FORM)).keys() - optional != {"key", "value"}:
         names = ", ".join(repr(name)[:40] for name in list(found)[:5]) or "nothing"
         raise ValueError(f"the object has {names}; {FORM}{advice}")
     return found

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 from raft.blocking import BlockingClient
 from raft.cli import main
-from raft.cli.kv_lines import line_of, pair_of
+from raft.cli.kv_lines import line_of, parsed_line
 from raft.codec import PLAIN
 from raft.testing.processes import ProcessCluster
 from tests.contract.callers import until
@@ -49,7 +49,7 @@ values = st.recursive(
 @given(st.text() | st.binary(), values)
 def test_a_line_gives_back_its_key_and_value(key: str | bytes, value: Any) -> None:
     (line,) = line_of(key, value).decode().splitlines()
-    assert PLAIN.encode_result(pair_of(line)) == PLAIN.encode_result((key, value))
+    assert PLAIN.encode_result(parsed_line(line)[:2]) == PLAIN.encode_result((key, value))
 
 
 @pytest.fixture(scope="module")
@@ -182,3 +182,28 @@ def test_a_prefix_is_not_taken_for_a_file(node: str, tmp_path: Path, capsys: Any
     assert main.run(["kv", "export", f"{tmp_path}/config/", "-e", node]) == 2
     assert "--prefix" in capsys.readouterr().err
     assert not (tmp_path / "config").exists()
+
+
+@pytest.mark.integration
+def test_an_import_keeps_the_ttl_and_skips_the_keys_of_leases(
+    address: str,  # noqa: F811
+    node: str,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    file, at = str(tmp_path / "keys"), ["-e", address, "-t", "30"]
+    with BlockingClient([address], timeout_seconds=30) as client:
+        lease = client.write(["lease", 600])
+        for key, options in ("e/a", {}), ("e/b", {"ttl": 600}), ("e/c", {"lease": lease}):
+            client.write(["set", key, 1, options])
+        assert main.run(["kv", "export", file, "--prefix", "e/", *at]) == 0
+        client.write(["commit", [], [["delete", f"e/{each}"] for each in "abc"]])
+        assert main.run(["kv", "import", file, *at]) == 0
+        found: Any = client.read(["scan", "e/", 5, None, True])
+    assert [(row[0], row[3] and 500 < row[3] <= 600) for row in found] == [
+        ("e/a", None),
+        ("e/b", True),
+    ]
+    assert "Skipped 1 key of leases" in capsys.readouterr().out
+    assert main.run(["kv", "import", file, "-e", node, "-t", "30"]) == 1
+    assert "has no ttl" in capsys.readouterr().err

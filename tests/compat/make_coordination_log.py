@@ -131,6 +131,18 @@ class Log:
         self.write("commit", [["value", "large", ">", [0]]] * 8, [["delete", "large"]])
         self.write("end", lease)
 
+    def retries_and_moved_timers(self) -> None:
+        """Use what version 4 has changed."""
+        lease, item = self.write("lease", 60), self.write("put", "again", 1)
+        for number, delay in enumerate((None, 30, 30)):
+            token = self.write("take", lease, "again", number.to_bytes(8), 60)[2]
+            self.write("back", "again", item, token, delay, f"error {number}")
+            self.write("retry", "again", item)
+        for hours in 3, 2, 3:
+            self.write("schedule", "moved", EPOCH - 3600 * hours, 86_400, ["add", "runs", 1])
+            for _ in range(3):
+                self.write("tick", EPOCH)
+
     def recover(self) -> None:
         members = records.encode_configuration(Configuration((Member("a", "", "tcp:a:1"),)))
         note = records.RecoveryNote("new", "old", EPOCH, "", members)
@@ -146,6 +158,8 @@ def main(path: str, seed: str = "0", version: str = "1") -> None:
     snapshot = [meta.index, meta.time_us, b"".join(chunks)]
     log.random_commands(700)
     log.large_steps()
+    if int(version) >= 4:
+        log.retries_and_moved_timers()
     log.recover()
     log.random_commands(800)
     made = {

@@ -20,7 +20,12 @@ from raft.replica import Replica
 from raft.replica import replica as applying
 from tests.coordination.audit import rows_of
 
-LOGS = {1: "coordination-f571513.xz", 2: "coordination-version-2.xz"}
+LOGS = {
+    1: "coordination-f571513.xz",
+    2: "coordination-version-2.xz",
+    3: "coordination-version-3.xz",
+    4: "coordination-version-4.xz",
+}
 
 
 @cache

@@ -23,7 +23,7 @@ def test_the_hints_are_read():
 def test_a_new_cluster_is_recorded_with_its_release_version_and_start():
     with Deployment(Till, nodes=1) as cluster:
         (start,) = cluster.nodes["n1"].identity.start_history.names
-        assert (cluster.directory("n1") / "new-cluster").read_text() == f"{VERSION} 2 {start}\n"
+        assert (cluster.directory("n1") / "new-cluster").read_text() == f"{VERSION} 3 {start}\n"
 
 
 @pytest.mark.parametrize("content", [b"", b"Page 10: btreeInitPage() returns error code 11\n"])

@@ -15,7 +15,7 @@ from raft.coordination import GONE, CoordinationMachine, Lease
 from raft.errors import CommandError
 from raft.machines.coordination.checks import decode
 
-TABLES = ("keys", "leases", "places", "takers", "items", "timers", "finished", "history")
+TABLES = ("keys", "leases", "places", "takers", "items", "timers", "finished", "notes", "history")
 
 
 def rows_of(machine: CoordinationMachine) -> Any:
@@ -169,7 +169,8 @@ def counted(rows: Any) -> dict[str, int]:
     valued = [*rows.keys.values(), *rows.places.values(), *rows.items.values()]
     size = sum(len(row.value) for row in valued) + sum(len(key.encode()) for key in rows.keys)
     counts = {name: len(getattr(rows, name)) for name in TABLES}
-    del counts["finished"]
+    size += sum(len(row.marks) + len(row.error.encode()) for row in rows.notes.values())
+    del counts["finished"], counts["notes"]
     counts["places"] += counts.pop("takers")
     return counts | {"bytes": size + sum(len(row.operation) for row in rows.timers.values())}
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from raft import coordination
 from raft.machines.coordination.checks import Verbs
-from raft.machines.coordination.machine import COMMANDS, QUERIES
+from raft.machines.coordination.machine import COMMANDS_3, QUERIES
 from raft.machines.coordination.state import LIMITS
 from raft.machines.coordination.transactions import CONDITIONS
 
@@ -101,7 +101,7 @@ def parts(table: Callable[..., str]) -> dict[str, Callable[[], str]]:
             "subscriptions/billing.py", "subscriptions/billing_2.py"
         ),
         "coordination-calls": lambda: table(("class", "calls"), calls()),
-        "coordination-commands": partial(verbs, "command", COMMANDS),
+        "coordination-commands": partial(verbs, "command", COMMANDS_3),
         "coordination-conditions": partial(verbs, "condition", CONDITIONS),
         "coordination-queries": partial(verbs, "query", QUERIES),
         "coordination-limits": lambda: table(("limit", "default", "counts"), limits),

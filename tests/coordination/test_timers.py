@@ -191,7 +191,7 @@ def test_a_nickname_is_stored_as_the_fields_that_every_release_knows(
 def test_dates_that_make_no_sense_are_named(cluster: InProcessCluster) -> None:
     c, daily = cluster.coordination(), "0 9 * * *"
     for text, dates in [
-        ("at is None", {"every": 5}),
+        ("at is None", {}),
         ("either every or cron", {"every": 5, "cron": daily}),
         ("zone applies only to cron", {"at": cluster.date, "every": DAY, "zone": BERLIN}),
         ("Bad hour", {"cron": "0 25 * * *"}),

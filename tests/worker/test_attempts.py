@@ -326,7 +326,7 @@ async def refusal_of_deferred_unseen(job: Item[Charge], app: Twisted):
     ("handler", "notes", "error"),
     [
         (never_awaited, [], "note() with finishing= was not completed"),
-        (never_awaited_in_block, [], "None"),
+        (never_awaited_in_block, [], "was not completed"),
         (task_in_flight, ["done"], ""),
         (deferred_in_flight, ["done"], ""),
         (error_swallowed, [], "call its done()"),
@@ -379,7 +379,7 @@ def back_in_flight(job: Item[Charge]):
     [
         (back_never_awaited, "back() was not awaited"),
         (leave_never_awaited, "leave() was not awaited"),
-        (back_never_awaited_in_block, "None"),
+        (back_never_awaited_in_block, "back() was not awaited"),
         (back_in_a_task, "None"),
         (back_in_flight, "None"),
     ],

@@ -83,6 +83,11 @@ def seconds(what: str, word: object, least: float = 0, most: float = LONGEST_SEC
     raise CommandError("bad-value", f"{what} must be seconds from {least} to {most}")
 
 
+def seconds_left(state: Tables, due: float) -> float:
+    """Return the seconds from the last command to the cluster time `due`."""
+    return round(max(0.0, due - state.head.time), 3)
+
+
 def options(word: Any, *known: str) -> dict[str, Any]:
     """Validate and return a command's options, which may only have the keys `known`."""
     if word is None:

@@ -73,11 +73,21 @@ def get(state: Tables, key: str) -> list[Any] | None:
     return [checks.decode(row.value), row.revision, row.created, row.lease or None]
 
 
-def scan(state: Tables, prefix: str, limit: int, after: str | None = None) -> list[list[Any]]:
+def scan(
+    state: Tables, prefix: str, limit: int, after: str | None = None, expiry: bool = False
+) -> list[list[Any]]:
     """Return up to `limit` rows `[key, value, revision]` whose keys begin with `prefix`.
 
-    The rows are sorted by key, and start after the key `after`.
+    The rows are sorted by key, and start after the key `after`. With `expiry`, each row also has
+    the seconds left of its ttl, and its lease, or None for each.
     """
     last = None if after is None else checks.name(after, 0)
     rows = state.keys.rows.starting(checks.name(prefix, 0), last)
-    return values.page(limit, ([key, row.value, row.revision] for key, row in rows), 1)
+    found = ([key, row.value, row.revision] for key, row in rows)
+    if expiry is True:
+        found = ([key, row.value, row.revision, *_expiry(state, row)] for key, row in rows)
+    return values.page(limit, found, 1)
+
+
+def _expiry(state: Tables, row: KeyRow) -> tuple[float | None, int | None]:
+    return checks.seconds_left(state, row.due) if row.due else None, row.lease or None

@@ -82,7 +82,7 @@ def listed(state: Tables, limit: int, after: int = 0) -> list[list[Any]]:
 
     def describe(id: int) -> list[Any]:
         row = state.leases[id]
-        left = round(max(0.0, row.due - state.head.time), 3)
+        left = checks.seconds_left(state, row.due)
         return [id, row.owner, row.ttl, left, len(state.owned.get(id, ())), row.is_revoked]
 
     checks.whole("after", after)

@@ -145,7 +145,8 @@ class CoordinationMachine:
     """The state machine that `raft.coordination` needs: `machine = "coordination"`."""
 
     machine_name = "coordination"
-    version = machine_version = 2
+    version = machine_version = 4
+    """Version 3 was only released within a `Durable` class."""
     _tables_class = Tables
 
     def __init__(self) -> None:
@@ -194,7 +195,7 @@ class CoordinationMachine:
         return queue_status(self._state, date)
 
     def switch(self, version: int) -> None:
-        """Do nothing, because every state of version 1 is also valid in version 2."""
+        """Do nothing, because every state is also valid in the later versions."""
 
     def apply(self, command: Value, context: Context) -> Value:
         """Apply one of `COMMANDS`. A refused command changes nothing.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from hashlib import sha256
 from itertools import islice, takewhile
 from typing import Any, Final
@@ -236,11 +236,19 @@ def back(state: Tables, queue: str, item: int, token: int, delay: float = 0) -> 
 
 
 def back_with_error(
-    state: Tables, queue: str, item: int, token: int, delay: float = 0, error: object = ""
+    state: Tables, queue: str, item: int, token: int, delay: Any = 0, error: object = ""
 ) -> bool:
-    """Do what `back` does, and keep `error` as the item's last error."""
+    """Count a failed attempt, keep its `error`, and offer the item again after `delay` seconds.
+
+    An item with no attempts left becomes `failed` instead. A `delay` of None is the backoff for a
+    job of a `Durable` class, and otherwise 0.
+
+    Returns False, and changes nothing, if the delivery `token` has already ended.
+    """
     if type(error) is not str:
         raise CommandError("bad-value", "error must be a str")
+    if delay is None and state.version > 3 and is_given(state, queue, item, token):
+        delay = backoff_seconds(state.items[item].attempt) if queue in state.job_queues else 0
     if was_given := back(state, queue, item, token, delay):
         _record_error(state, item, error)
     return was_given
@@ -256,7 +264,13 @@ def extend(state: Tables, queue: str, item: int, token: int, seconds: float) -> 
 
 
 def retry(state: Tables, queue: str, item: int) -> bool:
-    """Offer a failed item again with all its attempts; return False if there is no such item."""
+    """Offer a failed item again with all its attempts; return False if there is no such item.
+
+    An item that waits for its next attempt gets that at once.
+    """
+    if state.version > 3 and _is_at(state, queue, item, "delayed") and state.items[item].attempt:
+        offer_again(state, item)
+        return True
     if not _is_at(state, queue, item, "failed"):
         return False
     _offer(state, item, replace(state.items[item], attempt=0), 0.0)
@@ -272,9 +286,10 @@ def drop(state: Tables, queue: str, item: int) -> bool:
 
 
 def drop_or_purge(state: Tables, queue: str, item: Any) -> bool | list[int]:
-    """Do what `drop` does; or for `{"up_to": id}`, remove some items that no worker has.
+    """Remove a failed item; return False if `queue` has no failed item with this id.
 
-    That returns their number and `up_to`, which is by default the id of the newest item.
+    For `{"up_to": id}` as `item`, remove up to 500 items that no worker has, and return their
+    number and `up_to`, which is by default the id of the newest item.
     """
     if type(item) is not dict:
         return drop(state, queue, item)
@@ -323,18 +338,28 @@ def counted(state: Tables, queue: str) -> dict[str, int]:
 
 
 def failed(
-    state: Tables, queue: str, limit: int, after: int = 0, errors: bool = False
+    state: Tables,
+    queue: str,
+    limit: int,
+    after: int = 0,
+    errors: bool = False,
+    delayed: bool = False,
 ) -> list[list[Any]]:
     """Return a page of `[item, value]` for the items that have no attempts left.
 
-    With `errors`, each row ends with the item's last error, or with None.
+    With `errors`, each row also has the item's last error, or None. With `delayed`, the page is of
+    the delayed items instead, and each row ends with the attempts used and the seconds left.
     """
-    later = state.failed_items.after(Queued(checks.name(queue), checks.whole("after", after)))
+
+    def describe(id: int) -> list[Any]:
+        row, note = state.items[id], state.notes.get(id) or NoteRow()
+        wait = [row.attempt, checks.seconds_left(state, row.due)] if delayed is True else []
+        return [id, row.value, *[note.error or None] * (errors is True), *wait]
+
+    index = state.delayed_items if delayed is True else state.failed_items
+    later = index.after(Queued(checks.name(queue), checks.whole("after", after)))
     ids = (each.id for each in takewhile(lambda each: each.queue == queue, later))
-    rows: Iterable[list[Any]] = ([id, state.items[id].value] for id in ids)
-    if errors is True:
-        rows = ([*row, (state.notes.get(row[0]) or NoteRow()).error or None] for row in rows)
-    return values.page(limit, rows, 1)
+    return values.page(limit, map(describe, ids), 1)
 
 
 def listed(state: Tables, limit: int, after: str = "") -> list[list[Any]]:

@@ -2,12 +2,12 @@
 
 Format, as the manual shows it:
 
-A snapshot is a sequence of slices. The first is `["coordination 2", head]`, with the version of the
-machine that is in force. Then each table follows: a slice with its number of rows, and slices of
-keys and encoded rows in turn. The tables are keys, leases, places, takers, items, timers, finished
-timers and the history; version 1 has no finished timers. `raft/machines/coordination/rows.py` has
-their fields. Only a `Durable` class has version 3, with the notes of items before the history,
-and with the field `ready_at` of items.
+A snapshot is a sequence of slices. The first is `["coordination 3", head]`; while version 1 or 2 of
+the machine is in force, it has that number. Then each table follows: a slice with its number of
+rows, and slices of keys and encoded rows in turn. The tables are keys, leases, places, takers,
+items, timers, finished timers, the notes of items and the history. Format 2 lacks the notes and the
+field `ready_at` of items, and format 1 also the finished timers.
+`raft/machines/coordination/rows.py` has their fields.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from raft.machines.overlaid import OverlaidView
 from raft.machines.slices import packed, unpacked
 
 FORMATS: Final = {1: "coordination 1", 2: "coordination 2", 3: "coordination 3"}
+"""The formats, by the version that has introduced each."""
 SLICE_ROWS: Final = 250
 
 
@@ -43,7 +44,7 @@ class TablesView:
         ]
         first, end, log = state.head.first_change, state.head.end_change, state.history
         history = _chunks(end - first, _taken(end, log.rows[first - log.offset :]))
-        head = packed([FORMATS[state.version], encode(state.head)])
+        head = packed([FORMATS[min(state.version, max(FORMATS))], encode(state.head)])
         self._chunks = chain(head, *reversed(self._views), history)
 
     def __iter__(self) -> TablesView:
@@ -108,7 +109,7 @@ def filling(state: Tables, chunks: Iterator[bytes]) -> Iterator[None]:
     state.head = msgspec.msgpack.decode(head, type=Head)
     yield
     # Each version has added one table.
-    for table in state.all[: len(state.all) - state.version + 1 + readable.index(origin)]:
+    for table in state.all[: len(state.all) - len(readable) + 1 + readable.index(origin)]:
         yield from _reading(following, table.kind, table.exchange)
     state.history.expect(state.head)
     yield from _reading(following, ChangeRow, state.history.restore)

@@ -93,6 +93,9 @@ def _define(state: Tables, name: str, row: TimerRow) -> int:
     old = state.timers.get(name)
     if old is not None and row.repeats and old.dates == row.dates:
         row = replace(old, operation=row.operation)
+    elif old is not None and old.repeats and row.repeats and state.version > 3:
+        # Its dates may be changed back, as by the rollback of a release.
+        row = replace(row, revision=state.revision, last=old.last, spans=_spans(old))
     elif old is not None and old.repeats and (spans := _spans(old)):
         _, last = spans[-1]
         row = replace(row, revision=state.revision, spans=((last, last),))
