@@ -17,7 +17,7 @@ from raft.errors import BadConfiguration, PeerRefused
 from raft.security.credentials import Credentials
 from raft.security.names import Principal, principal_in
 from raft.security.node_check import NodeCheck
-from raft.security.pem import as_pem, certificates_in, is_standard, key_in
+from raft.security.pem import as_pem, certificates_in, checked_authorities, is_standard, key_in
 from raft.security.private_files import change_marks
 from raft.transport.client.failures import HUNG_UP, cannot_connect, plain_address
 from raft.transport.endpoints import parse_dial, words_of
@@ -47,7 +47,8 @@ class SocketTls:
         try:
             if certificate:
                 _load_own(context, certificate, key)
-            context.load_verify_locations(cadata=b"".join(certificates_in(authorities)))
+            trusted = certificates_in(checked_authorities(authorities))
+            context.load_verify_locations(cadata=b"".join(trusted))
         except OSError as error:
             _explain(certificate, key, authorities)
             raise BadConfiguration(

@@ -12,7 +12,6 @@ from typing import Any
 
 import click
 
-from raft.blocking import BlockingClient
 from raft.cli import consent
 from raft.cli.backup_files import copying, opened_stream, verify_content
 from raft.cli.certs import unused
@@ -22,9 +21,9 @@ from raft.cli.key_options import key_options
 from raft.cli.progress import progress
 from raft.cli.tables import printable
 from raft.client import RaftClient
-from raft.errors import OutcomeUnknown, RaftError, Timeout, WouldReplace
+from raft.errors import BadConfiguration, OutcomeUnknown, RaftError, Timeout, WouldReplace
 from raft.formats.backup_file import Backup, verify
-from raft.security.keys import Keyring
+from raft.security.keys import NO_KEYS, Keyring
 
 WAIT_SECONDS = 60.0
 RESTORE_SECONDS = 600.0
@@ -36,6 +35,7 @@ _FILE = click.Path(dir_okay=False, readable=False, allow_dash=True)
 @cluster_options_with("--from")
 @wait_option(WAIT_SECONDS, "Seconds to wait for a node to start the backup.")
 @click.option("--verify", "only_verify", is_flag=True, help="Only check that FILE is intact.")
+@click.option("--plain", is_flag=True, help="Write plain text, even if the cluster encrypts.")
 @click.argument("file", type=_FILE)
 @key_options
 def backup(
@@ -44,13 +44,15 @@ def backup(
     as_json: bool,
     wait_seconds: float,
     only_verify: bool,
+    plain: bool,
     file: str,
 ) -> int:
     """Save the state of a running cluster to the new file FILE.
 
     The backup contains every write that was acknowledged before the command started. The cluster
-    keeps serving meanwhile. Use `raft restore` to restore it. The file is encrypted only if this
-    command has keys, either from its options or from the [encryption] table of --config.
+    keeps serving meanwhile. Use `raft restore` to restore it. The file is encrypted if this
+    command has keys, either from its options or from the [encryption] table of --config. A cluster
+    that encrypts its data needs those, or --plain.
 
     FILE may be a pipe. If it is -, the backup goes to standard output and the result to standard
     error, or with --verify it is read from standard input.
@@ -67,11 +69,13 @@ def backup(
         target: Any = stream or file
         _warn_if_unreachable(cluster, wait_seconds)
         try:
-            with cluster.blocking() as client:
-                with progress("Saving") as done:
-                    saved = client.backup(target, wait_seconds, progress=done, keys=keys)
-                if not saved.key_id:
-                    _warn_if_encrypted(client)
+            with cluster.blocking() as client, progress("Saving") as done:
+                keys = NO_KEYS if plain else keys
+                saved = client.backup(target, wait_seconds, progress=done, keys=keys, plain=plain)
+        except BadConfiguration as error:
+            options = "--encryption-keys, a node's file with --config, or --plain"
+            text = str(error).replace("keys, or plain=True", options)
+            raise click.ClickException(text) from error
         except BrokenPipeError as error:
             raise click.ClickException(
                 f"the reader has closed {error.filename}, so the backup is incomplete"
@@ -82,22 +86,17 @@ def backup(
     return 0
 
 
-def _warn_if_encrypted(client: BlockingClient) -> None:
-    """Say so if the cluster whose backup was saved in plain text encrypts its own files."""
-    with suppress(RaftError):
-        if client.status().get("encryption_key"):
-            click.echo(
-                "raft: the cluster encrypts its data, but this backup is in plain text. To encrypt "
-                "it, give --encryption-keys, or a node's file with --config.",
-                err=True,
-            )
-
-
-def _warn_if_foreign(cluster: Cluster, found: Backup) -> None:
-    with suppress(RaftError), cluster.connect() as client:
-        ids = client.status()["cluster_id"], found.meta.cluster_id
-        if len({str(each).partition("+")[0] for each in ids}) > 1:
-            click.echo(printable(f"raft: {found.path} is a backup of another cluster"), err=True)
+def _refuse_if_foreign(cluster: Cluster, found: Backup, wait_seconds: float) -> None:
+    """Refuse to replace data with another cluster's backup, since the address may be a mistake."""
+    with cluster.connect() as client:
+        status = client.status(timeout=wait_seconds)
+    # A recovery appends to the id.
+    if len({str(it).partition("+")[0] for it in (status["cluster_id"], found.meta.cluster_id)}) > 1:
+        name = status.get("cluster") or status["cluster_id"]
+        raise click.ClickException(
+            f"{found.path} is a backup of another cluster; to replace the data of the cluster "
+            f"{name} with it, give --cluster {name}"
+        )
 
 
 def _warn_if_unreachable(cluster: Cluster, wait_seconds: float) -> None:
@@ -166,20 +165,22 @@ def restore(
 ) -> int:
     """Replace the state of a running cluster with the backup FILE.
 
-    If the cluster already has data, --replace is required. The restore is atomic: either all nodes
-    replace their state at the same log index, or none does.
+    If the cluster already has data, --replace is required, and for another cluster's backup also
+    --cluster. The restore is atomic: either all nodes replace their state at the same log index, or
+    none does.
 
     FILE may be a pipe, or - for standard input. It is then copied to a temporary file first.
     """
     if check:
         return _verify(file, keys, as_json)
     with _verified_file(file, keys) as (path, found):
+        _warn_if_unreachable(cluster, wait_seconds)
         if replace:
-            _warn_if_foreign(cluster, found)
+            if name is None:
+                _refuse_if_foreign(cluster, found, wait_seconds)
             consent.ask(cluster, yes, name, f"replace its entire state with {found.path}?", file)
         elif name is not None:
             consent.check_name(cluster, True, name)
-        _warn_if_unreachable(cluster, wait_seconds)
         return _restore(cluster, path, found, keys, wait_seconds, replace, hold_timers, as_json)
 
 

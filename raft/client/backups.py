@@ -14,9 +14,10 @@ from attrs import frozen
 
 from raft.client.cluster_requests import timed
 from raft.client.links import Link, Remaining
-from raft.client.search import NodeSearch
+from raft.client.search import NodeSearch, as_mapping
 from raft.errors import (
     BadBackup,
+    BadConfiguration,
     Diverged,
     NotAppended,
     OutcomeUnknown,
@@ -37,6 +38,10 @@ END_SECONDS: Final = 1.0
 RESTORE_CHUNK_BYTES: Final = 256 * 1024
 ID_BYTES: Final = 16
 
+NEEDS_KEYS: Final = (
+    "the cluster encrypts its data, and this backup would be plain text; give keys, or plain=True"
+)
+
 
 @frozen
 class BackupTransfer:
@@ -47,6 +52,7 @@ class BackupTransfer:
     keys: Keyring
     progress: Callable[[int], object]
     hold_timers: bool = False
+    plain: bool = False
 
     async def save(self, remaining: Remaining) -> Backup:
         """See `RaftClient.backup`."""
@@ -81,8 +87,13 @@ class BackupTransfer:
         """Try nodes until one begins a backup, or until one reports a full disk a second time."""
         full: set[str] = set()
 
-        async def step(link: Link, seconds: float) -> tuple[Link, str, bytes] | StorageFull:
+        async def step(link: Link, seconds: float) -> tuple[Link, str, bytes] | RaftError:
             await self.search.require_answer(link, seconds)
+            if not (self.plain or self.keys.writing_id):
+                status = (await self.search.small(link, "Status", seconds))["status"]
+                # The node's own keys are no default, since they may be lost with its host.
+                if as_mapping(status).get("encryption_key"):
+                    return BadConfiguration(NEEDS_KEYS)
             try:
                 return await self._begin(link, max(remaining(), 0.001))
             except StorageFull as error:
@@ -92,7 +103,7 @@ class BackupTransfer:
                 raise
 
         begun = await self.search.ask(step, remaining)
-        if isinstance(begun, StorageFull):
+        if isinstance(begun, RaftError):
             raise begun
         return begun
 

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 
 from raft.config.node_config import NodeConfig
 from raft.config.readers import nearest, shown
-from raft.interfaces import IOnDiskStateMachine
 from raft.transport.endpoints import UNCHECKED_TLS, parse_dial, parse_listen
 
 HEARTBEATS_IN_TIMEOUT = 2
@@ -70,8 +69,6 @@ def warnings_of(config: NodeConfig) -> Iterator[str]:
     """Yield one sentence for each setting that is allowed, but probably a mistake."""
     if config.credentials is not None and config.listen.allow_plaintext:
         yield "with listen.allow_plaintext, anybody may do anything without a certificate"
-    if config.encryption and IOnDiskStateMachine.implementedBy(config.machine_class()):
-        yield f"[encryption] does not cover the state machine's own {config.machine_directory}"
     count = len(config.members)
     if count and count % 2 == 0:
         yield (

@@ -27,24 +27,11 @@ def hashed(token: bytes) -> str:
 
 @frozen
 class AccessRules:
-    """The content of an access file.
-
-    Attributes:
-        is_blank: whether the file has no key at all, as after a failed copy.
-    """
+    """The content of an access file."""
 
     tokens: tuple[tuple[str, Principal], ...] = ()
     names: Mapping[str, Principal] = Factory(dict)
     denied: frozenset[Principal] = frozenset()
-    is_blank: bool = False
-
-    def check_successor(self, successor: AccessRules, path: str) -> None:
-        """Raise BadConfiguration if a reload would replace these rules with a blank file."""
-        if successor.is_blank and (self.tokens or self.names or self.denied):
-            raise BadConfiguration(
-                f"{path}: the file has no rules any more; restore them, or write denied = [] if "
-                "you want none"
-            )
 
     def bearer(self, token_hash: str) -> Principal | None:
         """Return the owner of a token, or None. The hashes are compared in constant time."""
@@ -78,6 +65,9 @@ def read_access(path: str, cluster: str) -> AccessRules:
 
 
 def _rules(toml: Mapping[str, object], cluster: str) -> AccessRules:
+    # A failed copy can leave an empty file.
+    if not toml:
+        raise ValueError("the file has no rules; restore them, or write denied = [] for none")
     for key in toml:
         if key not in _KEYS:
             raise ValueError(
@@ -94,7 +84,6 @@ def _rules(toml: Mapping[str, object], cluster: str) -> AccessRules:
         tuple(_tokens(_table(toml, "tokens"), cluster)),
         {name: Principal.named(cluster, str(owner)) for name, owner in names.items()},
         frozenset(Principal.named(cluster, str(each)) for each in denied),
-        is_blank=not toml,
     )
 
 

@@ -15,7 +15,8 @@ from raft.aio import AsyncItem
 from raft.blocking import BlockingCoordination
 from raft.bridge.recipes import RemoteCoordination
 from raft.coordination import Item
-from raft.worker.attempts import Attempt, error_text, settle, take
+from raft.coordination.finishing import error_text
+from raft.worker.attempts import Attempt, settle, take
 from raft.worker.contexts import job_context
 from raft.worker.dispatch import Dispatcher
 from raft.worker.shared_session import SharedSession

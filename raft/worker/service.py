@@ -18,8 +18,9 @@ from raft.aio import AsyncItem
 from raft.client import RaftClient
 from raft.coordination import Coordination, Item
 from raft.coordination.deferreds import Signal, unheard
+from raft.coordination.finishing import error_text
 from raft.errors import RaftError
-from raft.worker.attempts import Attempt, error_text, log, settle
+from raft.worker.attempts import Attempt, log, settle
 from raft.worker.contexts import job_context
 from raft.worker.database_errors import remedy_for
 from raft.worker.dispatch import Dispatcher

@@ -216,14 +216,20 @@ def test_keys_from_several_options_all_decrypt(tmp_path, key_file, monkeypatch):
 
 @pytest.mark.integration
 @pytest_twisted.ensureDeferred
-async def test_a_plain_backup_of_an_encrypted_cluster_is_pointed_out(tmp_path, key_file, capsys):
+async def test_a_plain_backup_of_an_encrypted_cluster_must_be_asked_for(tmp_path, key_file, capsys):
     nodes = Nodes(tmp_path)
     try:
         (node,) = await nodes.found("a", keys=Keyring((KEY,)))
-        for name, more in ("plain", []), ("secret", ["--encryption-keys", key_file]):
+        await node.write(["set", "card", "4111-1111"])
+
+        async def saved(name, *more):
             words = ["backup", str(tmp_path / name), "-e", address_of(node.client_port), *more]
-            assert await deferToThread(run, words) == 0
-            assert ("in plain text" in capsys.readouterr().err) == (name == "plain")
+            return await deferToThread(run, words) or b"4111" in (tmp_path / name).read_bytes()
+
+        assert await saved("refused") == 1
+        assert ("--plain" in capsys.readouterr().err, [*tmp_path.glob("*refused*")]) == (True, [])
+        assert await saved("secret", "--encryption-keys", key_file) is False
+        assert await saved("plain", "--plain") is True
     finally:
         await nodes.stop()
 
@@ -271,9 +277,13 @@ def test_a_backup_says_why_it_is_still_waiting(tmp_path, capsys):
 
 @pytest.mark.integration
 @pytest_twisted.ensureDeferred
-async def test_the_backup_of_another_cluster_is_named_as_such(node, tmp_path):
+async def test_the_backup_of_another_cluster_needs_the_name_of_this_one(node, tmp_path):
     with closing(InProcessCluster(KeyValueStore, nodes=1)) as other:
         other.run(other.client().backup(str(tmp_path / "other")))
+    await node.write(["set", "order", "paid"])
     script = "raft backup ../own; for f in own other; do raft restore ../$f --replace --yes; done"
-    said = (await shell(node, script)).stderr
-    assert str(said).count("is a backup of another cluster") == 1
+    said, name = (await shell(node, script)).stderr, node.status()["cluster_id"]
+    assert str(said).count(f"give --cluster {name}") == 1
+    assert await node.read(["get", "order"]) == "paid"
+    await shell(node, f"raft restore ../other --replace --cluster {name}")
+    assert await node.read(["get", "order"]) is None

@@ -137,7 +137,7 @@ def test_a_watch_does_not_wait_for_a_revision_of_another_history(shell: Shell) -
 def test_the_command_inherits_what_it_would_without_the_lock(shell: Shell) -> None:
     """Arguments, descriptors, environment and ignored signals; and it needs no `#!`."""
     Path("job").write_text(
-        'printf "%s|" "$@"; cat <&7; env | grep -av "^RAFT_LOCK_TOKEN=\\|^_=" | sort; ls /dev/fd\n'
+        'printf "%s|" "$@"; cat <&7; env | grep -av "^RAFT_LOCK_\\|^_=" | sort; ls /dev/fd\n'
         "kill -HUP $$; yes | head -1; exit 9\n"
     )
     Path("job").chmod(0o755)

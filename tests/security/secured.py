@@ -37,7 +37,7 @@ class SecuredNodes(Nodes):
         self.authority = Authority.new("demo")
         write_private(path / "authorities.pem", self.authority.public_pem)
         self._opened: list[Any] = []
-        self.set_access("")
+        self.set_access("denied = []")
 
     def set_access(self, text: str) -> None:
         write_private(self.path / "access.toml", text.encode())

@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 import stat
 from importlib.metadata import requires
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from raft.cli import main
+from raft import Credentials, NodeCredentials
+from raft.blocking import BlockingClient
 from raft.cli.main import run
 from raft.config import read_config
 from raft.errors import BadConfiguration
@@ -163,11 +163,14 @@ def test_an_old_twisted_is_refused_by_pip_and_by_a_node(monkeypatch):
         check_settings(NodeSettings("a", "a-data", "127.0.0.1:0"))
 
 
-def test_the_key_of_a_ca_among_the_trusted_certificates_is_logged(tmp_path, logged_texts):
-    main.run(["init", str(tmp_path), "--nodes", "1", "--tls"])
-    files = read_config(tmp_path / "node1.toml").credentials
-    NodeContexts.read(files, "node1")
-    assert not logged_texts
-    Path(files.authorities_file).write_bytes((tmp_path / "tls/authority.pem").read_bytes())
-    NodeContexts.read(files, "node1")
-    assert "keep that of a CA off the nodes" in logged_texts[0]
+def test_a_trusted_file_may_not_expose_the_key_of_a_ca(demo):
+    trusted = demo / "tls/authorities.pem"
+    trusted.write_bytes((demo / "tls/authority.pem").read_bytes())
+    trusted.chmod(0o644)
+    own = demo / "tls/node1.pem"
+    with pytest.raises(BadConfiguration, match=r"as in authorities\.pem"):
+        NodeContexts.read(NodeCredentials(own), "node1")
+    with pytest.raises(BadConfiguration, match=r"as in authorities\.pem"):
+        BlockingClient("127.0.0.1:1", tls=Credentials(own))
+    trusted.chmod(0o600)
+    assert NodeContexts.read(NodeCredentials(own), "node1").trusts

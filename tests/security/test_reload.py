@@ -103,12 +103,13 @@ async def test_expiry_closes_clients_and_keeps_nodes(nodes, monkeypatch):
 
 
 @pytest.mark.parametrize("blank", ["", "\ufeff\r\n", "# Who may do what.\n"])
-async def test_an_emptied_access_file_keeps_the_former_rules(nodes, logged_texts, blank):
+async def test_an_emptied_access_file_keeps_the_former_rules(nodes, blank):
     nodes.set_access(blank)
+    with pytest.raises(BadConfiguration, match="has no rules"):
+        nodes.start("a")
+    nodes.set_access("denied = []")
     node = await nodes.alone()
-    assert sum("nobody is denied" in text for text in logged_texts) == 1
     for text, denied, error in [
-        (blank, 0, False),
         ('denied = ["writer/old"]', 1, False),
         (blank, 1, True),
         ("denied = []", 0, False),

@@ -106,7 +106,7 @@ def _fetch(cluster: Cluster, backup: Path, copy: Path, seconds: float) -> int:
     from raft.replica.backups import machine_chunks
 
     with cluster.blocking() as client, progress("Fetching") as done:
-        meta = client.backup(str(backup), seconds, progress=done).meta
+        meta = client.backup(str(backup), seconds, progress=done, plain=True).meta
     if meta.machine != "sqlite":
         raise not_sqlite()
     with BackupReader.open(str(backup)) as reader, copy.open("wb") as file:

@@ -69,7 +69,7 @@ async def _leave_behind(target: LocalCluster, reached: int) -> None:
         # The backups must be taken on the leader, and a write makes the client find it.
         await client.write(["set", "leave behind", 1])
         for _ in range(MOST_SNAPSHOTS):
-            await client.backup(str(path), LONG_SECONDS)
+            await client.backup(str(path), LONG_SECONDS, plain=True)
             path.unlink()
             if await target.number(target.leader, "first_index") > reached + 1:
                 return

@@ -12,6 +12,7 @@ from OpenSSL import SSL, crypto
 from raft.errors import BadConfiguration
 from raft.security.certificates import CertificateFacts, read_certificates, read_key
 from raft.security.credentials import Credentials
+from raft.security.pem import checked_authorities
 from raft.transport.tls.causes import alert_cause
 from raft.transport.tls.session import TlsSession
 
@@ -33,7 +34,8 @@ class LoadedCredentials:
         """Read all files; raise a BadConfiguration that names the file if one is invalid."""
         chain = read_certificates(files.certificate) if files.certificate else []
         key = read_key(files.key_file, chain) if chain else None
-        return cls(files.certificate, chain, key, read_certificates(files.authorities_file))
+        authorities = read_certificates(checked_authorities(files.authorities_file))
+        return cls(files.certificate, chain, key, authorities)
 
     def context(self, more: Iterable[CertificateFacts] = (), minimum: str = "1.3") -> SSL.Context:
         """Return a context that trusts the configured CAs and `more`, but no system root."""

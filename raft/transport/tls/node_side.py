@@ -19,7 +19,8 @@ from raft.security.access import AccessRules, read_access
 from raft.security.certificates import CertificateFacts, moment, read_certificates
 from raft.security.credentials import NodeCredentials
 from raft.security.names import Principal, node_rejection_reason
-from raft.security.private_files import change_marks, read_guarded
+from raft.security.pem import checked_authorities
+from raft.security.private_files import change_marks
 from raft.security.trust import AuthorityName, names_of, signers_of
 from raft.transport.connection import BoxConnection
 from raft.transport.tls.causes import NO_CERTIFICATE
@@ -66,10 +67,9 @@ class NodeContexts:
                 f"{files.certificate}: others would refuse this node: {rejection_reason}; "
                 + _remedy(files, own, cluster, id)
             )
-        trusted = files.authorities_file
-        if trusted != files.certificate and b"PRIVATE KEY" in read_guarded(trusted, secret=False):
-            _log.warn("{path} has a private key; keep that of a CA off the nodes", path=trusted)
-        more = read_certificates(files.client_authorities) if files.client_authorities else []
+        more = []
+        if files.client_authorities:
+            more = read_certificates(checked_authorities(files.client_authorities))
         peers, clients = loaded.context(), loaded.context(more, files.minimum)
         proven = loaded.proven_chain()
         return cls(
@@ -127,11 +127,6 @@ class NodeTls:
         self._is_member = is_member
         self._marks = self._current_marks()
         self._contexts = NodeContexts.read(files, id)
-        if self._contexts.access.is_blank:
-            _log.warn(
-                "{path} has no rules, so nobody is denied; write denied = [] if that is meant",
-                path=files.access,
-            )
         self.principal = self._contexts.principal
         self._refusals = RateLimitedLog(_log)
         self._reloads = 0
@@ -177,7 +172,6 @@ class NodeTls:
         id, former, self._marks = self.principal.id, self._marks, self._current_marks()
         try:
             contexts = NodeContexts.read(self._files, id, self.principal.cluster)
-            self._contexts.access.check_successor(contexts.access, self._files.access)
         except BadConfiguration as error:
             if not self._error or former != self._marks:
                 _log.warn(
