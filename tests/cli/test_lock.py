@@ -137,7 +137,7 @@ def test_a_watch_does_not_wait_for_a_revision_of_another_history(shell: Shell) -
 def test_the_command_inherits_what_it_would_without_the_lock(shell: Shell) -> None:
     """Arguments, descriptors, environment and ignored signals; and it needs no `#!`."""
     Path("job").write_text(
-        'printf "%s|" "$@"; cat <&7; env | grep -av "^RAFT_LOCK_TOKEN=\\|^_=" | sort; ls /dev/fd\n'
+        'printf "%s|" "$@"; cat <&7; env | grep -av "^RAFT_LOCK_\\|^_=" | sort; ls /dev/fd\n'
         "kill -HUP $$; yes | head -1; exit 9\n"
     )
     Path("job").chmod(0o755)
@@ -362,7 +362,13 @@ def test_a_missing_interpreter_is_named(shell: Shell) -> None:
 
 
 @integration
-def test_a_nested_lock_of_the_same_name_gets_a_warning(shell: Shell) -> None:
-    words = [*shell.words, "--", *shell.words, "--no-wait", "--", "true"]
-    done = subprocess.run(words, capture_output=True, check=False)
-    assert (done.returncode, b"an enclosing `raft lock` holds" in done.stderr) == (75, True)
+def test_a_nested_lock_of_the_same_name_fails(shell: Shell) -> None:
+    between = [each if each != shell.name else "between" for each in shell.words]
+    words = [*shell.words, "--", *between, "--", *shell.words, "--", "true"]
+    done = subprocess.run(words, capture_output=True, check=False, timeout=WAIT_SECONDS)
+    assert (done.returncode, b"through an enclosing `raft lock`" in done.stderr) == (1, True)
+
+
+def test_a_command_does_not_take_the_place_of_a_missing_name(capsys: Any) -> None:
+    assert main.run(["lock", "--ttl", "5", "--", "echo", "touch", "done"]) == 2
+    assert "NAME before --" in capsys.readouterr().err
