@@ -89,13 +89,13 @@ def load_machine(name: str, directories: Iterable[Path] = ()) -> Callable[..., o
             sys.path.append(str(directory))
     try:
         module = importlib.import_module(module_name)
+        found = getattr(module, class_name, None)
     except BadConfiguration as error:
         # A decorator of txraft has refused the module's code, and names the remedy itself.
         raise ValueError(f"cannot import {module_name}: {error}") from error
     except Exception as error:
         reason = f"{type(error).__name__}: {' '.join(str(error).split())}"
         raise ValueError(f"cannot import {module_name} ({reason}); {_remedy(error)}") from error
-    found = getattr(module, class_name, None)
     if found is None:
         classes = [each for each in vars(module) if not each.startswith("_")]
         hint = (

@@ -2,12 +2,13 @@
 
 import json
 import sys
+from contextlib import suppress
 
 import pytest
 import pytest_twisted
 from twisted.internet.utils import getProcessOutputAndValue
 
-from raft.errors import BadBackup
+from raft.errors import BadBackup, CommandError
 from raft.testing.processes import twistd
 from tests.integration.load import raft
 from tests.integration.releases import MACHINES, RELEASES, cluster_of, install
@@ -37,10 +38,19 @@ async def main(reactor, addresses, steps):
     client = RaftClient(addresses, reactor=reactor, timeout_seconds=60)
     for step in steps:
         await (client.backup(step) if isinstance(step, str) else client.write(step))
+    if steps:
+        return
+    nodes, ends = [RaftClient([each], reactor=reactor) for each in addresses], ()
+    while len(ends) != 1:
+        found = [await each.status() for each in nodes]
+        ends = {each[key] for each in found for key in ("last_index", "last_applied")}
 
 react(lambda reactor: Deferred.fromCoroutine(main(reactor, *json.loads(sys.argv[1]))))
 """
-"""It runs with the earlier release, whose nodes the present client refuses."""
+"""It runs with the earlier release, whose nodes the present client refuses.
+
+Without steps, it waits until all nodes have applied the whole log.
+"""
 
 
 async def write_with(release, cluster, steps):
@@ -55,8 +65,13 @@ async def write_with(release, cluster, steps):
 async def test_the_data_of_a_release_is_whole(release, kind, make_cluster, connect, monkeypatch):
     async def check(expected):
         """Check the numbers, add one, and check them again after all nodes were killed."""
+
+        async def read():
+            with suppress(CommandError):  # Coordination pauses after a restore.
+                return machine.numbers(await client.read(machine.query))
+
         client = connect(cluster, timeout_seconds=30.0)
-        assert machine.numbers(await client.read(machine.query)) == expected
+        assert await cluster.until(read, 30.0, "the query is refused") == expected
         await client.write(machine.command(99))
         await cluster.wait_until_equal()
         cluster.destroy()
@@ -69,13 +84,14 @@ async def test_the_data_of_a_release_is_whole(release, kind, make_cluster, conne
     cluster = cluster_of(make_cluster, kind, settings={"snapshot_entries": 20})
     monkeypatch.chdir(cluster.directory)
     nodes, commands = cluster.nodes.values(), [*map(machine.command, range(35))]
-    install(nodes, release, kind)
+    # The first releases do not look for a module beside the node's file.
+    install(nodes, [release[0], f"{release[1]}:{cluster.directory}", *release[2:]], kind)
     cluster.start_processes()
     await write_with(release, cluster, [*machine.first, *commands[:30], "backup", *commands[30:]])
     is_former = kind in ("Replicated", "Coordinated")
     convert = "convert", "--machine", MACHINES["Durable"].name
     if is_former and RELEASES["0.1-classes"] not in release[1]:
-        await cluster.wait_until_equal()
+        await write_with(release, cluster, [])
         await cluster.stop()
     else:
         cluster.destroy()
