@@ -13,7 +13,7 @@ class Account:
 
 class Ledger(Durable):
     accounts: Table[int, Account]
-    fee_cents: int = 500
+    FEE_CENTS = 500
     by_email = Index[str, int, Account]("accounts", lambda _, row: row.email.lower(), unique=True)
 
     @command
@@ -22,11 +22,12 @@ class Ledger(Durable):
 
     @command(cron="@monthly")
     def charge_all(self) -> None:
-        start_pass("fees", self.accounts, self.charge)
+        if not start_pass("fees", self.accounts, self.charge):
+            raise RuntimeError("the last month's fees are still being charged")
 
     @command
     def charge(self, number: int) -> None:
-        self.accounts[number].cents += self.fee_cents
+        self.accounts[number].cents += self.FEE_CENTS
         self.enqueue("receipts", number, attempts=10)
 
     @query

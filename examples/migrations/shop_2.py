@@ -18,7 +18,7 @@ class Shop(Durable, version=2):
 
     @migration(2)
     def convert_prices(self) -> None:
-        convert_rows(self.orders, lambda row: {"price": Decimal(row["price"])})
+        convert_rows(self.orders, lambda row: {"price": Decimal(row.price)})
 
     @command
     def place(self, number: int, order: Order) -> None:

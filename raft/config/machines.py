@@ -15,6 +15,7 @@ from pathlib import Path
 from raft.config.readers import as_text, nearest, shown
 from raft.errors import BadConfiguration
 from raft.interfaces import IStateMachine
+from raft.replica.machine import remedy_for
 
 MACHINES: Mapping[str, str] = {
     "kv": "raft.machines.kv:KeyValueStore",
@@ -109,7 +110,6 @@ def load_machine(name: str, directories: Iterable[Path] = ()) -> Callable[..., o
     if not isinstance(found, type) or not is_machine:
         raise ValueError(
             f"{module_name}:{class_name} does not implement raft.interfaces.IStateMachine; "
-            "write @implementer(IStateMachine) above the class, or derive it from "
-            "raft.objects.Durable"
+            f"{remedy_for(found)}"
         )
     return found

@@ -206,6 +206,15 @@ def test_a_wrong_migration_halts_the_deploy_until_its_row_is_corrected(start):
     assert until(lambda: shop.see("dict(self.prices)") == {"tea": 3, "water": 0}, 30)
 
 
+def test_a_rehearsal_fails_without_the_space_for_the_backup(start):
+    shop = start(3)
+    first, other, _ = shop.nodes
+    greedy = "import raft.objects.node.migration_backup as backup; backup.COPIES = 1 << 60"
+    shop.deploy(f"{migrating()}\n{greedy}\n", first)
+    assert "free space" in shop.problem(other, "rehearsal")
+    assert not is_ready(first)
+
+
 def test_a_migration_that_ends_the_process_does_not_keep_two_nodes_crashing(start, tmp_path):
     shop = start(3)
     first, second, former = shop.nodes

@@ -15,6 +15,7 @@ from twisted.internet.threads import deferToThread
 from raft import RaftClient
 from raft.blocking import BlockingClient
 from raft.cli import main as cli
+from raft.coordination import Coordination
 from raft.errors import BadConfiguration, Unauthorized
 from raft.objects import BlockingProxy, DeferredProxy, Durable, Refusal, Table, command, query
 from raft.security.keys import Keyring
@@ -124,6 +125,27 @@ async def test_only_an_admin_sees_and_changes_data_and_is_named(nodes, logged_te
             await writer.write(["$data", *words])
         await admin.write(["$data", *words])
     assert "admin/ada has used raft data to set the row 'A1' of 'orders'" in logged_texts
+    await writer.close()
+    await admin.close()
+
+
+async def test_only_an_admin_sees_the_text_of_a_jobs_error(nodes):
+    node = await nodes.alone(machine=Hall(), http_endpoint=LOOPBACK, http_api=True)
+    writer, admin = nodes.client("writer/x"), nodes.client("admin/ada")
+    async with Coordination(writer) as coordination:
+        await (queue := coordination.queue("sms")).put(1, attempts=1)
+        with pytest.raises(OSError, match="secret"):
+            async with queue.get():
+                raise OSError(
+                    "503 for 'https://me:secret@example.org/a?key=secret', url: /b?k=secret"
+                )
+    query = ["failed", "sms", 9, 0, True]
+    text = "OSError: 503 for 'https://...@example.org/a?...', url: /b?..."
+    assert [(await each.read(query))[0][2] for each in (writer, admin)] == ["OSError", text]
+    for who, expected in ("reader/x", "OSError"), ("admin/x", text):
+        context = nodes.standard_context(who)
+        _, answer = await post(node, "/v1/read", query, context=context)
+        assert answer["result"][0][2] == expected
     await writer.close()
     await admin.close()
 

@@ -342,19 +342,21 @@ def failed(
     queue: str,
     limit: int,
     after: int = 0,
-    errors: bool = False,
+    errors: bool | str = False,
     delayed: bool = False,
 ) -> list[list[Any]]:
     """Return a page of `[item, value]` for the items that have no attempts left.
 
-    With `errors`, each row also has the item's last error, or None. With `delayed`, the page is of
-    the delayed items instead, and each row ends with the attempts used and the seconds left.
+    With `errors`, each row also has the item's last error, or None; with "class", only its class.
+    With `delayed`, the page is of the delayed items instead, and each row ends with the attempts
+    used and the seconds left.
     """
 
     def describe(id: int) -> list[Any]:
         row, note = state.items[id], state.notes.get(id) or NoteRow()
         wait = [row.attempt, checks.seconds_left(state, row.due)] if delayed is True else []
-        return [id, row.value, *[note.error or None] * (errors is True), *wait]
+        error = note.error if errors is True else note.error.partition(":")[0]
+        return [id, row.value, *[error or None] * bool(errors), *wait]
 
     index = state.delayed_items if delayed is True else state.failed_items
     later = index.after(Queued(checks.name(queue), checks.whole("after", after)))

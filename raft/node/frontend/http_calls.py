@@ -116,7 +116,12 @@ class HttpCalls:
         return self._retried(timeout, lambda left: write(left).addCallback(answer))
 
     def read(
-        self, payload: bytes, timeout: float | None, consistency: str, sent: Deferred[None]
+        self,
+        payload: bytes,
+        timeout: float | None,
+        consistency: str,
+        sent: Deferred[None],
+        name: Principal | None,
     ) -> Deferred[bytes]:
         """Fire with the encoded answer to an encoded query, retrying through an election.
 
@@ -124,6 +129,8 @@ class HttpCalls:
         """
         once = self.once
         once.codec.check(payload)
+        if name is not None and self.tls is not None:
+            payload = NamedCaller(name, self.tls, once.codec, once.context.calls).permitted(payload)
         response = _Response(once.context.answer_budget)
         sent.addCallback(response.end)
 

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Final, NoReturn
 
-from raft.codec import WIDE_BYTES, Codec, collector_paused
-from raft.errors import CommandError, Unauthorized
+from raft.codec import PLAIN, WIDE_BYTES, Codec, collector_paused
+from raft.errors import CommandError, RaftError, Unauthorized
 from raft.formats.records import NONCE_BYTES
 from raft.node.requests.answers import as_received
 from raft.node.watchdog.calls import MachineCalls
@@ -73,6 +74,21 @@ class NamedCaller:
         except Exception:
             # If the state machine cannot classify a command, only admins may write it.
             return False
+
+    def permitted(self, query: bytes) -> bytes:
+        """Return the encoded query that runs for this caller.
+
+        The text of a job's error may have a secret of its worker, so only admins get it.
+        """
+        if b"failed" not in query or RANKS[self.name.role] >= RANKS["admin"]:
+            return query
+        replica = self._calls.replica
+        if replica.class_machine is not None or hasattr(replica.machine, "_queue_status"):
+            with suppress(RaftError):
+                match PLAIN.decode(query):
+                    case ["failed", _, _, _, True, *rest] as words:
+                        return PLAIN.encode([*words[:4], "class", *rest])
+        return query
 
     def marked(self, nonce: bytes) -> bytes:
         """Return `nonce` with its second half replaced by a hash that binds it to this caller.

@@ -42,11 +42,15 @@ class MigrationBackup:
     def _path(self) -> str:
         return os.path.abspath(os.path.join(self.context.settings.data_directory, FILE_NAME))
 
-    def save(self) -> Deferred[None]:
-        """Replace the backup with one of the present state. A failure is only logged."""
+    def lack_of_space(self) -> str:
+        """Return why this node could not save a backup now, or ""."""
+        return _lack_of_space(self._path, COPIES * self.state_bytes())
+
+    def save(self) -> Deferred[str]:
+        """Replace the backup with one of the present state; fire with why that failed, or ""."""
         return Deferred.fromCoroutine(self._save())
 
-    async def _save(self) -> None:
+    async def _save(self) -> str:
         in_thread = self.backups.snapshots.threads.call
         new_path = f"{self._path}.new"
         try:
@@ -55,10 +59,10 @@ class MigrationBackup:
             await self.backups.save(new_path, TIMEOUT_SECONDS, is_recorded=False)
             await in_thread(os.replace, new_path, self._path)
         except Exception as error:
-            _log.warn("The migration runs without a backup: {cause}", cause=cause_of(error))
-        else:
-            text = "The state from before the migration is in {path}, for {days} days"
-            _log.info(text, path=self._path, days=KEPT_DAYS)
+            return cause_of(error)
+        text = "The state from before the migration is in {path}, for {days} days"
+        _log.info(text, path=self._path, days=KEPT_DAYS)
+        return ""
 
     def update(self) -> None:
         """Delete an expired backup, at the end of a turn."""
@@ -70,8 +74,13 @@ class MigrationBackup:
 def _prepare(path: str, needed_bytes: int) -> None:
     with suppress(FileNotFoundError):
         os.remove(path)
-    if shutil.disk_usage(os.path.dirname(path)).free < needed_bytes:
-        raise StorageFull(f"the disk has less than {needed_bytes:,} bytes free")
+    if lack := _lack_of_space(path, needed_bytes):
+        raise StorageFull(lack)
+
+
+def _lack_of_space(path: str, needed_bytes: int) -> str:
+    is_short = shutil.disk_usage(os.path.dirname(path)).free < needed_bytes
+    return f"the disk has less than {needed_bytes:,} bytes free" if is_short else ""
 
 
 def _delete_expired(path: str) -> None:

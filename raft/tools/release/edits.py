@@ -54,7 +54,7 @@ def edits_in(edit: Edit, retired: Collection[str]) -> Iterator[Edit]:
 def _edits_of_records(before: Shape, after: Shape, retired: Collection[str]) -> Iterator[Edit]:
     for old, new in record_pairs(before, after):
         renamed = renamed_fields(old.fields, new.fields, new.classes, retired)
-        successors = {former: new.fields[name].names[-1] for name, former in renamed.items()}
+        successors = {each.former: each.name for each in renamed.values()}
         for key in sorted(old.fields.keys() | new.fields.keys()):
             name = f"{new}.{(old.fields | new.fields)[key].names[-1]}"
             parts = old.fields.get(key), new.fields.get(key)

@@ -145,6 +145,7 @@ def _expanded(world, code):
     item = "row[0]" if "in list" in world.row else "row"
     amount = "row * 10" if world.row == "number" else f"{item}['amount'] * 10"
     amount = f"str({amount})" if "amount" in world.edits else amount
+    typed_amount = amount.replace("['amount']", ".amount")
     whole = f"{{**{f'kept({item})' if 'retired' in world.edits else item}, 'amount': {amount}}}"
     note = item.replace("row", "T[key]") + ("['note']" if world.has_dicts else ".note")
     edits = {
@@ -159,6 +160,7 @@ def _expanded(world, code):
         "CHANGES": _listed(world, f"{{'amount': {amount}}}"),
         "NOTE": _listed(world, f"{{'note': {item}['name']}}"),
         "WHOLE": amount if world.row == "number" else _built(world, whole),
+        "JOINED": _listed(world, f"ITEM | {{'amount': {typed_amount}}}"),
         "FORGETS": _built(world, f"{{'name': ITEM['name'], 'amount': {amount}, 'note': ''}}"),
         "ITEM": item,
         "T": "self.rows",

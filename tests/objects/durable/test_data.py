@@ -181,7 +181,7 @@ def test_a_new_leader_imports_nothing(raft, cluster, tmp_path, monkeypatch, afte
     write = Client.write
 
     def interrupted(self, command, timeout=None):
-        if command[1] == after and command[4] is not True:
+        if command[1].startswith(after) and command[4] is not True:
             cluster.crash(cluster.leader)
             monkeypatch.setattr(Client, "write", write)
         return write(self, command, 10)
@@ -227,6 +227,24 @@ def test_a_row_that_an_older_release_cannot_read_is_named_and_can_be_corrected(r
     assert "Ada" in raft("scan", "seats")
 
 
+def test_a_stored_value_is_overwritten_unnamed_only_with_replace(raft, tmp_path):
+    def stored():
+        return [
+            tuple(it["value"].values())[:2] for it in json.loads(raft("scan", "seats", "--json"))
+        ]
+
+    raft("set", "seats", "a", '{"name": "a", "price": "2"}')
+    assert "--replace" in raft("set", "seats", "a", '{"name": "b"}', code=1)
+    (tmp_path / "given").write_text(lines_of(("0", {"name": "0"}), ("a", {"name": "c"})))
+    assert "line 2 differs" in raft("import", "seats", "given", code=1)
+    assert stored() == [("a", "2")]
+    raft("set", "seats", "a", '{"name": "b"}', "--replace")
+    assert stored() == [("b", "0")]
+    raft("import", "seats", "given", "--replace")
+    raft("import", "seats", "given")
+    assert stored() == [("0", "0"), ("c", "0")]
+
+
 def test_an_older_release_keeps_the_fields_that_it_lacks(raft, cluster, tmp_path):
     older = cluster.code
     newer = load(PRELUDE + SOURCE.replace("Decimal(0)\n\n", "Decimal(0)\n    row: int = 0\n\n", 1))
@@ -235,7 +253,7 @@ def test_an_older_release_keeps_the_fields_that_it_lacks(raft, cluster, tmp_path
         raft("set", "seats", key, '{"name": "a", "row": 7}')
     roll_out(cluster, older)
     (tmp_path / "given").write_text(lines_of(("a", {"name": "imported"})))
-    raft("import", "seats", "given")
+    raft("import", "seats", "given", "--replace")
     raft("set", "seats", "b", '{"name": "set"}')
     roll_out(cluster, newer.Hall)
     rows = [each["value"] for each in json.loads(raft("scan", "seats", "--json"))]

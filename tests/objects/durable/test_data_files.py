@@ -72,7 +72,9 @@ def test_a_backup_answers_as_its_cluster_did(raft, cluster, monkeypatch):
     source = SOURCE.replace("name: str", "guest: str | date\n    paid: bool = True")
     renamed = '(Durable, renamed={"Booking.guest": "name", "places": "seats"})'
     source = source.replace("seats", "places").replace("(Durable)", renamed)
-    roll_out(cluster, load(PRELUDE + source.replace("price: Decimal", "price: Decimal | str")).Hall)
+    roll_out(
+        cluster, load(PRELUDE + source.replace("price: Decimal", "price: Decimal | None")).Hall
+    )
     raft("set", "takings", "7")
     requests = [
         ["export", "places"],

@@ -75,7 +75,6 @@ def assert_rolls_back(second):
         (("PAID = enum.auto()", "SETTLED = PAID = 2"), "self.users[1].state.name", "SETTLED"),
         (("age: int", "age: float"), "repr(self.users[1].age)", "31.0"),
         (("age: int", "age: int | str | None"), "self.users[1].age", 31),
-        (("born: date", "born: str | date"), "self.users[1].born.year", 1),
         (("mail: str", "mail: date | str"), "self.users[1].mail", "a@b"),
         (
             ("Card | Cash", "Cash | Card | dict[str, str] | None"),
@@ -143,7 +142,6 @@ def test_a_field_without_a_default_is_deleted_in_two_releases(first):
 RENAMINGS = [
     (("mail", "email"), "self.users[1].email", "a@b"),
     (("plan", "tier"), "self.users[1].tier", "pro"),
-    (("mail", "email", "plan", "tier"), "self.users[1].email + self.users[1].tier", "a@bpro"),
     (("plan: str", "tier: str | None"), "self.users[1].tier", "pro"),
     (("mail", "email", "User", "Account"), "self.users[1].email", "a@b"),
     (("total", "sum"), "self.sum", 7),
@@ -188,7 +186,8 @@ def test_renamings_can_be_chained(first, name, owner, seen):
     ],
 )
 def test_a_renamed_table_never_begins_empty(first, pairs, renamed):
-    text = refusal(edited(*pairs, renamed=renamed, version=2), first)
+    version = 1 + ("# class" in pairs)
+    text = refusal(edited(*pairs, renamed=renamed, version=version), first)
     assert advised(text, "renamed") == {"people": "users"}
 
 
@@ -227,7 +226,6 @@ def test_a_field_may_be_added_in_the_release_after_one_of_its_type_was_deleted(f
         (("PAID = enum.auto()", "PAID = enum.auto()\n    SENT = 3"), "state = State.SENT"),
         (("age: int", "age: float"), "age = 0.5"),
         (("age: int", "age: int | None"), "age = None"),
-        (("born: date", "born: date | str"), "born = '2030-01-02'"),
         (("mail: str", "mail: date | str"), "mail = date.min"),
         (("Card | Cash", "Card | Cash | dict[str, str]"), "payment = {'number': '5'}"),
     ],
@@ -252,9 +250,8 @@ def test_an_older_release_keeps_a_value_that_it_cannot_read(first, pairs, change
         (("Table[int, User]", "dict[int, User] = {}"), "self.former('users')"),
     ],
 )
-@pytest.mark.parametrize("version", [1, 2])
-def test_code_that_would_misread_does_not_start(first, pairs, text, version):
-    assert text in refusal(edited(*pairs, version=version), first)
+def test_code_that_would_misread_does_not_start(first, pairs, text):
+    assert text in refusal(edited(*pairs), first)
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ import functools
 class User:
     name: str
     rank: int = 0
-def user_of(row): return User(row["name"])
+def user_of(row): return {"name": row.name}
 def convert(table): convert_rows(table, user_of)
 def by_default(table, function=convert_rows): function(table, user_of)
 ALIAS, LISTED, PARTIAL = convert_rows, [convert_rows], functools.partial(convert_rows)

@@ -81,7 +81,7 @@ class History:
             self.deleted.add(field.number)
             if kind == "replace":
                 self.replaced.add(field.number)
-                migration = f"[row[{field.name!r}] for _, row in self.former('rows')]"
+                migration = f"[row.{field.name} for _, row in self.former('rows')]"
         if kind == "replace":
             # In one release, the node could take the two fields for a renamed one.
             self.start(copy.deepcopy(program))

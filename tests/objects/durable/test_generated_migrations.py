@@ -3,8 +3,8 @@
 The model:
 
 1. A table is a dict, and `self.former` has its rows from before that migration.
-2. `convert_rows` makes one row of each former row, unless the migration has deleted it. Straight
-   after `clear()`, it fills the table again.
+2. `convert_rows` makes one row of each former row. Straight after `clear()`, it fills the table
+   again. `row | {...}` is that former row with those changes, wherever it is stored.
 3. If the type has changed, the rows that the migration never stores are dropped. The table must
    not look empty before the call of `self.former`, or deny a row that `convert_rows` brings in.
 4. A field that the migration never names keeps its value, whatever a constructor does.
@@ -262,6 +262,29 @@ STEPS = {
         COLLECT + "for (key, _), (_, row) in zip(former, former[::-1]): T[K(N(key))] = WHOLE",
         Model.reverse,
     ),
+    "joined": ("convert_rows(T, lambda row: JOINED)", lambda it: it.convert(whole=it.whole)),
+    "joined and keys": (
+        f"convert_rows(T, lambda row: JOINED, {SHIFT})",
+        lambda it: it.convert(whole=it.whole, new_key=shifted),
+    ),
+    "loop joined": ("for key, row in FORMER: T[K(N(key))] = JOINED", Model.loop),
+    "shift joined": ("RECIPE: T[K(N(key) + 1)] = JOINED", lambda it: it.loop(shifted, clears=True)),
+    "drop joined": (
+        "RECIPE:\n    if N(key) != 2: T[K(N(key))] = JOINED",
+        lambda it: it.loop(without_2, clears=True),
+    ),
+    "merge joined": (
+        "RECIPE:\n    if (key := K(N(key) | 1)) in T: EDIT\n    else: T[key] = JOINED",
+        lambda it: it.loop(lambda key: key | 1, clears=True, merges=True),
+    ),
+    "reverse joined": (
+        COLLECT + "for (key, _), (_, row) in zip(former, former[::-1]): T[K(N(key))] = JOINED",
+        Model.reverse,
+    ),
+    "move out joined": (
+        "for key, row in FORMER: self.archive[N(key)] = JOINED\nT.clear()",
+        Model.move_out,
+    ),
     "move out": ("for key, row in FORMER: self.archive[N(key)] = WHOLE\nT.clear()", Model.move_out),
     "move in": ("for n, _ in self.former('imports'): T[K(n)] = ADDED", lambda it: it.add(30)),
     "then": ("THEN", Model.next_migration),
@@ -270,18 +293,12 @@ STEPS = {
 
 
 def is_sensible(world, steps):
-    """Leave out what a kind of row cannot do, and what the manual says is not checked."""
+    """Leave out what a kind of row cannot do."""
     code = " ".join(STEPS[each][0] for each in steps)
-    if not world.has_fields and re.search("CHANGES|NOTE|FORGETS", code):
+    if not world.has_fields and re.search("CHANGES|NOTE|FORGETS|JOINED", code):
         return False
     # A migration that names the pin may change it.
     if "pops" in steps and ("optional" not in world.row or re.search("FORGETS|THEN", code)):
-        return False
-    # Rows in another table are not checked, nor are the copies of rows that stay under other keys.
-    has_copies = re.search(r"new_key.*for key, row in (list\()?FORMER", code, re.DOTALL)
-    if (has_copies or "move out" in steps) and (
-        world.row in ("salted", "aliased") or "forgets" in steps
-    ):
         return False
     return "then" not in (steps[0], steps[-1]) and steps.count("then") < 2
 
@@ -332,7 +349,6 @@ def test_no_random_migration_is_silently_wrong(seed, monkeypatch):
         # Rows are then stored early, as those of a large table are.
         monkeypatch.setattr(unit, "KEPT_ROWS", 1)
         monkeypatch.setattr(migration_unit, "KEPT_ROWS", 1)
-        monkeypatch.setattr(migration_unit, "RECENT_ROWS", 1)
     for world, steps in random_programs(Random(seed), 15):
         outcome(world, steps)
 
@@ -348,6 +364,7 @@ def test_no_migration_of_two_steps_is_silently_wrong(edits, first):
 
 
 RECIPES = ["changes"], ["changes", "edit all"], ["changes and keys"]
+JOINING_RECIPES = ["joined"], ["drop joined"], ["merge joined"], ["move out joined"]
 REBUILDING_RECIPES = ["whole"], ["whole and keys"], ["drop"], ["merge"]
 
 
@@ -358,20 +375,20 @@ REBUILDING_RECIPES = ["whole"], ["whole and keys"], ["drop"], ["merge"]
 )
 def test_the_recipes_of_the_guide_run_with_each_kind_of_row(row, edits):
     world = World(row, edits=edits)
-    recipes = *RECIPES, *REBUILDING_RECIPES, *[["new keys"]] * (not edits)
+    recipes = *RECIPES, *JOINING_RECIPES, *REBUILDING_RECIPES, *[["new keys"]] * (not edits)
     for steps in (each for each in recipes if is_sensible(world, each)):
         refusal = outcome(world, steps)
-        if row in ("salted", "aliased") and steps in REBUILDING_RECIPES:
-            assert "would change" in refusal
-        elif "optional" in row and "changes" in steps[0]:
+        if row in ("pydantic", "salted", "aliased") and steps in REBUILDING_RECIPES:
+            assert "may change stored values" in refusal
+        elif "in list" in row and (
+            steps in RECIPES or (world.has_dicts and steps in REBUILDING_RECIPES)
+        ):
+            assert "does not say which item" in refusal
+        elif "optional" in row and steps in RECIPES:
             # That dict could be a whole row too.
-            assert "lacks the stored key" in refusal
+            assert "may be meant to remove" in refusal
         else:
             assert refusal is None, steps
-
-
-def test_an_incomplete_dict_is_not_taken_for_changes_of_a_row_that_was_edited():
-    assert "it is missing" in outcome(World("TypedDict"), ["edit", "forgets"])
 
 
 NESTED = """
@@ -399,7 +416,7 @@ NESTED_RECIPE = """
     def convert_invoices(self):
         convert_rows(self.invoices, lambda row: {
             "address": {"postcode": f"{row['address']['postcode']:05}"},
-            "lines": [{"price": Decimal(line["price"])} for line in row["lines"]],
+            "lines": [line | {"price": Decimal(line.price)} for line in row.lines],
         })
 """
 

@@ -4,6 +4,7 @@ Both must accept the same commands, and end with the same rows.
 """
 
 import copy
+import itertools
 import random
 import re
 import sqlite3
@@ -289,16 +290,24 @@ def test_a_class_accepts_the_same_commands_as_sqlite(seed, has_node):
 def test_each_row_of_a_pass_is_judged_like_a_transaction(seed):
     rng, kind = random.Random(seed), module_of(SOURCE).App
     with closing(Database()) as database, InProcessCluster(kind, nodes=1) as cluster:
-        app, refused_count = type("Remote", (BlockingProxy, kind), {})(cluster), 0
+        app, refused = type("Remote", (BlockingProxy, kind), {})(cluster), []
         for _ in range(5):
-            app.run_in_pass(commands := [draw_steps(rng) for _ in range(100)])
+            app.run_in_pass(left := [draw_steps(rng) for _ in range(100)])
             cluster.advance(1)
-            refused_count += sum(bool(database.run(each)) for each in commands)
+            for number in itertools.count():
+                refused += (outcomes := [bool(database.run(each)) for each in left])
+                left = [*itertools.compress(left, outcomes)][::-1]
+                if number and all(outcomes):
+                    break
             assert app.rows() == database.rows()
         (counts,) = (
             it for it in cluster.nodes["n1"].status()["methods"] if it["name"] == "run_row"
         )
-    assert (counts["calls"], counts["refusals"], counts["failures"]) == (500, refused_count, 0)
+    assert (counts["calls"], counts["refusals"], counts["failures"]) == (
+        len(refused),
+        sum(refused),
+        0,
+    )
 
 
 @pytest.mark.parametrize("seed", ci_and_deep(range(30), 1))

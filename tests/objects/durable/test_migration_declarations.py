@@ -224,5 +224,5 @@ class App(Durable, version=2):
     if indent is None:
         assert IStateMachine(module.App()).served.plan.migrations == {}
         return
-    with pytest.raises(BadConfiguration, match=r"move\(\) in line \d+ of misplaced would never"):
-        IStateMachine(module.App())
+    with pytest.raises(BadConfiguration, match="directly in the body of the class"):
+        IStateMachine(module.App()).served.check_migrations(1)

@@ -55,11 +55,12 @@ def test_convert_rows_keeps_each_key(first):
     ("body", "text", "row"),
     [
         (CONVERT.format("Item(int(row['price']))"), "ValueError, in tests.", "items[(2, 'b')]"),
-        (CONVERT.format("row.update(price=1)"), "has returned None", "items[(1, 'a')]"),
+        (CONVERT.format("row.update(price=1)"), "a former row cannot change", "items[(1, 'a')]"),
+        (CONVERT.format("None"), "has returned None", "items[(1, 'a')]"),
         (CONVERT.format("Item(row['price'])"), "expected int", "items[(1, 'a')]"),
         ("convert_rows('items', dict)", "TypeError", ""),
         ("list(self.items); list(self.former('items'))", "it is empty until", ""),
-        ("for _, row in self.former('items'): row['price'] = 1", "and stored none", ""),
+        ("list(self.former('items'))", "has stored no row", ""),
     ],
 )
 def test_a_mistake_is_refused_with_its_row(first, body, text, row):

@@ -68,15 +68,14 @@ def migrated(*steps):
 
 @pytest.mark.parametrize("first", [strip, strip_in_place])
 @pytest.mark.parametrize("second", [lower, lower_whole])
-def test_a_conversion_may_not_undo_an_earlier_step(first, second, logged_errors):
-    with pytest.raises(RaftError, match="make both changes in one function"):
+def test_a_conversion_must_be_the_first_use_of_its_table(first, second, logged_errors):
+    with pytest.raises(RaftError, match="must be the first use of members"):
         migrated(first, second)
     logged_errors.flush()
 
 
-@pytest.mark.parametrize("first", [strip, strip_in_place])
-def test_steps_on_other_fields_and_repeated_steps_add_up(first):
-    assert migrated(first, title, strip) == Member("ADA@x", "Ada")
+def test_rows_can_be_changed_in_place_after_their_conversion():
+    assert migrated(title, strip_in_place) == Member("ADA@x", "Ada")
 
 
 def test_a_failure_names_no_row_of_an_internal_table(logged_errors):

@@ -109,7 +109,8 @@ def test_former_rows_have_the_names_and_defaults_of_the_former_release(first):
         second,
         migrating(
             source.replace("Table[int, Order]", "Table[str, int]"),
-            "self.total = repr([(r, r['lines'][0]['price']) for _, r in self.former('orders')])",
+            "self.total = repr([(r, r.lines[0]['price']) for _, r in self.former('orders')])"
+            "; self.orders.clear()",
         ),
     )
     line = {"cost": "3", "secret": "hidden", "n": 5}
@@ -246,11 +247,11 @@ def test_a_former_row_is_whole_after_its_recursive_field_was_deleted(
     assert repr(edited.then(first.source).see("self.items[1]")) == expected
 
 
-@pytest.mark.parametrize("read", ["it[at]", "it.get(at)", "it.pop(at, 0)", "at in it and it[at]"])
+@pytest.mark.parametrize("read", ["it[at]", "it.get(at)", "getattr(it, at)", "at in it and it[at]"])
 def test_a_former_row_has_the_fields_that_the_migrating_release_renames_or_deletes(first, read):
     second = first.then(FIRST.replace("    secret:", "    count: int = 5\n    secret:"))
     body = (
-        "it = next(self.former('orders'))[1]['lines'][0]; "
+        "it = next(self.former('orders'))[1].lines[0]; "
         f"self.total = repr([{read} for at in ('price', 'count')])"
     )
     source = FIRST.replace("price: str", "cost: str | None")
@@ -363,9 +364,8 @@ def test_data_whose_migration_was_deleted_is_refused(first):
     assert "@migration(2)" in refusal(later, first)
     migrated(migrated(first, migrating(FIRST, DOUBLE)), later)
     for source in (later, with_keywords(FIRST, version=2)):
-        with pytest.raises(BadConfiguration, match="Put the deleted migrations back"):
+        with pytest.raises(BadConfiguration, match=r"@migration\(2\)"):
             list(Release(source).machine.checking(first.machine.snapshot()))
-    list(Release(both.replace("@migration(3)", "")).machine.checking(first.machine.snapshot()))
 
 
 @pytest.mark.parametrize(

@@ -220,7 +220,8 @@ def test_unset_fields_outlast_a_rollback_a_new_field_and_a_migration():
     release = Release(old).then(new).do("self.rows[1] = Row(size='1')")
     release = release.then(old).do("self.rows[1].size = '2'")
     last = source(*USER, "size: int = 0", "added: bool = False")
-    release = release.then(migrating(last, "convert_rows(self.rows, Row.model_validate)"))
+    body = "convert_rows(self.rows, lambda row: {'size': int(row.size)})"
+    release = release.then(migrating(last, body))
     release.migrate()
     assert release.proxy.find(1).model_dump(exclude_unset=True) == {"size": 2}
 

@@ -100,11 +100,9 @@ DOUBLED = "@command\n    @Doubled\n    def add(self) -> None: self.money += 1"
     [DOUBLED, "@command\n    @functools.wraps(Base.add)\n    def add(self): self.money = 7"],
     ids=["object", "override"],
 )
-def test_a_wrapper_that_never_runs_gets_a_warning(add):
-    with pytest.warns(RuntimeWarning, match=r"\.add directly, and never runs") as warned:
-        node = node_of(DECORATED % ("function", f"{add}\n    alias = add"))
-    assert ["methods.py" in each.filename for each in warned] == [False]
-    assert totals(node, "add", "alias") == [1, 2]
+def test_a_wrapper_that_copies_attributes_runs(add):
+    node = node_of(DECORATED % ("function", f"{add}\n    alias = add"))
+    assert totals(node, "add", "alias") == ([2, 6] if add == DOUBLED else [7, 7])
 
 
 @pytest.mark.parametrize(("add", "money"), [(DOUBLED, 2), ("add = command(Base.add)", 1)])
@@ -167,7 +165,7 @@ def test_a_command_that_is_overridden_without_its_decorator_is_named():
         "    @command\n    def add(self) -> None:\n        super",
         "    def add(self):\n        super",
     )
-    with pytest.raises(BadConfiguration, match=r"App\.add overrides.*@command"):
+    with pytest.raises(BadConfiguration, match=r"App\.add.*write @command"):
         proxy_of(source, node_of(source))[0].add()
 
 

@@ -1,18 +1,17 @@
-"""The warning for an index whose function reads the clock or random numbers.
+"""Finds an index whose function reads the clock or random numbers.
 
-It is only a warning, because the result may not depend on them, as when the function logs.
+That is refused only in the application's own code, because a library may read them to log.
 """
 
 from __future__ import annotations
 
 import sys
+from types import FrameType
 from typing import Any, Final
 
-from twisted.logger import Logger
-
+from raft.errors import CommandError
 from raft.objects.durable.indexes.definition import Definition
-
-_log = Logger()
+from raft.objects.isolation.libraries import is_application
 
 WATCHED_EVENTS: Final = 2000
 """How many calls and returns are watched. That is slow, and may delay an interrupt."""
@@ -22,38 +21,41 @@ _IMPURE_BUILTINS: Final = frozenset(
 )
 
 
-def warn_if_impure(definition: Definition) -> None:
-    """Watch the first calls of an index's function, and log if one reaches such a built-in."""
+def watch_purity(definition: Definition, own_module: str) -> None:
+    """Watch the first calls of an index's function; let all fail if one uses such a built-in."""
     function = definition.function
     events_left = WATCHED_EVENTS
     used: list[str] = []
 
-    def observe(_frame: object, event: str, called: Any) -> None:
+    def observe(frame: FrameType, event: str, called: Any) -> None:
         nonlocal events_left
         events_left -= 1
         if events_left <= 0:
             sys.setprofile(None)
         if event == "c_call" and called.__qualname__ in _IMPURE_BUILTINS:
-            used.append(called.__name__)
+            definition.is_impure = True
+            module = frame.f_globals.get("__name__", "")
+            if is_application(module, frame.f_code.co_filename, own_module):
+                used.append(called.__name__)
 
     def watched(key: object, row: object) -> object:
+        found = None
         if sys.getprofile() is not None:
-            return function(key, row)
-        try:
-            sys.setprofile(observe)
-            return function(key, row)
-        finally:
-            sys.setprofile(None)
-            if used or events_left <= 0:
-                definition.function = function
-            if used:
-                definition.is_impure = True
-                _log.warn(
-                    "The function of the index {name} uses `{word}`. It runs only when a row "
-                    "changes, so it must depend on nothing else; index a stored date, and compare "
-                    "it with range()",
-                    name=definition.name,
-                    word=used[0],
-                )
+            found = function(key, row)
+        elif not used:
+            try:
+                sys.setprofile(observe)
+                found = function(key, row)
+            finally:
+                sys.setprofile(None)
+                if events_left <= 0 and not used:
+                    definition.function = function
+        if used:
+            raise CommandError(
+                "bad-value",
+                f"the function of the index {definition.name} uses `{used[0]}`, but runs only when "
+                "a row changes; index a stored date, and compare it with range()",
+            )
+        return found
 
     definition.function = watched

@@ -1,92 +1,138 @@
-"""Warns when a command changes an attribute of a helper object, which no node stores.
-
-Such an attribute may be a cache or a metric, so the command does not fail.
-"""
+"""Finds a command's change of a helper's attribute or of a class variable, which no node stores."""
 
 from __future__ import annotations
 
 import inspect
+import itertools
 import sys
-from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
-from operator import is_
 from typing import Any, Final
 
 from raft.objects.base import ClusterObject
-from raft.objects.durable.values.nodes import report_once
+from raft.objects.durable.values.in_place import Images, can_change
+from raft.objects.durable.values.record_classes import cached_names
 from raft.objects.isolation.libraries import is_application
 from raft.objects.methods import Remote
-from raft.objects.table import Table
+from raft.objects.table import MISSING, Table
 
-COMPARED_ITEMS: Final = 200
-"""Of a larger collection, only the length is compared."""
-_COLLECTIONS: Final = frozenset({dict, defaultdict, OrderedDict, Counter, list, set, deque})
-
-Items = tuple[int, list[object]]
-"""The length of a collection, and its items unless it is large."""
-State = list[tuple[str, object, Items | None]]
-"""The name and the value of each attribute, and its items if it is a collection."""
+WATCHED_ITEMS: Final = 200
+"""Of a larger collection only the length is compared, since each command pays for it."""
+_NEUTRAL_BASES: Final = ("builtins", "abc", "typing", "collections", "collections.abc")
 
 
 class Helper:
-    """Compares the attributes of one helper. It calls none of the helper's code."""
+    """The attributes of one object, as they were at the last `take`. It calls none of its code."""
 
-    def __init__(self, path: str, helper: object) -> None:
-        self._path, self._helper = path, helper
+    def __init__(self, path: str, helper: Any) -> None:
+        self.path, self._helper = path, helper
         members = (pair for each in type(helper).__mro__ for pair in vars(each).items())
         self._slots = {at: it for at, it in members if inspect.ismemberdescriptor(it)}
-        self._reported: set[str] = set()
+        self._caches: Collection[str] = cached_names(type(helper))
+        self._taken: dict[str, object] = {}
+        self._images: dict[str, Images] = {}
+        self._sizes: dict[str, object] = {}
 
-    def state(self) -> State:
-        """Return the state of the attributes that were not reported yet."""
-        return [
-            (name, each, _items_of(each) if type(each) in _COLLECTIONS else None)
-            for name, each in self._attributes().items()
-            if name not in self._reported
-        ]
-
-    def _attributes(self) -> dict[str, object]:
+    def attributes(self) -> dict[str, Any]:
+        """Return the present attributes, without the values of cached properties."""
         helper, found = self._helper, {}
         if type(helper).__dictoffset__:
             found = object.__getattribute__(helper, "__dict__").copy()
         for name, slot in self._slots.items():
             with suppress(AttributeError):
                 found[name] = slot.__get__(helper)
+        for name in self._caches:
+            found.pop(name, None)
         return found
 
-    def report_changes(self, before: State) -> None:
-        """Log each attribute that differs. A new one is taken for a cached property."""
-        now = self._attributes()
-        for name, value, items in before:
-            if now.get(name, value) is not value or (items and not _has_items(value, items)):
-                self._reported.add(name)
-                report_once(
-                    f"A command has changed {self._path}.{name}, which is not stored, so a restart "
-                    "or another leader loses it; make it a field, unless it is a cache or a metric"
-                )
+    def assign(self, name: str, value: object) -> None:
+        """Set an attribute, or delete it if `value` is `MISSING`."""
+        if value is MISSING:
+            object.__delattr__(self._helper, name)
+        else:
+            object.__setattr__(self._helper, name, value)
+
+    def take(self) -> None:
+        """Remember the attributes, and the content of those that can change in place."""
+        self._taken, self._images, self._sizes = self.attributes(), {}, {}
+        for name, each in self._taken.items():
+            if can_change(each) and (images := Images()).take([each]) <= WATCHED_ITEMS:
+                self._images[name] = images
+            elif (size := _size_of(each)) is not None:
+                self._sizes[name] = size
+
+    def changed(self) -> str:
+        """Return the name of an attribute that differs, or ""."""
+        now, taken = self.attributes(), self._taken
+        for name, each in now.items():
+            if taken.get(name, MISSING) is not each:
+                return name
+        if len(now) != len(taken):
+            return min(taken.keys() - now.keys())
+        for name, images in self._images.items():
+            if images.changed():
+                return name
+        return next((at for at, it in self._sizes.items() if _size_of(now[at]) != it), "")
+
+    def restore(self) -> None:
+        """Undo all changes but those of a large collection or a counter of `itertools`."""
+        now = self.attributes()
+        for name in now.keys() | self._taken.keys():
+            if now.get(name, MISSING) is not (before := self._taken.get(name, MISSING)):
+                self.assign(name, before)
+        for images in self._images.values():
+            images.restore()
 
 
-def _items_of(value: Any) -> Items:
-    if len(value) > COMPARED_ITEMS:
-        return len(value), []
-    # The methods of an `OrderedDict` would hash the keys, which may run the application's code.
-    items = [*dict.keys(value), *dict.values(value)] if isinstance(value, dict) else [*value]
-    return len(value), items
+class ClassVariables(Helper):
+    """Some attributes of a class."""
+
+    def __init__(self, kind: type, names: Collection[str]) -> None:
+        super().__init__(kind.__name__, kind)
+        self._names = names
+
+    def attributes(self) -> dict[str, Any]:
+        """See `Helper`."""
+        own = vars(self._helper)
+        return {name: own[name] for name in self._names if name in own}
+
+    def assign(self, name: str, value: object) -> None:
+        """See `Helper`."""
+        if value is MISSING:
+            delattr(self._helper, name)
+        else:
+            setattr(self._helper, name, value)
 
 
-def _has_items(value: Any, items: Items) -> bool:
-    length, found = _items_of(value)
-    return length == items[0] and all(map(is_, found, items[1]))
+def _size_of(value: Any) -> object:
+    if type(value) is itertools.count:
+        return repr(value)
+    is_container = issubclass(type(value), dict | list | set | bytearray)
+    return len(value) if is_container else None
 
 
-def helpers_among(attributes: Mapping[str, object], owner: type) -> list[Helper]:
-    """Return a `Helper` for each attribute that is an object of the application's classes."""
-    return [
-        Helper(f"{owner.__name__}.{name}", each)
-        for name, each in attributes.items()
-        if is_unserved(each) or _is_helper_class(type(each), owner.__module__)
-    ]
+def helpers_among(attributes: Mapping[str, object], owner: Any) -> list[Helper]:
+    """Return a `Helper` for each object of the application that `owner` reaches."""
+    kind = type(owner)
+    waiting = [(f"{kind.__name__}.{name}", each) for name, each in attributes.items()]
+    found: dict[int, Helper] = {}
+    for path, value in waiting:
+        for each in _candidates(value):
+            if each is owner or id(each) in found:
+                continue
+            if is_unserved(each) or _is_helper_class(type(each), kind.__module__):
+                found[id(each)] = helper = Helper(path, each)
+                waiting += ((f"{path}.{name}", it) for name, it in helper.attributes().items())
+    return [*found.values()]
+
+
+def _candidates(value: Any) -> Iterator[object]:
+    """Yield a value, or the items of a small collection. `Images` watches a record."""
+    if type(value) in (list, tuple, dict) and len(value) <= WATCHED_ITEMS:
+        items = value.values() if type(value) is dict else value
+        yield from (each for each in items if not can_change(each))
+    else:
+        yield value
 
 
 def is_unserved(value: Any) -> bool:
@@ -100,5 +146,11 @@ def _is_helper_class(kind: type, own_module: str) -> bool:
     # `isinstance` would evaluate a lazy object, such as Django's settings.
     if issubclass(kind, type | ClusterObject | Table):
         return False
-    file = getattr(sys.modules.get(kind.__module__), "__file__", None) or "<none>"
-    return is_application(kind.__module__, file, own_module)
+    # The base from a library, such as a logger or a metric, keeps its own state in the object.
+    bases = [each.__module__ for each in kind.__mro__ if each.__module__ not in _NEUTRAL_BASES]
+    return bool(bases) and all(_is_own(each, own_module) for each in bases)
+
+
+def _is_own(module: str, own_module: str) -> bool:
+    file = getattr(sys.modules.get(module), "__file__", None) or "<none>"
+    return is_application(module, file, own_module)

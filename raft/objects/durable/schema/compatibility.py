@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -19,7 +19,7 @@ class Comparison:
     """Finds why code could not read, or would misread, what one field has stored."""
 
     def __init__(self, field_name: str, retired: Collection[str]) -> None:
-        self._retired = retired
+        self._retired, self._has_callers = retired, bool(field_name)
         self._migrate = f"raise `version`, and convert self.former({field_name!r}) in a @migration"
 
     def problems(self, old: Shape, new: Shape, path: str) -> Iterator[str]:
@@ -30,6 +30,7 @@ class Comparison:
         taken: list[Shape] = []
         for before in old.alternatives:
             if (after := successor(before, new)) is not None:
+                yield from _ambiguities(before, after, new, path) if self._has_callers else ()
                 yield from self._member_problems(before, after, path)
             elif not is_absorbed(before, new):
                 yield self._lost_member(before, old, new, path, taken)
@@ -80,9 +81,8 @@ class Comparison:
         for name, part in new.fields.items():
             before, place = old.fields.get(name), f"{path}.{part.names[-1]}"
             if name in renamings:
-                former = old.fields[renamings[name]]
-                may_retire = part.optional and former.optional
-                yield renaming_text(f"{new}.", part.names[-1], renamings[name], may_retire)
+                former = old.fields[renamings[name].former]
+                yield renamings[name].text(f"{new}.", part.optional and former.optional)
             elif not part.optional and (before is None or (before.optional and not before.default)):
                 yield (
                     f"stored rows may lack {place}: give it a constant default, such as None, or "
@@ -90,13 +90,24 @@ class Comparison:
                 )
             elif before is not None:
                 yield from self.problems(before.shape, part.shape, place)
+        formers = {each.former for each in renamings.values()}
         for name, part in old.fields.items():
-            if not (name in new.fields or part.optional or name in renamings.values()):
+            if not (name in new.fields or part.optional or name in formers):
                 yield (
                     f"{path}.{(name, *part.names)[-1]} is gone, and the former release needs it in "
                     "every row: give it a constant default in one release, and delete it in the "
                     f"next. Or {self._migrate}"
                 )
+
+
+def _ambiguities(before: Shape, after: Shape, new: Shape, path: str) -> Iterator[str]:
+    """Yield a problem if an older caller's value would arrive as another member of a union."""
+    # An untagged string is read as a `str`, and a record is told by its fields.
+    if after.tagged and not before.tagged and before.kind not in ("str", "record"):
+        yield (
+            f"{path} was {before}, and is {new}, whose members are sent alike, so an older "
+            f"caller's {before} could arrive as another type: undo that, and use a new field"
+        )
 
 
 def _reused_numbers(old: Shape, new: Shape, path: str) -> Iterator[str]:
@@ -153,13 +164,42 @@ def _is_plain(shape: Shape) -> bool:
     return is_plain and all(map(_is_plain, shape.items))
 
 
+class Renaming(NamedTuple):
+    """The new field `name` may be the one that is stored as `former`.
+
+    Attributes:
+        candidates: all pairs of a new and a stored name that are as likely, and share one of these.
+    """
+
+    name: str
+    former: str
+    candidates: list[tuple[str, str]]
+
+    def text(self, owner: str, may_retire: bool = True) -> str:
+        """Return the problem with its remedies. `owner` is a record's name with a dot, or ""."""
+        name, former = self.name, self.former
+        if name == former:
+            return f"{owner}{name} is stored under this very name: remove it from `renamed`"
+        entries = " or ".join(f"renamed={{'{owner}{at}': '{it}'}}" for at, it in self.candidates)
+        which = (
+            "that was renamed, write"
+            if len(self.candidates) == 1
+            else "a field was renamed, write the true one of"
+        )
+        other = f". If it is another field, write retired=['{owner}{former}']" if may_retire else ""
+        return (
+            f"{owner}{name} is new, and the stored field {former} is gone. If {which} {entries} in "
+            f"the class statement{other}"
+        )
+
+
 def renamed_fields(
     old: Mapping[str, Part],
     new: Mapping[str, Part],
     classes: Collection[str],
     retired: Collection[str],
-) -> dict[str, str]:
-    """Return the stored name of each new field that may be a missing one, with that one's name.
+) -> dict[str, Renaming]:
+    """Return each new field that may be a missing one, by its stored name.
 
     Such a field would begin with its default, and the application would seem to have lost data.
     """
@@ -179,24 +219,17 @@ def renamed_fields(
     def has_wrong_hint(name: str, former: str) -> bool:
         return not missing[former].gone and name not in added[name].names
 
-    found: dict[str, str] = {}
+    found: dict[str, Renaming] = {}
     for matches in is_known, is_alike, has_wrong_hint:
-        for name in added:
-            for former in missing:
-                if name not in found and former not in found.values() and matches(name, former):
-                    found[name] = former
+        taken = {each.former for each in found.values()}
+        pairs = [(at, it) for at in added for it in missing if at not in found and it not in taken]
+        for name, former in (pairs := [each for each in pairs if matches(*each)]):
+            if name not in found and all(each.former != former for each in found.values()):
+                rivals = [
+                    (added[at].names[-1], it) for at, it in pairs if name == at or former == it
+                ]
+                found[name] = Renaming(added[name].names[-1], former, rivals)
     return found
-
-
-def renaming_text(owner: str, name: str, former: str, may_retire: bool = True) -> str:
-    """Return the problem of the field `name`, which may be the one that is stored as `former`."""
-    if name == former:
-        return f"{owner}{name} is stored under this very name: remove it from `renamed`"
-    other = f". If it is another field, write retired=['{owner}{former}']" if may_retire else ""
-    return (
-        f"{owner}{name} is new, and the stored field {former} is gone. If that was renamed, write "
-        f"renamed={{'{owner}{name}': '{former}'}} in the class statement{other}"
-    )
 
 
 def _are_alike(old: Shape, new: Shape) -> bool:

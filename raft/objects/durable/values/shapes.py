@@ -13,7 +13,8 @@ The row of `$types` is a MessagePack map. Here and within it, a key with an empt
                under the empty name, those of the sets of all names; under "$commands", those of the
                commands' signatures; under "$before:" and a name, those that the field had before a
                restore, if the backup lacked any of them; under "$replaced", the fields of records
-               that migrations have replaced, as "Class.field"
+               that migrations have replaced, as "Class.field"; under "$migrations", "VERSION NAME"
+               for each that has run; under "$defaults:" and a name, those of its written defaults
 
 A *part* describes a field of the class or of a record:
 
