@@ -15,7 +15,6 @@ from pathlib import Path
 from raft.config.readers import as_text, nearest, shown
 from raft.errors import BadConfiguration
 from raft.interfaces import IStateMachine
-from raft.replica.machine import remedy_for
 
 MACHINES: Mapping[str, str] = {
     "kv": "raft.machines.kv:KeyValueStore",
@@ -110,6 +109,7 @@ def load_machine(name: str, directories: Iterable[Path] = ()) -> Callable[..., o
     if not isinstance(found, type) or not is_machine:
         raise ValueError(
             f"{module_name}:{class_name} does not implement raft.interfaces.IStateMachine; "
-            f"{remedy_for(found)}"
+            "write @implementer(IStateMachine) above it, or if it has @command methods, give it "
+            "the base class raft.objects.Durable"
         )
     return found

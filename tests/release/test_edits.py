@@ -9,7 +9,7 @@ import pytest
 from tests.release.deploys import Deploy, checked, described, outcome
 from tests.release.shop import call, keywords, method, migration, shop
 
-GUIDE = Path(__file__).parents[2] / "docs/howto/migrations.md"
+GUIDE = Path(__file__).parents[2] / "docs/howto/edits.md"
 
 
 class Case(NamedTuple):
@@ -145,7 +145,18 @@ ROWS = {
             ),
         ),
     ],
-    "Change a default": [case("nodes", "has the new default 'x'", 'str = ""', 'str = "x"')],
+    "Change the default of a record's field": [
+        case("nodes", "has the new default 'x'", 'str = ""', 'str = "x"')
+    ],
+    "Change the default of a field of the class": [
+        case(
+            "",
+            "the constant FEE",
+            "fee: int = 5",
+            "fee: int = 6",
+            before=("    by_name", "    fee: int = 5\n    by_name"),
+        )
+    ],
     "Delete a table, or a field that has a default": [
         case("nodes", "visits is deleted", *NO_VISITS),
         case("nodes", "Order.note is deleted", *NO_NOTE),
@@ -185,7 +196,7 @@ ROWS = {
         case("nodes", "was Address, and is Place", "Address", "Place"),
         case("nodes", "Nothing", *MODEL),
     ],
-    "Rename a field, a table, a method, a job's class, a refusal, or a class in a union": [
+    "Rename a field, a table, a method, a migration, a refusal, or a class of jobs or in a union": [
         case(
             "nodes",
             "was named note",
@@ -212,7 +223,7 @@ ROWS = {
         case("", "renamed={'Lost': 'Unknown'}", "Unknown", "Lost"),
         case("", "renamed={'Filter.lowest': 'least'}", "least", "lowest"),
     ],
-    "Delete a field, and add another one of the same type": [
+    "Delete a field or a job's class, and add another one in its place": [
         case(
             *("nodes", "Order.tag is new", *NO_NOTE),
             *("= Status.OPEN\n", '= Status.OPEN\n    tag: str = ""\n'),
@@ -293,7 +304,11 @@ OTHERS = [
     case("nodes", "No pending timer or pass calls place()", *NO_NOTE),
     case("nodes", "Nothing"),
     case("", "Write version=2 again", ", version=2", "", before=keywords("version=2")),
-    case("nodes", "After the switch, you cannot", *keywords("version=2")),
+    case("", "Write @migration(2)", *keywords("version=2")),
+    case(
+        *("nodes", "After the switch, you cannot", *keywords("version=2")),
+        *method("@migration(2)", "def convert(self): ..."),
+    ),
     case(
         *("", "Put the deleted migrations back", *keywords("version=3")),
         *method("@migration(3)", "def convert(self): ..."),

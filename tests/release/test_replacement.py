@@ -14,7 +14,7 @@ HEAD = "from dataclasses import dataclass\nfrom decimal import Decimal\n"
 
 
 def releases():
-    guide = (ROOT / "docs/howto/migrations.md").read_text()
+    guide = (ROOT / "docs/howto/edits.md").read_text()
     section = guide.partition("## Replace a field without an outage")[2].partition("\n## ")[0]
     blocks = re.findall(r"```python\n(.*?)```", section, re.DOTALL)
     first = (ROOT / "examples/migrations/shop_1.py").read_text()

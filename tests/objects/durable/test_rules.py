@@ -212,6 +212,51 @@ def test_a_migration_waits_for_its_backup_until_the_operator_insists(monkeypatch
     logged_errors.flush()
 
 
+STATES = """
+from raft.objects import convert_rows
+class State(enum.%s):
+    NEW = enum.auto()
+    OLD = enum.auto()
+    PAID = enum.auto()
+@dataclass
+class Order:
+    state: State
+class App(Durable):
+    orders: Table[int, Order]
+"""
+
+
+@pytest.mark.parametrize("base", ["Enum", "IntEnum", "StrEnum"])
+@pytest.mark.parametrize("operator", ["==", "is"])
+@pytest.mark.parametrize("deleted", ["", "    OLD = enum.auto()\n"])
+def test_a_former_member_is_only_that_of_its_name(base, operator, deleted):
+    first = Release(STATES % base).do("self.orders.update(enumerate(map(Order, State)))")
+    source = first.source.replace("state: State", "state: tuple[str, bool]").replace(deleted, "")
+    changes = f"{{'state': (row.state.name, row.state {operator} State.PAID)}}"
+    second = first.then(migrating(source, f"convert_rows(self.orders, lambda row: {changes})"))
+    second.migrate()
+    found = dict(second.see("[each.state for each in self.orders.values()]"))
+    assert found == {"NEW": False, "OLD": False, "PAID": True}
+
+
+@pytest.mark.parametrize(
+    ("bodies", "text"),
+    [
+        (["for key, _ in self.former('holds'): del self.holds[key]"], "only the rows that you"),
+        (["convert_rows(self.holds, lambda row: row)", "pass"], "first upgrade to a release"),
+    ],
+)
+def test_a_failure_in_a_table_of_a_new_type_names_its_cause(holds, bodies, text):
+    with pytest.raises(MigrationFailed, match=text):
+        holds.then(migrating(HOLDS.replace("int, str", "int, int"), *bodies)).migrate()
+
+
+def test_a_converted_timer_needs_a_new_name_if_that_has_its_key(holds):
+    body = "convert_timers(self.expire, lambda given: {'number': given['number'] + 1})"
+    with pytest.raises(MigrationFailed, match="also give new_name"):
+        holds.then(migrating(HOLDS, body)).migrate()
+
+
 SHIFTS = [
     "convert_rows(self.holds, new_key=lambda key, row: key + 1)",
     "old = self.former('holds'); self.holds.clear(); self.holds.update((a + 1, b) for a, b in old)",

@@ -18,9 +18,11 @@ _PLAIN_KINDS: Final = frozenset("None bool int float str bytes list dict any uni
 class Comparison:
     """Finds why code could not read, or would misread, what one field has stored."""
 
-    def __init__(self, field_name: str, retired: Collection[str]) -> None:
+    def __init__(self, field_name: str, retired: Collection[str], has_rows: bool = True) -> None:
         self._retired, self._has_callers = retired, bool(field_name)
-        self._migrate = f"raise `version`, and convert self.former({field_name!r}) in a @migration"
+        former = f"self.former({field_name!r})"
+        former = former if has_rows else f"the value of `[(_, value)] = {former}`"
+        self._migrate = f"raise `version`, and convert {former} in a @migration"
 
     def problems(self, old: Shape, new: Shape, path: str) -> Iterator[str]:
         """Yield each problem, with its remedy, of code with the shape `new` and values of `old`."""
