@@ -96,7 +96,11 @@ def shop(*edits):
     for old, new in zip(edits[::2], edits[1::2], strict=True):
         assert old in source, old
         source = source.replace(old, new)
-    return load(source)
+    module = load(source, keeps_source := "fee: int" in source)
+    if keeps_source:
+        # Only the source shows that a default is a constant.
+        module.__file__ = module.__name__
+    return module
 
 
 def keywords(text):

@@ -93,20 +93,17 @@ def test_a_new_migration_under_a_version_that_has_passed_is_refused():
 
     report = checked(release(2, "first"), release(3, "second"))
     assert not report.ok
-    assert "The new migration second() for version 2 will never run." in texts(report)
-    kept = checked(release(2, "first"), release(3, "first"))
-    assert kept.ok
-    assert "No migration will run." in texts(kept)
+    assert "it would never run on data of version 2" in texts(report)
+    assert "Write @migration(3)" in texts(checked(release(2, "first"), release(3, "first")))
 
 
-def test_a_renamed_migration_is_only_reported():
-    def release(name):
+def test_a_renamed_migration_must_be_declared():
+    def release(name, more=""):
         body = method("@migration(2)", f"def {name}(self) -> None: ...")
-        return shop(*keywords("version=2"), *body)
+        return shop(*keywords(f"version=2{more}"), *body)
 
-    report = checked(release("first"), release("second"))
-    assert report.ok
-    assert "second() replaces the migration first(). It will not run" in texts(report)
+    assert not checked(release("first"), release("second")).ok
+    assert checked(release("first"), release("second", ", renamed={'second': 'first'}")).ok
 
 
 def test_a_migration_that_gets_a_new_version_is_refused():
