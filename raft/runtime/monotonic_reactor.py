@@ -24,6 +24,7 @@ from zope.interface import directlyProvides, implementer, providedBy
 from raft.errors import WrongThread
 from raft.runtime.clock import elapsed_seconds
 from raft.runtime.name_resolver import NameResolver
+from raft.runtime.own_threads import OwnThread
 from raft.runtime.twisted_internals import is_default_resolver
 
 LOOK_SECONDS: Final = 0.2
@@ -58,6 +59,11 @@ def check_thread(reactor: Any, what: str) -> None:
         )
 
 
+def file_pool(reactor: Any) -> Any:
+    """Return the thread pool for txraft's work on files. A simulated reactor has only one pool."""
+    return getattr(reactor, "file_pool", reactor.getThreadPool)()
+
+
 @cache
 def _wrapped(reactor: Any) -> MonotonicReactor:
     return MonotonicReactor(reactor)
@@ -72,13 +78,13 @@ class MonotonicReactor:
         self.seconds = elapsed_seconds
         self._names = NameResolver(reactor)
         self.waiting: dict[MonotonicCall, None] = {}
-        self._pool: ThreadPool | None = None
+        self._pools: dict[type[threading.Thread], ThreadPool] = {}
         self._ahead_seconds = reactor.seconds() - elapsed_seconds()
         self.callLater: Callable[..., Any] = partial(MonotonicCall, self)
         if reactor.seconds is elapsed_seconds:
             self.callLater = reactor.callLater
         else:
-            watch = threading.Thread(target=self._watch, name="raft clock", daemon=True)
+            watch = OwnThread(target=self._watch, name="raft clock", daemon=True)
             reactor.callWhenRunning(watch.start)
         self.thread = 0
         """The id of the thread that runs the reactor; 0 until it does."""
@@ -102,22 +108,29 @@ class MonotonicReactor:
 
         Files that they were writing are then left as after a crash, which all formats tolerate.
         """
-        if self._pool is None:
-            self._pool = ThreadPool(0, MOST_THREADS, "raft")
-            self._pool.threadFactory = _daemon  # type: ignore[assignment]
-            self._pool.start()
-        return self._pool
+        return self._pool(threading.Thread)
+
+    def file_pool(self) -> ThreadPool:
+        """Return a second such pool, which must never run the application's code."""
+        return self._pool(OwnThread)
+
+    def _pool(self, kind: type[threading.Thread]) -> ThreadPool:
+        if kind not in self._pools:
+            pool = self._pools[kind] = ThreadPool(0, MOST_THREADS, "raft")
+            pool.threadFactory = partial(kind, daemon=True)  # type: ignore[assignment]
+            pool.start()
+        return self._pools[kind]
 
     def close(self) -> None:
-        """Stop this wrapper's thread pool, and cancel all delayed calls of the wrapped reactor.
+        """Stop this wrapper's thread pools, and cancel all delayed calls of the wrapped reactor.
 
         Only for a reactor dedicated to one node.
         """
         for call in self.reactor.getDelayedCalls():
             call.cancel()
-        if self._pool is not None:
+        for pool in self._pools.values():
             # `stop` joins the threads, and one of them may be blocked on a disk.
-            _daemon(target=self._pool.stop).start()
+            OwnThread(target=pool.stop, daemon=True).start()
 
     def _watch(self) -> None:
         """Watch from a thread for wall clock jumps, after which the reactor could oversleep."""
@@ -135,10 +148,6 @@ class MonotonicReactor:
             else:
                 # It was cancelled through `getDelayedCalls`, as the cleanup of a test does.
                 del self.waiting[call]
-
-
-def _daemon(*args: Any, **named: Any) -> threading.Thread:
-    return threading.Thread(*args, **named, daemon=True)
 
 
 @implementer(IDelayedCall)

@@ -8,7 +8,6 @@ process.
 from __future__ import annotations
 
 import socket
-import threading
 from collections.abc import Sequence
 from typing import Any
 
@@ -24,6 +23,7 @@ from twisted.internet.interfaces import (
 from zope.interface import directlyProvides, implementer, providedBy
 
 from raft.runtime.address_rotation import AddressRotation
+from raft.runtime.own_threads import OwnThread
 
 
 @implementer(IHostResolution)
@@ -61,7 +61,7 @@ class NameResolver:
             return resolution
         self._asked[hostName] = [(resolutionReceiver, portNumber)]
         try:
-            threading.Thread(target=self._look_up, args=(hostName,), daemon=True).start()
+            OwnThread(target=self._look_up, args=(hostName,), daemon=True).start()
         except RuntimeError:
             # No more threads can be started, so fail this lookup as if the name did not exist.
             self.reactor.callFromThread(self._found, hostName, [])
