@@ -30,7 +30,7 @@ CODEC = Codec(Order)
     ],
 )
 def test_an_unknown_field_in_place_of_a_known_one_is_refused(fields, text):
-    with pytest.raises(BadCommand, match=text):
+    with pytest.raises(BadCommand, match=f"{text}.*added or dropped.*as long as any client sends"):
         CODEC.check(PLAIN.encode({"type": "Order", **fields}))
 
 

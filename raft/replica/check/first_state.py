@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Collection
 from contextlib import suppress
 from copy import deepcopy
 from enum import Enum
@@ -41,11 +42,14 @@ class FirstState:
         self._classes = {kind: class_fields(kind) for kind in own_classes(machine)}
         self._saved: dict[int, tuple[Any, Any]] = {id(machine): (machine, own_fields(machine))}
         self._copies: dict[int, object] = {}
-        waiting = list(attributes(machine).values())
+        self._inner: dict[int, list[Any]] = {id(machine): []}
+        self._values = attributes(machine)
+        waiting = list(self._values.values())
         while waiting:
             value = waiting.pop()
-            if type(value) not in ATOMS and id(value) not in self._saved:
-                waiting += self._save(value)
+            if type(value) not in ATOMS and id(value) not in self._inner:
+                self._inner[id(value)] = [it for it in self._save(value) if type(it) not in ATOMS]
+                waiting += self._inner[id(value)]
 
     def _save(self, value: Any) -> list[Any]:
         """Record the content of `value`, and return the values within it."""
@@ -70,10 +74,24 @@ class FirstState:
             return list(fields(value).values())
         return []
 
-    def put_back(self) -> None:
-        """Undo all that has happened to the state machine since. Call it only in a child."""
+    def _state(self, kept: Collection[str]) -> set[int]:
+        """Return the ids of the objects that are within an attribute other than the `kept` ones."""
+        found = {id(self._machine)}
+        waiting = [it for name, it in self._values.items() if name not in kept]
+        while waiting:
+            if (key := id(waiting.pop())) not in found:
+                found.add(key)
+                waiting += self._inner.get(key, ())
+        return found
+
+    def put_back(self, kept: Collection[str]) -> None:
+        """Undo all that has happened to the state machine since. Call it only in a child.
+
+        The content of the attributes `kept` stays, since the application may share it.
+        """
+        state = self._state(kept)
         for value, content in self._saved.values():
-            if content is None:
+            if content is None or id(value) not in state or _is_registry(value):
                 continue
             if value is self._machine or not issubclass(type(value), CONTAINERS):
                 self._set(value, own_fields(value), content, object)
@@ -107,6 +125,12 @@ class FirstState:
             is_given |= value is None and name in transient
             if not is_given and now.get(name, self) is not (value := self._first(value)):
                 base.__setattr__(owner, name, value)
+
+
+def _is_registry(value: Any) -> bool:
+    """Return whether `value` is a dict of objects of the process, such as metrics, by name."""
+    items = dict.values(value) if issubclass(type(value), dict) else ()
+    return bool(items) and all(is_of_process(type(it)) for it in items)
 
 
 def _has_changed(container: Any, content: Any) -> bool:
