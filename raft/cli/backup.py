@@ -12,7 +12,6 @@ from typing import Any
 
 import click
 
-from raft.blocking import BlockingClient
 from raft.cli import consent
 from raft.cli.backup_files import copying, opened_stream, verify_content
 from raft.cli.certs import unused
@@ -76,7 +75,6 @@ def backup(
                     saved = client.backup(
                         target, wait_seconds, progress=done, keys=keys, plain=plain
                     )
-                _warn_if_doubted(client, saved.meta.server_id)
         except BadConfiguration as error:
             options = "--encryption-keys, a node's file with --config, or --plain"
             text = str(error).replace("keys, or plain=True", options)
@@ -85,19 +83,12 @@ def backup(
             raise click.ClickException(
                 f"the reader has closed {error.filename}, so the backup is incomplete"
             ) from error
+    if saved.warning:
+        click.echo(printable(f"raft: this backup may lack data: {saved.warning}."), err=True)
     shown = file if stream is None else f"to {stream.name}"
     with redirect_stdout(sys.stderr if stream and stream.name != file else sys.stdout):
         print_result(as_json, f"Saved {shown}: {describe_backup(saved)}.", **facts(saved))
     return 0
-
-
-def _warn_if_doubted(client: BlockingClient, id: str) -> None:
-    """Say so if the node that has served the backup doubts its snapshots."""
-    with suppress(RaftError):
-        status: Any = client.status()
-        rows = (each for each in (status, *status.get("members", ())) if each.get("id") == id)
-        if doubt := next((each.get("snapshot_doubt") for each in rows), ""):
-            click.echo(printable(f"raft: this backup may lack data: {doubt}."), err=True)
 
 
 def _refuse_if_foreign(cluster: Cluster, found: Backup, wait_seconds: float) -> None:

@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from attrs import frozen
+from twisted.logger import Logger
 
 from raft.client.cluster_requests import timed
 from raft.client.links import Link, Remaining
@@ -42,6 +43,8 @@ NEEDS_KEYS: Final = (
     "the cluster encrypts its data, and this backup would be plain text; give keys, or plain=True"
 )
 
+_log = Logger()
+
 
 @frozen
 class BackupTransfer:
@@ -56,7 +59,8 @@ class BackupTransfer:
 
     async def save(self, remaining: Remaining) -> Backup:
         """See `RaftClient.backup`."""
-        source, name, meta_bytes = await self._begin_anywhere(remaining)
+        source, begun = await self._begin_anywhere(remaining)
+        name, meta_bytes, warning = begun["name"], begun["meta"], begun.get("warning") or ""
         in_thread = self.search.links.in_thread
         writer: BackupWriter | None = None
         may_end = True
@@ -81,13 +85,16 @@ class BackupTransfer:
                 with suppress(RaftError):
                     await self._request(source, "EndBackup", END_SECONDS, name=name)
         meta = decode_meta(meta_bytes)
-        return Backup(opened.path, meta, opened.size_bytes, opened.digest, self.keys.writing_id)
+        if warning:
+            _log.warn("The backup may lack data: {warning}", warning=warning)
+        key_id = self.keys.writing_id
+        return Backup(opened.path, meta, opened.size_bytes, opened.digest, key_id, warning)
 
-    async def _begin_anywhere(self, remaining: Remaining) -> tuple[Link, str, bytes]:
+    async def _begin_anywhere(self, remaining: Remaining) -> tuple[Link, dict[str, Any]]:
         """Try nodes until one begins a backup, or until one reports a full disk a second time."""
         full: set[str] = set()
 
-        async def step(link: Link, seconds: float) -> tuple[Link, str, bytes] | RaftError:
+        async def step(link: Link, seconds: float) -> tuple[Link, dict[str, Any]] | RaftError:
             await self.search.require_answer(link, seconds)
             if not (self.plain or self.keys.writing_id):
                 status = (await self.search.small(link, "Status", seconds))["status"]
@@ -107,13 +114,13 @@ class BackupTransfer:
             raise begun
         return begun
 
-    async def _begin(self, link: Link, seconds: float) -> tuple[Link, str, bytes]:
+    async def _begin(self, link: Link, seconds: float) -> tuple[Link, dict[str, Any]]:
         answer = await timed(link, "BeginBackup", seconds)
         try:
             decode_meta(answer["meta"])
         except BadBackup as error:
             raise NotAppended(f"the node's response is malformed: {error}") from error
-        return link, answer["name"], answer["meta"]
+        return link, answer
 
     async def _chunk(self, source: Link, name: str, number: int) -> bytes:
         """Fetch one chunk with retries. The node returns the same chunk over a new connection."""

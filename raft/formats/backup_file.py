@@ -115,6 +115,7 @@ class Backup:
         size_bytes: the size of the content.
         digest: SHA-256 of meta and content.
         key_id: the id of the key that encrypts it; empty if it is not encrypted.
+        warning: why a backup that was just taken may lack data, or "". The file does not store it.
     """
 
     path: str
@@ -122,6 +123,7 @@ class Backup:
     size_bytes: int
     digest: bytes
     key_id: str = ""
+    warning: str = ""
 
 
 @frozen

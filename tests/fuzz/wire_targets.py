@@ -279,7 +279,7 @@ class Service:
         return succeed(target)
 
     def begin_backup(self, timeout_seconds: float) -> object:
-        return succeed(("name", b"meta"))
+        return succeed(("name", b"meta", ""))
 
     def backup_piece(self, name: str, number: int) -> object:
         return succeed(b"piece")

@@ -148,7 +148,7 @@ async def test_a_backup_that_was_given_up_does_not_block_the_next(nodes):
         await node.write(["set", key, LARGE])
     await lose(nodes, node)
     for count in (0, 1):
-        name, _ = await node.backups.begin(3)
+        name, *_ = await node.backups.begin(3)
         for number in range(count):
             await node.backups.chunk(name, number)
         with pytest.raises(Overloaded):

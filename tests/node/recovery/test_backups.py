@@ -264,7 +264,7 @@ async def test_a_backup_that_nobody_reads_is_given_up(
     await node.write(["set", "k", 1])
     with pytest.raises(NotFound):
         await node.backups.chunk("none", 0)
-    name, _ = await node.backups.begin(3.0)
+    name, *_ = await node.backups.begin(3.0)
     assert await node.backups.chunk(name, 0)
     with pytest.raises(NotFound, match="start the backup again"):
         await node.backups.chunk(name, 2)
@@ -293,7 +293,7 @@ async def test_a_snapshot_of_a_moment_before_is_no_backup(
         return succeed(before) if len(asked) == 1 else take(snapshots)
 
     monkeypatch.setattr(Snapshots, "take", joined)
-    _, meta_bytes = await node.backups.begin(3.0)
+    _, meta_bytes, _ = await node.backups.begin(3.0)
     assert decode_meta(meta_bytes).index > before
     assert len(asked) == 2
     await nodes.stop()
