@@ -48,6 +48,7 @@ RUNS = {
     "coordination": ({"LOCKS": 1}, "locks", "main()", r"lock and release [\d.]+ ms"),
     "command_line": ({"ASKING": ("status",)}, "", "main(1)", r"--config, TLS +median +\d+ ms"),
     "preferred_leader": ({"FAILOVERS": 1}, "failovers", "task.react(b.main)", r"\d of 1 elections"),
+    "checked_snapshots": ({}, "--rows 10 --turns 1", "main()", r"10 \| eager .* passed"),
     "snapshot_pauses": (
         {},
         "--keys 100 --snapshots 1 --seconds 0.05",
@@ -84,6 +85,8 @@ def output_of(arguments: list[str], directory: Path, timeout_seconds: float = 12
 def test_a_benchmark_prints_its_result(name: str, tmp_path: Path) -> None:
     if name == "pace" and not Path("/proc/self/schedstat").exists():
         pytest.skip("the system does not report the CPU time of threads")
+    if name == "checked_snapshots" and sys.platform != "linux":
+        pytest.skip("a child is isolated only on Linux")
     constants, arguments, call, expected = RUNS[name]
     program = (
         f"import benchmarks.{name} as b; assert vars(b).keys() >= {constants}.keys(); "
