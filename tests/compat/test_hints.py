@@ -1,13 +1,19 @@
 """The small files beside the log in a data directory keep their meaning."""
 
+import json
+from contextlib import nullcontext
 from hashlib import sha256
+from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from raft.errors import StateMachineFailed
 from raft.machines.kv import KeyValueStore
 from raft.machines.sqlite import SQLiteDatabase
+from raft.node.snapshots.emptied import refuse_emptied
 from raft.release import VERSION
+from raft.replica import Replica
 from tests.node.deployment import SELL, Adder, Deployment, Till
 
 
@@ -45,6 +51,18 @@ def test_the_state_machine_is_recorded(code, command, line):
     with Deployment(code, nodes=1) as cluster:
         cluster.write(command)
         assert (cluster.directory("n1") / "state-machine").read_text() == f"{line}\n"
+
+
+@pytest.mark.parametrize("is_same_code", [False, True])
+def test_the_filled_containers_are_read(is_same_code):
+    line = Path(__file__).with_name("filled-1.json").read_text()
+    directory = SimpleNamespace(path="data", read_hint={"filled": line}.get)
+    replica = Replica(machine := Adder())
+    machine.rows, replica.last_applied = {}, 6
+    code = bytes.fromhex(json.loads(line)[1]) if is_same_code else b"other"
+    refusal = pytest.raises(StateMachineFailed, match=r"up to 6 has items in self\.rows")
+    with nullcontext() if is_same_code else refusal:
+        refuse_emptied(replica, {}, None, code, directory)
 
 
 def test_the_addresses_are_recorded_as_their_hash():

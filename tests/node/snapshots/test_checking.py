@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import threading
 import time
 from types import SimpleNamespace
 
@@ -13,8 +14,10 @@ from zope.interface import implementer
 
 import raft
 from raft.errors import NodeStopped
+from raft.formats.backup_file import verify
 from raft.machines.overlaid import Overlaid
 from raft.node.bounds import Bounds
+from raft.node.recovery import backups
 from raft.node.snapshots import checking, generator_wait, policy
 from raft.runtime import forked
 from tests.node.running import Nodes, outcome, until
@@ -143,7 +146,7 @@ async def test_a_right_snapshot_passes(nodes):
         (Forgets, "a", "back self.calls."),
         (ForgetsInItsClass, "a", "back self.banned."),
         (Counts, 7, "back self.rows."),
-        (CannotRestore, "a", "raises KeyError for"),
+        (CannotRestore, "a", "in a new instance, at test_checking.py:"),
     ],
 )
 @pytest_twisted.ensureDeferred
@@ -241,18 +244,70 @@ async def test_a_backup_is_served_in_spite_of_a_doubt_with_a_warning(nodes, tmp_
 
 @pytest.mark.parametrize("is_too_old", [False, True])
 @pytest_twisted.ensureDeferred
-async def test_a_backup_does_not_wait_for_a_slow_check(nodes, monkeypatch, tmp_path, is_too_old):
+async def test_a_backup_warns_of_a_check_that_is_too_slow(nodes, monkeypatch, tmp_path, is_too_old):
     monkeypatch.setattr(forked, "IDLE_SECONDS", 60)
-    monkeypatch.setattr(checking, "BACKUP_WAIT_SECONDS", 0)
+    monkeypatch.setattr(backups, "CHECK_SHARE", 0)
     node = await started(nodes, Hangs(), "a")
     taken = node.take_snapshot()
     if is_too_old:
         await node.write("a")
-    assert (await node.backup(str(tmp_path / "backup"))).index == node.replica.last_applied
+    address = nodes.member(node).client_address
+    ran = await deferToThread(typed, "backup", "-e", address, "--wait", "4", tmp_path / "backup")
+    assert (ran.code, "its snapshot did not end in time" in ran.err) == (0, True)
+    assert verify(str(tmp_path / "backup")).meta.index == node.replica.last_applied
     assert ("backup could not wait" in node.status()["snapshot_unchecked"]) is is_too_old
     await node.stopService()
     assert isinstance(await outcome(taken), int if is_too_old else NodeStopped)
     assert files(nodes) == [".snap"] * is_too_old
+
+
+@pytest.mark.parametrize("is_embedded", [False, True])
+@pytest_twisted.ensureDeferred
+async def test_a_backup_waits_for_its_check(nodes, monkeypatch, tmp_path, is_embedded):
+    class Slow(Forgets):
+        def restore(self, chunks):
+            time.sleep(1.5)
+            super().restore(chunks)
+
+    monkeypatch.setattr(forked, "IDLE_SECONDS", 60)
+    monkeypatch.setattr(checking, "BACKUP_WAIT_SECONDS", 0)
+    node = await started(nodes, Slow(), "a")
+    if is_embedded:
+        monkeypatch.setattr(backups, "CHECK_SHARE", 0)
+        await node.backup(str(tmp_path / "backup"))
+        assert "back self.calls" in node.status()["snapshot_doubt"]
+    else:
+        assert "back self.calls" in (await node.backups.begin(60))[2]
+
+
+@pytest_twisted.ensureDeferred
+async def test_what_the_application_has_filled_or_registered_stays_in_the_child(nodes):
+    keys, registry = {}, set()
+
+    class Hosted(Counts):
+        def __init__(self):
+            self.rows, self.keys, self.locks = {}, keys, {}
+
+        def register(self, name):
+            if name not in self.locks:
+                if name in registry:
+                    raise ValueError("registered twice")
+                registry.add(name)
+                self.locks[name] = threading.Lock()
+
+        def apply(self, command, context):
+            self.register(command)
+            super().apply(command, context)
+
+        def restore(self, chunks):
+            super().restore(chunks)
+            self.register(self.keys["first"])
+
+    node = await started(nodes, Hosted())
+    keys["first"] = "a"
+    await node.write("a")
+    assert await node.take_snapshot() == node.replica.last_applied
+    assert node.status()["snapshot_unchecked"] == ""
 
 
 @pytest.mark.parametrize("reason", ["memory", "check_snapshots", "file"])
@@ -273,14 +328,55 @@ async def test_a_snapshot_that_cannot_be_checked_counts(nodes, monkeypatch, tmp_
     assert not (tmp_path / "published").exists()
 
 
-@pytest_twisted.ensureDeferred
-async def test_new_code_that_leaves_a_container_empty_does_not_start(nodes):
-    class Renamed(Counts):
-        def restore(self, chunks):
-            self.rows = json.loads(b"".join(chunks)).get("counts", {})
+class RenamesItsKey(Counts):
+    def snapshot(self):
+        return [json.dumps({"counts": self.rows}).encode()]
 
+    def restore(self, chunks):
+        self.rows = json.loads(b"".join(chunks)).get("counts", {})
+
+
+class RenamesItsAttributeToo(Counts):
+    def __init__(self):
+        self.counts, self.next_id, self.name, self.lock = {}, 1, "shop", threading.Lock()
+
+    def snapshot(self):
+        return [json.dumps({"counts": self.counts}).encode()]
+
+    def restore(self, chunks):
+        self.counts = json.loads(b"".join(chunks)).get("counts", {})
+
+
+class ReadsBothKeys(RenamesItsAttributeToo):
+    def restore(self, chunks):
+        (self.counts,) = json.loads(b"".join(chunks)).values()
+
+
+class KeepsOnlyTheSum(RenamesItsAttributeToo):
+    def restore(self, chunks):
+        self.next_id += sum(json.loads(b"".join(chunks))["rows"].values())
+
+
+class ParsesLater(Counts):
+    def snapshot(self):
+        return [self.text]
+
+    def restore(self, chunks):
+        self.text = b"".join(chunks)
+
+
+@pytest.mark.parametrize("machine", [RenamesItsKey, RenamesItsAttributeToo])
+@pytest_twisted.ensureDeferred
+async def test_new_code_that_leaves_a_container_empty_does_not_start(nodes, machine):
     await (await started(nodes, Counts(), "a")).take_snapshot()
     with pytest.raises(raft.RaftError, match=r"has items in self\.rows"):
-        await restarted(nodes, Renamed())
+        await restarted(nodes, machine())
     (nodes.path / "a/filled").unlink()
-    assert nodes.start("a", Renamed()).serves
+    assert nodes.start("a", machine()).serves
+
+
+@pytest.mark.parametrize("machine", [ReadsBothKeys, KeepsOnlyTheSum, ParsesLater])
+@pytest_twisted.ensureDeferred
+async def test_new_code_that_keeps_the_items_elsewhere_starts(nodes, machine):
+    await (await started(nodes, Counts(), "a")).take_snapshot()
+    assert (await restarted(nodes, machine())).serves
