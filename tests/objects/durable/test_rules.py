@@ -1,12 +1,14 @@
 """Each rule refuses a faulty act, and leaves correct programs of the same shape alone."""
 
 import functools
+import sys
 from contextlib import nullcontext
+from types import SimpleNamespace
 
 import pytest
 from twisted.internet.defer import succeed
 
-from raft.errors import BadBackup, BadConfiguration, CommandError, Refused, Timeout
+from raft.errors import BadBackup, BadConfiguration, CommandError, CommandFailed, Refused, Timeout
 from raft.internal_interfaces import MigrationFailed
 from raft.objects import BlockingProxy, Durable, Refusal, Table, command, query
 from raft.objects.node.extension import DurableExtension
@@ -505,3 +507,18 @@ class App(Durable):
     second = first.then(migrating(source, f"convert_rows(self.orders, lambda row: {changes})"))
     second.migrate()
     assert second.changed_fields == [("orders.first.name", 1), ("orders.lines.count", 1)]
+
+
+@pytest.mark.parametrize("cause", ["thread", "library"])
+def test_a_change_of_a_helper_that_may_be_innocent_is_only_logged(cause, caplog, monkeypatch):
+    source = HELPERS
+    if cause == "library":
+        monkeypatch.setitem(sys.modules, "lib", SimpleNamespace(__file__="/site-packages/lib.py"))
+        source = HELPERS.replace("class Ids:\n", "class Ids:\n    __module__ = 'lib'\n")
+    release = Release(source)
+    release.machine.served.local.other_thread = lambda: "poller" * (cause == "thread")
+    release.do("self.orders.ids.last += 1").do("self.orders.ids.last += 1")
+    with pytest.raises(CommandFailed):
+        release.do("self.orders.ids.last += 1; self.rows[9]")
+    assert release.see("self.orders.ids.last") == 3
+    assert ["App.orders.ids.last is not stored" in each for each in caplog.messages] == [True]

@@ -7,6 +7,7 @@ import itertools
 import sys
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final
 
 from raft.objects.base import ClusterObject
@@ -24,8 +25,8 @@ _NEUTRAL_BASES: Final = ("builtins", "abc", "typing", "collections", "collection
 class Helper:
     """The attributes of one object, as they were at the last `take`. It calls none of its code."""
 
-    def __init__(self, path: str, helper: Any) -> None:
-        self.path, self._helper = path, helper
+    def __init__(self, path: str, helper: Any, may_be_library: bool = False) -> None:
+        self.path, self._helper, self.may_be_library = path, helper, may_be_library
         members = (pair for each in type(helper).__mro__ for pair in vars(each).items())
         self._slots = {at: it for at, it in members if inspect.ismemberdescriptor(it)}
         self._caches: Collection[str] = cached_names(type(helper))
@@ -121,7 +122,7 @@ def helpers_among(attributes: Mapping[str, object], owner: Any) -> list[Helper]:
             if each is owner or id(each) in found:
                 continue
             if is_unserved(each) or _is_helper_class(type(each), kind.__module__):
-                found[id(each)] = helper = Helper(path, each)
+                found[id(each)] = helper = Helper(path, each, _is_installed(type(each), kind))
                 waiting += ((f"{path}.{name}", it) for name, it in helper.attributes().items())
     return [*found.values()]
 
@@ -149,6 +150,14 @@ def _is_helper_class(kind: type, own_module: str) -> bool:
     # The base from a library, such as a logger or a metric, keeps its own state in the object.
     bases = [each.__module__ for each in kind.__mro__ if each.__module__ not in _NEUTRAL_BASES]
     return bool(bases) and all(_is_own(each, own_module) for each in bases)
+
+
+def _is_installed(kind: type, owner: type) -> bool:
+    """Return whether a class is from an installed package other than that of `owner`."""
+    if kind.__module__.partition(".")[0] == owner.__module__.partition(".")[0]:
+        return False
+    file = getattr(sys.modules.get(kind.__module__), "__file__", None) or ""
+    return not {"site-packages", "dist-packages"}.isdisjoint(Path(file).parts)
 
 
 def _is_own(module: str, own_module: str) -> bool:
