@@ -19,7 +19,6 @@ from statistics import median
 from twisted.application.service import Application
 from twisted.internet.task import deferLater, react
 
-from raft.config import read_config
 from raft.runtime.twisted_internals import drop_log_prefixes
 from raft.tap import NodeProcess, use_monotonic_time
 from raft.tools.bench.clusters import LocalCluster
@@ -36,7 +35,7 @@ def application_of(config_path, kind):
 
     use_monotonic_time(reactor)
     drop_log_prefixes()
-    process, application = NodeProcess(read_config(config_path), reactor), Application("observers")
+    process, application = NodeProcess(config_path), Application("observers")
     process.setServiceParent(application)
     heard = {}
 

@@ -11,12 +11,13 @@ from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from raft import RaftError, make_node
+from raft import NodeProcess, RaftError
 
 log = Logger(namespace="visits")
 application = Application("visits")
-node = make_node(os.environ.get("RAFT_CONFIG", "node.toml"), machine=Counter())
-node.setServiceParent(application)
+process = NodeProcess(os.environ.get("RAFT_CONFIG", "node.toml"), Counter())
+process.setServiceParent(application)
+node = process.node
 
 
 async def count_a_start() -> None:

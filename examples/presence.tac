@@ -55,7 +55,8 @@ def announce(index: int, command: raft.Value, names: raft.Value) -> None:
 
 
 application = Application("presence")
-node = raft.make_node(os.environ.get("RAFT_CONFIG", "node.toml"), machine=Presence())
-node.setServiceParent(application)
-raft.LeaderService(node, expiry).setServiceParent(application)
+process = raft.NodeProcess(os.environ.get("RAFT_CONFIG", "node.toml"), Presence())
+process.setServiceParent(application)
+node = process.node
+raft.LeaderService(node, expiry).setServiceParent(process)
 node.observe_commands(announce, lambda index, query: announce(index, None, query(None)))

@@ -1,16 +1,10 @@
-"""A node as a Twisted application: RAFT_CONFIG=node1.toml twistd -n --pidfile= -y node.tac
-
-It takes signals and tells systemd as `twistd raft` does. Its log is twistd's own, so leave that on
-standard output.
-"""
+"""A node as a Twisted application: RAFT_CONFIG=node1.toml twistd -n --pidfile= -y node.tac"""
 
 import os
 
 from twisted.application.service import Application
 
-from raft.tap import Options, makeService
+import raft
 
-options = Options()
-options.parseOptions(["--config", os.environ.get("RAFT_CONFIG", "node.toml")])
 application = Application("raft")
-makeService(options).setServiceParent(application)
+raft.NodeProcess(os.environ.get("RAFT_CONFIG", "node.toml")).setServiceParent(application)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import sys
 from typing import Any
 
@@ -17,11 +16,6 @@ def main() -> None:
     from twisted.internet import reactor
     from twisted.scripts import twistd
 
-    # A handler on the root logger would make the application's own `basicConfig` do nothing.
-    logging.lastResort = handler = logging.StreamHandler()
-    form = "%(asctime)s [%(name)s#%(levelname)s] %(message)s"
-    handler.setFormatter(logging.Formatter(form, "%Y-%m-%dT%H:%M:%S%z"))
-    logging.getLogger().setLevel(logging.INFO)
     untyped: Any = reactor
     untyped.callWhenRunning(_restore_streams)
     twistd.run()

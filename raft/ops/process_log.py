@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import os
 import re
@@ -16,12 +17,14 @@ from twisted.logger import (
     LegacyLogObserverWrapper,
     LogEvent,
     Logger,
+    LogLevel,
     textFileLogObserver,
 )
 from zope.interface import implementer
 
 from raft.errors import BadConfiguration
 from raft.ops.log_file import LogFile
+from raft.runtime.application_log import is_printed
 
 _log = Logger()
 
@@ -30,6 +33,12 @@ QUIET_SECONDS: Final = 600.0
 MORE_FILES: Final = "raise it with `ulimit -n` or systemd's LimitNOFILE"
 OWN_PORT: Final = re.compile(r"(Peer listener|Client listener|HTTP server) starting on \d")
 """Twisted's line for each TCP port. It is dropped, because the node logs all ports in one line."""
+LEVELS: Final = {
+    logging.CRITICAL: LogLevel.critical,
+    logging.ERROR: LogLevel.error,
+    logging.WARNING: LogLevel.warn,
+    logging.INFO: LogLevel.info,
+}
 
 
 @implementer(ILogObserver)
@@ -81,8 +90,16 @@ class ProcessLog:
                 remedy=MORE_FILES,
             )
 
-    def check(self) -> None:
-        """Warn if the log file cannot be rotated. Call this after twistd has changed the user."""
+    def start(self) -> None:
+        """Take the records of `logging`, and warn if the log file cannot be rotated.
+
+        Call this after twistd has changed the user. By then the application is imported, whose
+        `basicConfig` would do nothing once the root logger has a handler.
+        """
+        root = logging.getLogger()
+        if not root.handlers and root.level == logging.WARNING:
+            root.setLevel(logging.INFO)
+        root.addHandler(_Records(self))
         if self.file is not None and not self.file.can_rotate:
             _log.warn(
                 "{path} cannot be rotated: user {uid} may not write its directory; allow that, or "
@@ -90,6 +107,31 @@ class ProcessLog:
                 path=self.file.path,
                 uid=os.geteuid(),
             )
+
+
+class _Records(logging.Handler):
+    """Writes the records of `logging` to the node's log, unless that gets them in another way."""
+
+    def __init__(self, log: ProcessLog) -> None:
+        super().__init__()
+        self._log = log
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        # The node logs its failed calls itself, and Twisted's events arrive directly.
+        if record.name == "raft.calls" or type(record.msg).__module__.startswith("twisted.logger"):
+            return False
+        # twistd redirects the first two into the log.
+        streams: list[object] = [sys.stdout, sys.stderr]
+        if self._log.is_standard_output:
+            streams += sys.__stdout__, sys.__stderr__
+        return not is_printed(record, streams, self)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        level = next((it for at, it in LEVELS.items() if record.levelno >= at), LogLevel.debug)
+        try:
+            Logger(record.name, observer=self._log).emit(level, "{text}", text=self.format(record))
+        except Exception:
+            self.handleError(record)
 
 
 def check_open_files(needed: int) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Collection
 from contextlib import suppress
 
 # Without any handler, `logging` would print what the node's own log has already.
@@ -14,6 +15,18 @@ def logger(name: str) -> logging.Logger:
     found = logging.getLogger(name)
     found.disabled = False
     return found
+
+
+def is_printed(record: logging.LogRecord, streams: Collection[object], but: object) -> bool:
+    """Return whether a handler other than `but` writes `record` to one of `streams`."""
+    source: logging.Logger | None = logging.getLogger(record.name)
+    while source is not None:
+        for each in source.handlers:
+            prints = each is not but and getattr(each, "stream", 0) in streams
+            if prints and record.levelno >= each.level and each.filter(record):
+                return True
+        source = source.parent
+    return False
 
 
 def report_call(place: str, error: BaseException) -> None:

@@ -52,14 +52,14 @@ class OrderedServices(MultiService):
 
         Cancelling ends only the wait.
         """
-        self.running = 0
-        stopped: Deferred[None] = Deferred()
-        Deferred.fromCoroutine(self._stop(list(self))).addBoth(stopped.callback)
-        return stopped
-
-    async def _stop(self, services: list[IService]) -> None:
         from twisted.internet import reactor
 
+        self.running = 0
+        stopped: Deferred[None] = Deferred()
+        Deferred.fromCoroutine(self._stop(list(self), reactor)).addBoth(stopped.callback)
+        return stopped
+
+    async def _stop(self, services: list[IService], reactor: object) -> None:
         for service in reversed(services):
             stopping: Deferred[object] = maybeDeferred(service.stopService)
             try:

@@ -294,7 +294,7 @@ async def test_a_chat_whose_port_is_taken_says_so_and_fails(tmp_path: Path) -> N
             env=environment(RAFT_CONFIG=str(tmp_path / "node1.toml"), CHAT=endpoint),
             path=str(EXAMPLES / "chat"),
         )
-    assert (code, b"gives up: Couldn't listen" in out) == (1, True), out
+    assert (code, b"cannot start: Couldn't listen" in out) == (1, True), out
 
 
 @pytest.mark.slow

@@ -60,11 +60,12 @@ class Failing(MultiService):
         super().__init__()
         self.ended, self.components = Deferred(), types.SimpleNamespace()
         self.settings, self.unready = tap.NodeSettings("n1", "", ""), str
+        self.observe, self.when_ready = lambda _: None, Deferred
 
     def startService(self):
         {body}
 
-tap.make_node = lambda config, reactor, **_: Failing()
+tap.make_node = lambda *_, **__: Failing()
 from twisted.scripts.twistd import run
 sys.argv = ["twistd", *{arguments!r}]
 run()

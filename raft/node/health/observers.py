@@ -24,17 +24,31 @@ class ServingEnded:
     reason: BaseException | None
 
 
-Event = out.Change | ServingEnded
+@frozen
+class ReadinessChanged:
+    """The node has become ready or unready, or was removed. `reason` is that of `unready()`."""
+
+    is_ready: bool
+    reason: str
+
+
+Event = out.Change | ServingEnded | ReadinessChanged
 Observer = Callable[[Any], object]
 """A callback that takes an `Event`. Later releases may add more kinds of events."""
 
 
 @define(eq=False)
 class Observers:
-    """Calls each observer with each event. An observer's exception is only logged."""
+    """Calls each observer with each event. An observer's exception is only logged.
+
+    Attributes:
+        is_ready: what the observers have last heard. A node starts unready.
+    """
 
     id: str
     reactor: Any
+    is_ready: bool = False
+    _was_removed: bool = False
     _observers: list[Observer] = Factory(list)
 
     def add(self, observer: Observer) -> Callable[[], None]:
@@ -44,9 +58,18 @@ class Observers:
         self._observers.append(observer)
         return lambda: self._observers.remove(observer) if observer in self._observers else None
 
+    def note_readiness(self, reason: str, is_removed: bool = False) -> None:
+        """Report a change of readiness. Of the changes between reasons, only a removal counts."""
+        if (not reason, is_removed) != (self.is_ready, self._was_removed):
+            self.is_ready, self._was_removed = not reason, is_removed
+            self.notify(ReadinessChanged(not reason, reason))
+
     def notify(self, change: Event) -> None:
         """Pass `change` to all observers, and log it if it is a change of role."""
-        if isinstance(change, out.RoleChanged):
+        if isinstance(change, ServingEnded) and self.is_ready:
+            error = change.reason
+            self.note_readiness("it does not run" if error is None else f"it has failed: {error}")
+        elif isinstance(change, out.RoleChanged):
             _log.info(
                 "{id} is {role} in term {term}, the leader is {leader}",
                 id=self.id,

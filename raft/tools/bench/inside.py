@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from twisted.application.service import Application, Service
 
-from raft.config import read_config
 from raft.runtime.fault_handler import enable_fault_handler
 from raft.runtime.twisted_internals import drop_log_prefixes
 from raft.tap import NodeProcess, use_monotonic_time
@@ -30,7 +29,7 @@ def application_of(config_path: str, socket_path: str) -> object:
     use_monotonic_time(reactor)
     drop_log_prefixes()
     enable_fault_handler()
-    process = NodeProcess(read_config(config_path), reactor)
+    process = NodeProcess(config_path)
     application = Application("raft bench")
     process.setServiceParent(application)
     _WorkerService(Worker(reactor, process.node), socket_path, reactor).setServiceParent(  # type: ignore[no-untyped-call]
