@@ -9,6 +9,7 @@ from itertools import count
 from operator import attrgetter
 from pathlib import Path
 from typing import Any
+from unittest.mock import DEFAULT, patch
 
 import pytest_twisted
 from attrs import frozen
@@ -30,6 +31,10 @@ CANCELLED = (CancelledError,)
 SAYS_OUTCOME = (NotAppended, OutcomeUnknown)
 """A cancelled write says whether it may have been applied."""
 
+NODE_FILE = """
+node = {id = "a", cluster = "test", data_directory = "data"}
+listen = {peers = "unix:/peers", clients = "unix:/clients"}
+"""
 SET, GET = ["set", "k", 1], ["get", "k"]
 
 
@@ -204,6 +209,18 @@ class RealScene(Scene):
     def ordered(self) -> raft.OrderedServices:
         SlowToStop(self.reactor).setServiceParent(services := raft.OrderedServices())
         return services
+
+    def process(self) -> raft.NodeProcess:
+        """Return one with a running child. The test's process keeps its signals and limits."""
+        (file := Path(f"{self.path()}.toml")).write_text(NODE_FILE)
+        kept = dict.fromkeys(
+            ("defer_stop_signals", "allow_open_files", "reuse_large_buffers"), DEFAULT
+        )
+        with patch.multiple("raft.tap", **kept):
+            process = raft.NodeProcess(file)
+        SlowToStop(self.reactor).setServiceParent(process)
+        process._start_children(None)
+        return process
 
 
 @frozen
@@ -396,6 +413,7 @@ RECIPES = {
     "WorkQueue.put": Row(lambda s: partial(s.queue().put, 1), int, SAYS_OUTCOME),
     "WorkQueue.retry": Row(lambda s: partial(s.queue().retry, 1), bool, SAYS_OUTCOME),
     "LeaderService.stopService": Row(lambda s: s.leading().stopService, NONE),
+    "NodeProcess.stopService": Row(lambda s: s.process().stopService, NONE, scene=RealScene),
     "OrderedServices.stopService": Row(lambda s: s.ordered().stopService, NONE, scene=RealScene),
 }
 
