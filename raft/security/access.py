@@ -7,6 +7,7 @@ import hmac
 import re
 import tomllib
 from collections.abc import Iterator, Mapping
+from functools import cached_property
 from typing import Final
 
 from attrs import Factory, frozen
@@ -32,6 +33,15 @@ class AccessRules:
     tokens: tuple[tuple[str, Principal], ...] = ()
     names: Mapping[str, Principal] = Factory(dict)
     denied: frozenset[Principal] = frozenset()
+
+    @cached_property
+    def digest(self) -> str:
+        """A short hash of the rules, which ignores their order and the file's layout."""
+        rules = [
+            sorted(f"{at} {it}" for at, it in each) for each in (self.tokens, self.names.items())
+        ]
+        rules.append(sorted(map(str, self.denied)))
+        return hashlib.sha256(repr(rules).encode()).hexdigest()[:16]
 
     def bearer(self, token_hash: str) -> Principal | None:
         """Return the owner of a token, or None. The hashes are compared in constant time."""

@@ -226,3 +226,15 @@ def test_a_lost_voter_is_to_be_removed_if_that_makes_the_cluster_safer(voters, u
     counts = {"voters": voters, "voters_up": up, "voters_needed": voters // 2 + 1}
     (problem,) = problems(status_with("unreachable") | counts)
     assert command in problem["remedy"][-1]["run"]
+
+
+def test_a_low_quota_of_one_member_is_named_and_nothing_is_to_be_deleted():
+    status = status_with() | {"state_bytes": 300_000, "quota_bytes": 200_000}
+    for member, offer in zip(status["members"], (1 << 30, 1 << 30, 200_000), strict=True):
+        member["quota_bytes"] = offer
+    (found,) = problems(status)
+    assert found["title"] == "The state has reached the quota of c"
+    assert [each["say"][:6] for each in found["remedy"]] == ["Give c"]
+    for member in status["members"][:2]:
+        member["quota_bytes"] = 210_000
+    assert problems(status)[0]["remedy"][0]["say"].startswith("Delete")

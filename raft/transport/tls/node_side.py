@@ -17,6 +17,7 @@ from raft.errors import BadConfiguration, RaftError, Unauthorized
 from raft.runtime.rate_limited_log import RateLimitedLog
 from raft.security.access import AccessRules, read_access
 from raft.security.certificates import CertificateFacts, moment, read_certificates
+from raft.security.client_expiry import ClientExpiry
 from raft.security.credentials import NodeCredentials
 from raft.security.names import Principal, node_rejection_reason
 from raft.security.pem import checked_authorities
@@ -129,6 +130,7 @@ class NodeTls:
         self._contexts = NodeContexts.read(files, id)
         self.principal = self._contexts.principal
         self._refusals = RateLimitedLog(_log)
+        self._clients = ClientExpiry()
         self._reloads = 0
         self._error = ""
         self._warned_at = 0.0
@@ -206,6 +208,13 @@ class NodeTls:
         """Return `signed_by` and `trusts` of the files that are in use."""
         return {"signed_by": [*self._contexts.signed_by], "trusts": [*self._contexts.trusts]}
 
+    def condition(self) -> dict[str, Any]:
+        """Return the fields of the node's health report that concern TLS."""
+        clients = self._clients.certificates(now := time.time())
+        expiring = {name: int(it.ends_at) for name, it in clients.items() if it.ends_soon(now)}
+        digest = self._contexts.access.digest
+        return {**self.authorities(), "access_digest": digest, "expiring_clients": expiring}
+
     def status(self) -> dict[str, object]:
         """Return the value of the key `tls` in the node's status."""
         now, first = time.time(), self._contexts.first_to_end
@@ -215,6 +224,9 @@ class NodeTls:
             "expires_seconds": int(first.ends_at - now),
             "expires_soon": first.ends_soon(now),
             **msgspec.to_builtins(self.authorities()),
+            "client_expires_seconds": {
+                name: int(it.ends_at - now) for name, it in self._clients.certificates(now).items()
+            },
             "reloads": self._reloads,
             "reload_error": self._error,
             "allow_plaintext": self.allow_plaintext,
@@ -292,6 +304,8 @@ class NodeTls:
                 raise Unauthorized(f"its certificate expired at {moment(certificate.ends_at)}")
         if rejection_reason := self.caller_rejection_reason(found):
             raise Unauthorized(rejection_reason)
+        if certificate is not None and not token_hash and found.role != "peer":
+            self._clients.note(f"{found.role}/{found.id}", certificate, time.time())
         return found
 
     def caller_rejection_reason(self, caller: Principal) -> str | None:
