@@ -21,6 +21,7 @@ from raft.cli.json_output import moment, print_result
 from raft.cli.key_options import key_options
 from raft.cli.progress import progress
 from raft.cli.tables import printable
+from raft.cli.waiting import waiting
 from raft.client import RaftClient
 from raft.errors import BadConfiguration, OutcomeUnknown, RaftError, Timeout, WouldReplace
 from raft.formats.backup_file import Backup, verify
@@ -68,11 +69,13 @@ def backup(
             )
         # Only the command line passes a stream in place of the path.
         target: Any = stream or file
-        _warn_if_unreachable(cluster, wait_seconds)
         try:
             with cluster.blocking() as client:
                 keys = NO_KEYS if plain else keys
-                with progress("Saving") as done:
+                with (
+                    waiting("the backup", wait_seconds, cluster, is_transfer=True),
+                    progress("Saving") as done,
+                ):
                     saved = client.backup(
                         target, wait_seconds, progress=done, keys=keys, plain=plain
                     )
@@ -102,7 +105,7 @@ def _warn_if_doubted(client: BlockingClient, id: str) -> None:
 
 def _refuse_if_foreign(cluster: Cluster, found: Backup, wait_seconds: float) -> None:
     """Refuse to replace data with another cluster's backup, since the address may be a mistake."""
-    with cluster.connect() as client:
+    with waiting("a node", wait_seconds, cluster), cluster.connect() as client:
         status = client.status(timeout=wait_seconds)
     # A recovery appends to the id.
     if len({str(it).partition("+")[0] for it in (status["cluster_id"], found.meta.cluster_id)}) > 1:
@@ -111,20 +114,6 @@ def _refuse_if_foreign(cluster: Cluster, found: Backup, wait_seconds: float) -> 
             f"{found.path} is a backup of another cluster; to replace the data of the cluster "
             f"{name} with it, give --cluster {name}"
         )
-
-
-def _warn_if_unreachable(cluster: Cluster, wait_seconds: float) -> None:
-    """Say why no node answers within the ordinary timeout, if a much longer wait follows."""
-    if wait_seconds >= 2 * cluster.timeout_seconds:
-        try:
-            with cluster.connect() as client:
-                client.status()
-        except Timeout as error:
-            message = f"raft: no node has answered yet, so this waits for up to {wait_seconds:g} s"
-            click.echo(printable(f"{message}. {error}"), err=True)
-        except RaftError:
-            # The command's own request reports this.
-            return
 
 
 def _verify(file: str, keys: Keyring, as_json: bool) -> int:
@@ -188,7 +177,6 @@ def restore(
     if check:
         return _verify(file, keys, as_json)
     with _verified_file(file, keys) as (path, found):
-        _warn_if_unreachable(cluster, wait_seconds)
         if replace:
             if name is None:
                 _refuse_if_foreign(cluster, found, wait_seconds)
@@ -235,7 +223,7 @@ def _restore(
         print_result(as_json, message, restored_index=index, **facts(found))
         return 0
 
-    with warning_if_interrupted():
+    with warning_if_interrupted(), waiting("the restore", wait_seconds, cluster, is_transfer=True):
         return run(cluster, work)
 
 

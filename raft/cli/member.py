@@ -13,6 +13,7 @@ from attrs import evolve
 
 from raft.cli import consent
 from raft.cli.all_nodes import ask_all
+from raft.cli.can_stop import can_stop
 from raft.cli.cluster_options import (
     DEFAULT_ENDPOINTS,
     NODE_FILE,
@@ -27,6 +28,7 @@ from raft.cli.cluster_options import (
 from raft.cli.json_output import print_result, to_json
 from raft.cli.progress import progress
 from raft.cli.tables import print_table, printable
+from raft.cli.waiting import waiting
 from raft.config import NodeConfig, read_config
 from raft.config.addresses import refuse_everywhere
 from raft.errors import (
@@ -53,13 +55,16 @@ Change = Callable[["RaftClient", float], Awaitable[None]]
 _wait = wait_option(
     WAIT_SECONDS,
     "Seconds to wait for the change. Unless this is given, the wait goes on while a new voter is "
-    "catching up.",
+    "catching up. Without a new node, --timeout limits the wait too.",
 )
 
 
 @click.group()
 def member() -> None:
     """Show and change the members of a running cluster."""
+
+
+member.add_command(can_stop)
 
 
 def changed(cluster: Cluster, change: Change, wait_seconds: float, newcomer: str = "") -> bool:
@@ -91,7 +96,10 @@ def changed(cluster: Cluster, change: Change, wait_seconds: float, newcomer: str
 
     try:
         with progress("Changing the members"):
-            if run(cluster, work):
+            what = f"{newcomer} to connect and catch up" if newcomer else "the change"
+            with waiting(what, wait_seconds, cluster):
+                is_catching_up = run(cluster, work)
+            if is_catching_up:
                 _await_vote(cluster, newcomer, wait_seconds)
     except ConfigurationAbandoned as error:
         # After a colon comes the node's own error.
@@ -238,6 +246,8 @@ def _change(
             if asks:
                 consent.ask(cluster, given.pop("yes"), given.pop("name"), asks.format(**given))
             newcomer = given["id"] if name not in ("remove", "move", "demote") else ""
+            if not newcomer and is_typed("timeout_seconds") and not is_typed("wait_seconds"):
+                wait_seconds = cluster.timeout_seconds
             changed(cluster, function(**given), wait_seconds, newcomer)
             text = "{id} has joined again." if given.get("old") == given["id"] else success
             print_result(as_json, text.format(**given), change=name, id=given["id"])
@@ -465,7 +475,7 @@ def join(
         if learner:
             await client.add_learner(newcomer, seconds)
         elif old:
-            await _replace(client, old, newcomer, seconds)
+            await _replace_once(client, old, newcomer, seconds)
         else:
             await client.add(newcomer, seconds)
 
@@ -475,6 +485,32 @@ def join(
     print_result(
         as_json, f"{node.node.id} is a {role} of the cluster.", change="join", id=node.node.id
     )
+
+
+async def _replace_once(
+    client: RaftClient, old: str, new: dict[str, object], seconds: float
+) -> None:
+    """Replace the member `old`, unless an earlier run of the command has done that."""
+    try:
+        await _replace(client, old, new, seconds)
+    except (NotFound, BadConfiguration):
+        if not _has_replaced(await client.leader_status(), old, new):
+            raise
+        note = f"raft: nothing was done, because {new['id']} is a member already"
+        rest = "with its present data" if old == new["id"] else f"and {old} is not"
+        click.echo(printable(f"{note}, {rest}."), err=True)
+
+
+def _has_replaced(status: Any, old: str, new: dict[str, object]) -> bool:
+    """Return whether the leader's `status` shows what a successful replacement leaves."""
+    rows = {each["id"]: each for each in status["members"]}
+    row = rows.pop(new["id"], None)
+    if row is None or old in rows or row["role"] == "joining" or not row["connected"]:
+        return False
+    # A member with a problem may be one whose directory the operator has forgotten to empty.
+    if old == new["id"] and any(each["node"] == old for each in status["problems"]):
+        return False
+    return all(is_same(row[key], str(new[key])) for key in ("peer_address", "client_address"))
 
 
 def newcomer_of(node: NodeConfig) -> dict[str, object]:

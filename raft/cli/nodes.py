@@ -13,6 +13,7 @@ from raft.cli.cluster_options import Cluster, cluster_options, wait_option
 from raft.cli.json_output import print_result, to_json
 from raft.cli.progress import progress
 from raft.cli.tables import print_table, printable
+from raft.cli.waiting import waiting
 from raft.errors import NotFound, RaftError, Timeout, cause_of
 from raft.release import VERSION
 from raft.transport.endpoints import readable
@@ -82,7 +83,11 @@ def snapshot(cluster: Cluster, as_json: bool, ids: Sequence[str], wait_seconds: 
         by_id = rows[id].is_relayed or (rows[id].status or {}).get("forward")
         server = id if by_id else rows[id].address
         try:
-            with cluster.connect() as client, progress(f"Snapshot of {printable(id)}"):
+            with (
+                cluster.connect() as client,
+                waiting(f"the snapshot of {id}", wait_seconds),
+                progress(f"Snapshot of {printable(id)}"),
+            ):
                 index = None if error else client.take_snapshot(server, wait_seconds)
         except RaftError as failure:
             error = cause_of(failure)

@@ -11,6 +11,7 @@ from raft.cli import consent
 from raft.cli.cluster_options import Cluster, cluster_options, wait_option
 from raft.cli.json_output import print_result
 from raft.cli.tables import say
+from raft.cli.waiting import waiting
 from raft.errors import RaftError
 from raft.internal_interfaces import describe_changes
 
@@ -40,7 +41,7 @@ def finalize(
     consent.ask(
         cluster, yes, name, "finalize the upgrade? The previous release will no longer start."
     )
-    with cluster.connect() as client:
+    with cluster.connect() as client, waiting("the switch", wait_seconds, cluster):
         switched = client.finalize_upgrade(wait_seconds)
     text = "The upgrade is final." if switched else "No upgrade is waiting; nothing was done."
     print_result(

@@ -265,13 +265,14 @@ async def test_a_scheduled_job_removes_old_backups_only_after_a_success(node, tm
 
 
 @pytest.mark.integration
-def test_a_backup_says_why_it_is_still_waiting(tmp_path, capsys):
+def test_a_backup_says_why_it_is_still_waiting(tmp_path, capsys, monkeypatch):
+    monkeypatch.setattr("raft.cli.waiting.QUIET_SECONDS", 0.01)
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
-        options = ["-e", f"127.0.0.1:{closed.getsockname()[1]}", "-t", "0.2", "--wait", "0.4"]
+        options = ["-e", f"127.0.0.1:{closed.getsockname()[1]}", "-t", "0.2", "--wait", "2"]
         assert run(["backup", str(tmp_path / "b"), *options]) == 1
     first, _ = capsys.readouterr().err.splitlines()
-    assert first.startswith("raft: no node has answered yet, so this waits for up to 0.4 s.")
+    assert first.startswith("raft: waiting up to 2 s for the backup; no node has answered: ")
     assert "refused" in first
 
 

@@ -14,7 +14,7 @@ import pytest
 
 from raft.cli import main, member
 from raft.cli.cluster_options import Cluster
-from raft.errors import ConfigurationAbandoned, Timeout
+from raft.errors import ConfigurationAbandoned, NotFound, Timeout
 
 ADDRESSES = ("tcp:127.0.0.1:7004", "tcp:127.0.0.1:8004")
 NEWCOMER = {"id": "d", "peer_address": ADDRESSES[0], "client_address": ADDRESSES[1]}
@@ -88,6 +88,8 @@ def file(tmp_path: Path) -> Path:
         (("add-learner", "d", *ADDRESSES, "--wait", "5"), ("add_learner", NEWCOMER, 5.0)),
         (("promote", "d"), ("promote", "d", 60.0)),
         (("remove", "d"), ("remove", "d", 60.0)),
+        (("remove", "d", "-t", "3"), ("remove", "d", 3.0)),
+        (("remove", "d", "-t", "3", "--wait", "9"), ("remove", "d", 9.0)),
         (("replace", "a", "d", *ADDRESSES), ("replace", "a", NEWCOMER, 60.0)),
     ],
 )
@@ -277,3 +279,16 @@ def test_join_waits_while_the_node_catches_up(roles, words, code, said, file, mo
     monkeypatch.setattr(Cluster, "connect", lambda _: nullcontext(leader))
     assert main.run(["join", "--config", str(file), "--to", "127.0.0.1:8001", *words]) == code
     assert said in "".join(capsys.readouterr())
+
+
+@pytest.mark.parametrize(("is_member", "code"), [(True, 0), (False, 1)])
+def test_a_replacement_can_be_repeated(
+    asked: Asked, file: Path, is_member: bool, code: int
+) -> None:
+    async def replace(*_: object) -> None:
+        raise NotFound("no member is called 'a'")
+
+    vars(asked)["replace"] = replace
+    row = NEWCOMER | {"role": "voter", "connected": True}
+    asked.answers["leader_status"] = {"members": [row] * is_member, "problems": []}
+    assert main.run(("join", "-c", str(file), "--to", "x", "--replace", "a")) == code

@@ -153,6 +153,7 @@ async def test_a_dead_node_is_replaced_under_load(
     to = ("--to", cluster.node(other).address, "--to", cluster.node(leader).address)
     told = await raft("join", "--config", str(fresh.config_path), *to, "--replace", dead)
     assert told == "node4 is a voter of the cluster.\n"
+    assert await raft("join", "--config", str(fresh.config_path), *to, "--replace", dead) == told
     listed: Any = json.loads(await raft("member", "list", "--json", "-e", fresh.address))
     assert {member["id"] for member in listed["members"]} == {leader, other, "node4"}
     await load.progress()

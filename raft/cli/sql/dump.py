@@ -27,6 +27,7 @@ from raft.cli.sql.load import counted, scratch
 from raft.cli.sql.run import not_sqlite
 from raft.cli.sql.staging import SCHEMA, private_database
 from raft.cli.tables import printable
+from raft.cli.waiting import waiting
 from raft.machines.sqlite.rules import Scalar
 from raft.machines.sqlite.tables import columns_of, key_column, quoted, row_id_of
 from raft.machines.sqlite.tokens import tokens
@@ -57,7 +58,8 @@ def dump(cluster: Cluster, as_json: bool, wait_seconds: float, is_database: bool
         raise click.UsageError(f"{'--database' if is_database else '--json'} needs a FILE")
     with interruptible(), _output(file) as output, scratch() as directory:
         copy = Path(output.name) if is_database else directory / "database"
-        index = _fetch(cluster, directory / "backup", copy, wait_seconds)
+        with waiting("the database", wait_seconds, cluster, is_transfer=True):
+            index = _fetch(cluster, directory / "backup", copy, wait_seconds)
         with private_database(copy) as database:
             # The metadata table holds the results of clients' commands, so it is erased securely.
             database.execute("PRAGMA secure_delete = ON")

@@ -27,6 +27,7 @@ from raft.cli.sql import staging
 from raft.cli.sql.run import not_sqlite
 from raft.cli.sql.staging import SCHEMA, not_loaded, private_database, shortened
 from raft.cli.tables import printable
+from raft.cli.waiting import waiting
 from raft.errors import BadBackup, CommandError, NotApplied, OutcomeUnknown, Timeout, cause_of
 from raft.machines.sqlite.tokens import deferrals
 
@@ -87,7 +88,8 @@ def load(
         except (sqlite3.Error, UnicodeError) as error:
             raise not_loaded(f"{shown} cannot be read: {error}") from error
         size_bytes = copy.stat().st_size
-        index = _send(cluster, backup, _wrap(copy, backup, version), replace, wait_seconds)
+        with waiting("the load", wait_seconds, cluster, is_transfer=True):
+            index = _send(cluster, backup, _wrap(copy, backup, version), replace, wait_seconds)
     for warning in warnings:
         click.echo(f"Warning: {printable(warning)}", err=True)
     message = f"Loaded {shown} as entry {index}: {counted(tables)}, {size_bytes} bytes."

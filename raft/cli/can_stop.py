@@ -1,0 +1,89 @@
+"""raft member can-stop: whether the cluster would go on serving without a node."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import click
+
+from raft.cli.all_nodes import Row, gather
+from raft.cli.cluster_options import Cluster, Seconds, cluster_options, interruptible
+from raft.cli.json_output import print_result
+from raft.cli.tables import printable
+from raft.cli.waiting import obstacle
+from raft.errors import NotFound, Refused
+from raft.ops.problems import BEHIND_SECONDS, GONE
+
+POLL_SECONDS = 0.5
+
+
+@click.command("can-stop")
+@click.argument("id")
+@click.option(
+    "--wait", "wait_seconds", type=Seconds(86_400), help="Seconds to wait until it can be stopped."
+)
+@cluster_options
+def can_stop(cluster: Cluster, as_json: bool, id: str, wait_seconds: float | None) -> None:
+    """Exit with 0 only if the node ID can be stopped now.
+
+    That is so if enough of the other voters for a majority answer this command, are ready and have
+    caught up, and the members are not being changed. It reserves nothing, so stop only one node at
+    a time.
+    """
+    deadline, has_said = time.monotonic() + (wait_seconds or 0), False
+    with interruptible():
+        while reason := reason_to_keep(gather(cluster), id):
+            if time.monotonic() >= deadline:
+                raise click.ClickException(f"do not stop {id}: {reason}")
+            if not has_said:
+                line = f"raft: waiting up to {wait_seconds:g} s until {id} can be stopped; {reason}"
+                click.echo(printable(line), err=True)
+                has_said = True
+            time.sleep(POLL_SECONDS)
+    print_result(as_json, printable(f"{id} can be stopped."), id=id, can_stop=True)
+
+
+def reason_to_keep(rows: Sequence[Row], id: str) -> str:
+    """Return why the node `id` must keep running now, or "".
+
+    Raises:
+        NotFound, Refused: waiting would not help.
+    """
+    leaders = [row.status for row in rows if row.status and row.leads]
+    if not leaders:
+        return obstacle(rows)
+    led = max(leaders, key=lambda each: each["term"])
+    members = {each["id"]: each for each in led["members"]}
+    if id not in members:
+        raise NotFound(f"no member is called {id!r}; members are {', '.join(members)}")
+    if led["joint"] or led["target"] or led["commit_index"] < led["configuration_index"]:
+        return "the members are being changed"
+    voters = [at for at, each in members.items() if each["voter"]]
+    others, needed = [at for at in voters if at != id], len(voters) // 2 + 1
+    if len(others) < needed:
+        raise Refused(
+            f"the cluster has {len(voters)} voter(s), and no majority without {id}; add a voter, "
+            "or accept that it does not serve meanwhile"
+        )
+    answers = {row.id: row for row in rows}
+    faults = [it for at in others if (it := _fault(members[at], answers.get(at), led))]
+    if len(others) - len(faults) >= needed:
+        return ""
+    return f"a majority needs {needed} of the other voters, but {'; '.join(faults)}"
+
+
+def _fault(member: Mapping[str, Any], row: Row | None, led: Mapping[str, Any]) -> str:
+    """Return why a voter does not count. `member` is its row in the leader's status `led`."""
+    id = member["id"]
+    if row is None or row.status is None:
+        return f"{id} does not answer ({row.error if row else 'it has no address'})"
+    if reason := row.status.get("unready", row.status.get("failure") or "it does not run"):
+        return f"{id} is not ready: {reason}"
+    if id == led["id"]:
+        return ""
+    if member["state"] in GONE or not member["connected"] or row.status["term"] != led["term"]:
+        return f"{id} does not follow the leader"
+    is_behind = member["behind_seconds"] is None or member["behind_seconds"] >= BEHIND_SECONDS
+    return f"{id} has not caught up" if is_behind else ""
