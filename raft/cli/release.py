@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import io
 import os
 import sys
 import traceback
@@ -14,14 +15,25 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
+from raft.cli.cluster_options import (
+    chosen_cluster,
+    context_option,
+    is_typed,
+    reach_options,
+    take_options,
+)
 from raft.cli.json_output import to_json
 from raft.cli.tables import say
-from raft.errors import BadConfiguration, cause_of
+from raft.cli.waiting import waiting
+from raft.errors import BadConfiguration, RaftError, cause_of
 
 if TYPE_CHECKING:
     from raft.objects.durable.serving.served import Served
     from raft.tools.release.description import Description
     from raft.tools.release.plan import Report
+
+STATE_SECONDS = 60.0
+NODES_ONLY = "The nodes would start with this code. To check callers and workers too, give FILE."
 
 _worker_option = click.option(
     "--worker",
@@ -44,7 +56,7 @@ class _Refused(_Unreadable):
 
 @click.group()
 def release() -> None:
-    """Find out what a deploy of a Durable class will break. This needs no cluster."""
+    """Find out what a deploy of a Durable class will break."""
 
 
 @release.command()
@@ -61,8 +73,13 @@ def describe(name: str, workers: Sequence[str]) -> None:
 
 
 @release.command()
-@click.argument("file", type=click.Path(path_type=Path))
+@click.argument("file", nargs=-1, metavar="[FILE]")
 @click.argument("name", metavar="MODULE:CLASS")
+@click.option(
+    "--running",
+    is_flag=True,
+    help="Also check the code against the state of the running cluster, as a starting node does.",
+)
 @_worker_option
 @click.option(
     "--accept",
@@ -72,18 +89,56 @@ def describe(name: str, workers: Sequence[str]) -> None:
     help="Let the break of this name pass. Repeat it for several.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@reach_options()
+@context_option
 def check(
-    file: Path, name: str, workers: Sequence[str], accepted: Sequence[str], as_json: bool
+    file: Sequence[str],
+    name: str,
+    running: bool,
+    workers: Sequence[str],
+    accepted: Sequence[str],
+    as_json: bool,
+    **given: Any,
 ) -> None:
     """Compare the code with the deployed release that FILE describes, and plan its deploy.
 
+    Only the cluster knows its former releases, its pending timers and its jobs. With --running, or
+    an option that names a cluster, the command reads its state into memory, which needs the admin
+    role. Without FILE it then only says whether a node would start.
+
     The exit code is 0 if no call fails and no value is lost in the printed order. It is 1 if a node
-    would refuse the code, or if callers or jobs would fail in any order. It is 2 if a file or class
-    cannot be read.
+    would refuse the code, or if callers or jobs would fail in any order. It is 2 if a file, a class
+    or the cluster cannot be read.
     """
+    from raft.tools.release.plan import Finding, Report
+
+    running = running or any(map(is_typed, ("endpoints", "config", "context")))
+    if len(file) > 1 or not (file or running):
+        raise click.UsageError("give FILE and MODULE:CLASS; with --running, FILE is optional")
+    try:
+        if running:
+            _check_running(name, take_options(given))
+        if file:
+            report = _compared(Path(file[0]), name, workers, accepted, running)
+        else:
+            report = Report(True, [Finding("", "safe", NODES_ONLY)])
+    except _Refused as error:
+        report = Report(False, [Finding("", "breaks", f"{error.message}.", stops_nodes=True)])
+    if as_json:
+        click.echo(to_json(msgspec.to_builtins(report), indent=2))
+    else:
+        _print(report)
+    click.get_current_context().exit(0 if report.ok else 1)
+
+
+def _compared(
+    file: Path, name: str, workers: Sequence[str], accepted: Sequence[str], is_accepted: bool
+) -> Report:
+    """Compare with the release in `file`. `is_accepted` says that the nodes would start."""
     from raft.tools.release.changes import Changes
+    from raft.tools.release.conditions import CHECKED_BY_NODES
     from raft.tools.release.description import TOO_DEEP, read
-    from raft.tools.release.plan import Finding, Report, report_on
+    from raft.tools.release.plan import report_on
 
     try:
         old = read(file.read_bytes())
@@ -92,18 +147,38 @@ def check(
     if old.has_workers and not workers:
         raise _Unreadable(f"{file} describes workers too; name them with --worker MODULE:NAME")
     try:
-        report = report_on(Changes(old, *_described(name, workers)), accepted)
-    except _Refused as error:
-        report = Report(False, [Finding("", "breaks", f"{error.message}.", stops_nodes=True)])
+        report = report_on(Changes(old, *_described(name, workers), is_accepted), accepted)
     except RecursionError:
         raise _Unreadable(
             f"cannot compare {file}: {TOO_DEEP}; write it with `raft release describe`"
         ) from None
-    if as_json:
-        click.echo(to_json(msgspec.to_builtins(report), indent=2))
-    else:
-        _print(report)
-    click.get_current_context().exit(0 if report.ok else 1)
+    if is_accepted:
+        report.conditions = [each for each in report.conditions if each not in CHECKED_BY_NODES]
+    return report
+
+
+def _check_running(name: str, options: dict[str, Any]) -> None:
+    """Raise `_Refused` if a node of the running cluster would not start with the class `name`."""
+    from raft.formats.backup_file import BackupReader, Stream
+    from raft.tools.release.stored_state import refusal_of_nodes
+
+    # A mistake in the code is reported before the download.
+    _described(name, ())
+    copy = Stream("the cluster's state", io.BytesIO())
+    try:
+        cluster = chosen_cluster(options).verified()
+        with cluster.connect() as client:
+            status: Any = client.leader_status()
+            with waiting(copy.name, STATE_SECONDS, cluster, is_transfer=True):
+                client._read_state(copy, STATE_SECONDS)
+        copy.file.seek(0)
+        with BackupReader.open(copy) as reader, redirect_stdout(sys.stderr):
+            is_alone = len(status["members"]) == 1
+            refusal = refusal_of_nodes(_load(name)(), reader.meta, reader.chunks(), is_alone)
+    except RaftError as error:
+        raise _Unreadable(f"cannot check against the cluster: {cause_of(error)}") from error
+    if refusal:
+        raise _Refused(f"A node would refuse {name}: {refusal}")
 
 
 def _print(report: Report) -> None:

@@ -53,6 +53,8 @@ class BackupTransfer:
     progress: Callable[[int], object]
     hold_timers: bool = False
     plain: bool = False
+    is_kept: bool = True
+    """Whether the download counts as the cluster's last backup."""
 
     async def save(self, remaining: Remaining) -> Backup:
         """See `RaftClient.backup`."""
@@ -70,7 +72,7 @@ class BackupTransfer:
             # The node counts a backup that is ended after its last chunk as saved.
             may_end = False
             await in_thread(opened.commit)
-            may_end = True
+            may_end = self.is_kept
         except BaseException:
             if writer is not None:
                 await in_thread(writer.abort)
