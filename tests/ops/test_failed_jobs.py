@@ -1,5 +1,8 @@
 """Failed jobs show in the metrics and alerts, and one command retries them."""
 
+import json
+from contextlib import suppress
+
 import pytest
 import yaml
 
@@ -30,6 +33,34 @@ def test_one_command_retries_all_failed_jobs_of_a_queue(tmp_path, capsys):
             assert raft(["coordination", "retry", "odd name", "--all", *endpoint]) == 0
             assert "Put 2 failed" in capsys.readouterr().out
             assert [c.queue(name).counts()["ready"] for name in names[1:]] == [2, 1]
+    finally:
+        cluster.destroy()
+
+
+def test_jobs_that_wait_for_an_attempt_are_listed_and_retried_at_once(tmp_path, capsys):
+    settings = {"machine_path": str(DEPLOY.parents[1])}
+    cluster = ProcessCluster(tmp_path, 1, machine="tests.worker.app:App", settings=settings)
+
+    def said(*words):
+        assert raft(["coordination", *words, "-e", cluster.addresses[0], "--json"]) == 0
+        return json.loads(capsys.readouterr().out)
+
+    try:
+        cluster.start_processes()
+        with BlockingClient(cluster.addresses, timeout_seconds=30) as client:
+            client.write(["put", {"kind": "Charge", "count": 2}])
+            client.write(["put", {"kind": "Charge", "delay": 600}])
+        with BlockingCoordination(cluster.addresses, timeout_seconds=30) as c:
+            queue = c.queue("work", backoff=True)
+            for _ in range(2):
+                with suppress(ConnectionError), queue.get():
+                    raise ConnectionError("no bank")
+            rows = said("failed", "work", "--waiting")
+            found = [(it["error"], it["attempts"]) for it in rows]
+            assert found == [("ConnectionError: no bank", 1)] * 2
+            assert said("retry", "work", "--all")["items"] == 0
+            assert said("retry", "work", "--waiting")["items"] == 2
+            assert (queue.counts()["ready"], said("failed", "work", "--waiting")) == (2, [])
     finally:
         cluster.destroy()
 
