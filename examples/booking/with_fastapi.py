@@ -47,4 +47,5 @@ async def find(seat: str) -> object:
 
 @app.exception_handler(RaftError)
 async def failed(_: Request, error: RaftError) -> JSONResponse:
-    return JSONResponse({"detail": str(error)}, 409 if isinstance(error, SeatTaken) else 503)
+    status = 400 if error.outcome == "refused" else 503
+    return JSONResponse({"detail": str(error)}, 409 if isinstance(error, SeatTaken) else status)

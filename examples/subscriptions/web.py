@@ -6,7 +6,7 @@ from billing import Billing, Plan, Subscription, UnknownCustomer
 from fastapi import FastAPI, Request
 from fastapi.responses import JSONResponse
 
-from raft import Credentials, RaftError
+from raft import CommandFailed, Credentials, RaftError
 from raft.aio import AsyncClient
 from raft.objects import AsyncProxy, Refusal
 
@@ -43,4 +43,5 @@ async def refused(_: Request, error: Refusal) -> JSONResponse:
 
 @app.exception_handler(RaftError)
 async def failed(_: Request, error: RaftError) -> JSONResponse:
-    return JSONResponse({"detail": str(error)}, 503)
+    status = 400 if error.outcome == "refused" else 503
+    return JSONResponse({"detail": str(error)}, 500 if isinstance(error, CommandFailed) else status)

@@ -120,6 +120,7 @@ def test_each_renewal_is_charged_once_through_a_deploy_a_rollback_and_a_kill(tmp
         later = {"start": "2100-01-01T00:00:00Z"}
         found = [service.ask("POST", "later", price=it, **later)[0] for it in ("0", "5", "5")]
         assert found == [422, 200, 409]
+        assert service.ask("POST", "x" * 600, price="5")[0] == 400
         selling = stack.enter_context(ThreadPoolExecutor(1)).submit(service.sell)
         stack.callback(service.is_over.set)
         service.wait_for_charges()
