@@ -11,6 +11,7 @@ from twisted.internet.defer import succeed
 from raft.errors import BadBackup, BadConfiguration, CommandError, CommandFailed, Refused, Timeout
 from raft.internal_interfaces import MigrationFailed
 from raft.objects import BlockingProxy, Durable, Refusal, Table, command, query
+from raft.objects.durable.values.nodes import report_once
 from raft.objects.node.extension import DurableExtension
 from raft.testing import InProcessCluster
 from tests.node.deployment import Deployment
@@ -511,6 +512,7 @@ class App(Durable):
 
 @pytest.mark.parametrize("cause", ["thread", "library"])
 def test_a_change_of_a_helper_that_may_be_innocent_is_only_logged(cause, caplog, monkeypatch):
+    report_once.cache_clear()
     source = HELPERS
     if cause == "library":
         monkeypatch.setitem(sys.modules, "lib", SimpleNamespace(__file__="/site-packages/lib.py"))
