@@ -200,6 +200,10 @@ class RequestBatch:
             batch.size_bytes -= freed
             batch.queue.size_bytes -= freed
         self.queue.cancelled(request, unsent)
+        others = (each for each in reversed(batch.requests) if each is not request)
+        if batch.request and not batch.queue.operation and all(each.called for each in others):
+            # Later reads would wait behind a large answer that nobody needs.
+            batch.request.cancel()
 
     def split(self, count: int, number: int) -> RequestBatch:
         """Keep the first `count` requests, and return the others as a new batch."""

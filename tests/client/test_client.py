@@ -306,6 +306,16 @@ def test_a_read_that_is_cancelled_says_so() -> None:
     assert isinstance(read.error, CancelledError)
 
 
+def test_nobody_waits_for_a_box_of_reads_that_are_all_cancelled() -> None:
+    bench = leading()
+    reads = [Outcome(bench.client.read(each)) for each in "ab"]
+    bench.turn()
+    (batch,) = bench.client._reads.sent.values()
+    asked = batch.request
+    assert [(each.call.cancel(), asked.called)[1] for each in reads] == [False, True]
+    assert [type(each.error) for each in reads] == [CancelledError] * 2
+
+
 def test_what_was_cancelled_is_not_sent_again() -> None:
     bench = leading()
     writes = [Outcome(bench.client.write(each)) for each in "ab"]

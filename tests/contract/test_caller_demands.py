@@ -347,14 +347,19 @@ def lend_and_find(kind, cluster):
 def test_an_index_depends_on_more_than_its_row(function):
     kind = indexed_by(function)
     with (
-        pytest.raises(MachineFault, match="index overdue gives the same row another value"),
         InProcessCluster(kind, nodes=1) as cluster,
+        pytest.raises(errors.CommandError, match="index overdue uses `"),
     ):
         lend_and_find(kind, cluster)
 
 
+def now():
+    """Read the clock within a library, which a node cannot tell from its logging."""
+    return datetime.fromtimestamp(logging.makeLogRecord({}).created, UTC)
+
+
 def test_an_index_that_is_true_only_on_one_day_is_found_by_the_entries_that_it_holds():
-    kind = indexed_by(lambda _, loan: int(abs(loan.due - datetime.now(UTC)) < timedelta(days=40)))
+    kind = indexed_by(lambda _, loan: int(abs(loan.due - now()) < timedelta(days=40)))
     cluster = InProcessCluster(kind, nodes=1)
     lend_and_find(kind, cluster)
     cluster.advance(timedelta(days=100))
@@ -363,7 +368,7 @@ def test_an_index_that_is_true_only_on_one_day_is_found_by_the_entries_that_it_h
 
 
 def test_such_an_index_fails_a_test_case_too():
-    kind = indexed_by(lambda _, loan: int(loan.due < datetime.now(UTC)))
+    kind = indexed_by(lambda _, loan: int(loan.due < now()))
 
     class Case(RaftClusterMixin, unittest.TestCase):
         def make_raft_cluster(self):

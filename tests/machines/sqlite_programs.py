@@ -156,7 +156,7 @@ def photo_of_two_megabytes(db):
     return stored(db, photo) == [(photo, "blob")]
 
 
-@same
+@differs("a `date`, `time`", "isoformat()")
 def date_as_parameter(db):
     return rows(db, "SELECT name FROM customer WHERE born <= ?", date(1815, 12, 10))
 
@@ -352,12 +352,12 @@ def datetime_with_a_zone(db):
     return stored(db, datetime(2030, 5, 1, tzinfo=UTC))
 
 
-@differs("a `Decimal`, `UUID` or `time`", "a Decimal would not come back equal")
+@differs("a `date`, `time`", "a Decimal would not come back equal")
 def values_without_an_adapter(db):
     return stored(db, Decimal("1.50"), uuid.UUID(int=0))
 
 
-@differs("a `Decimal`, `UUID` or `time`", "a timedelta would not come back equal")
+@differs("a `date`, `time`", "a timedelta would not come back equal")
 def duration_and_enum(db):
     return stored(db, timedelta(days=1), Enum("Color", {"RED": "red"}).RED)
 

@@ -100,7 +100,8 @@ def test_a_program(connection, program, row, expected):
         if row and isinstance(expected, str):
             assert isinstance(found, Exception)
             assert expected in str(found)
-            assert not isinstance(usual, Exception)
+            # Without an adapter, sqlite3 refuses such a value too.
+            assert not isinstance(usual, Exception) or "Error binding parameter" in str(usual)
         elif row:
             assert found == expected != usual
         elif isinstance(usual, Exception):

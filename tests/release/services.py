@@ -205,6 +205,8 @@ class Callers:
 
     def _value(self, service, name, is_free):
         """Return the longest value that this caller may store."""
+        if any(name in each and "has its default" in each for each in self.conditions):
+            return ""
         limits = [service.fields[name]]
         if not is_free and self._is_named(name, "Only then", self.plan):
             limits.append(self.old.fields.get(name, 0))

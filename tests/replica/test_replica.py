@@ -721,7 +721,7 @@ def test_an_object_that_is_no_machine_is_named_with_the_remedy() -> None:
     class Plain:
         pass
 
-    with pytest.raises(BadConfiguration, match=r"Plain is not a state machine; decorate it with"):
+    with pytest.raises(BadConfiguration, match=r"Plain is not a state machine; write @implementer"):
         Replica(Plain())
     with pytest.raises(BadConfiguration, match="Notebook is a class; give an instance"):
         Replica(Notebook)

@@ -137,10 +137,10 @@ async def test_only_an_admin_sees_the_text_of_a_jobs_error(nodes):
         with pytest.raises(OSError, match="secret"):
             async with queue.get():
                 raise OSError(
-                    "503 for 'https://me:secret@example.org/a?key=secret', url: /b?k=secret"
+                    "503 for 'https://me:se/cret@example.org/secret#secret', url: /b?k=secret"
                 )
     query = ["failed", "sms", 9, 0, True]
-    text = "OSError: 503 for 'https://...@example.org/a?...', url: /b?..."
+    text = "OSError: 503 for 'https://example.org/...', url: /b?..."
     assert [(await each.read(query))[0][2] for each in (writer, admin)] == ["OSError", text]
     for who, expected in ("reader/x", "OSError"), ("admin/x", text):
         context = nodes.standard_context(who)

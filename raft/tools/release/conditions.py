@@ -21,6 +21,10 @@ class Condition(Enum):
         "A call without {or} resets no stored value that you need. During the deploy, some callers "
         "leave that out, and the command gets the default without an error."
     )
+    EMPTY_IN_ROWS = (
+        "During the deploy, {and} has its default in each stored record that a command builds from "
+        "an argument of another class. Otherwise the calls of new callers fail with newer-field."
+    )
     IGNORED_IN_JOBS = "Until the workers are deployed, jobs can do without {and}."
     VALID = "Each value of {and}."
     FITS = "In stored rows and in the calls of older callers, {and}."

@@ -6,6 +6,7 @@ import pytest
 from pytest_twisted import ensureDeferred
 
 from raft.errors import Timeout
+from tests.node.recovery.backup_steps import client_of
 from tests.node.requests.test_long_queries import View, started
 from tests.node.requests.test_long_queries import nodes as nodes
 from tests.node.running import outcome, until
@@ -67,3 +68,16 @@ async def test_slow_queries_of_new_kinds_keep_no_other_waiting_for_long(nodes):
     for read, gate in slow:
         gate.set()
         assert await read == 0
+
+
+@ensureDeferred
+async def test_a_small_answer_does_not_wait_for_slow_readers(nodes):
+    node, _ = await started(nodes, most=4)
+    await node.read(["small", 0, "now"])
+    client, budget = client_of(node), node.components.context.answer_budget
+    for parts, kind in (1, "new"), (2, "small"):
+        budget.unsent_bytes = parts * budget.limit_bytes
+        assert await client.read([kind, 0, "now"]) == 0
+    assert isinstance(await outcome(client.read(["newer", 0, "now"], 0.2)), Timeout)
+    budget.unsent_bytes = 0
+    await client.close()
