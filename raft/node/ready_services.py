@@ -12,6 +12,7 @@ from twisted.python.failure import Failure
 
 from raft.node.requests.waiters import following
 from raft.node.service import RaftService
+from raft.runtime.child_services import bind_to_reactor
 from raft.runtime.ordered_services import OrderedServices
 from raft.runtime.twisted_internals import close_connections_of_closed_ports
 
@@ -19,6 +20,12 @@ _log = Logger()
 
 STOP_SECONDS: Final = 10.0
 """The timeout for stopping one child. The unit for systemd gives the whole process 20 seconds."""
+START_SECONDS: Final = 10.0
+"""How long the next child waits for the Deferred of a start."""
+
+
+def _timer_failed(failure: Failure) -> None:
+    _log.failure("A timer of the application has failed, and goes on", failure)
 
 
 class ReadyServices(OrderedServices):
@@ -37,6 +44,8 @@ class ReadyServices(OrderedServices):
         self._waiting: Deferred[None] = succeed(None)
         self._stopped: Deferred[None] = succeed(None)
         self._unstarted: list[IService] = []
+        self._pause: Any = None
+        """The timer that limits the wait for a child's start."""
 
     def privilegedStartService(self) -> None:
         """Do nothing yet, because Twisted's servers begin to listen in this call."""
@@ -63,25 +72,52 @@ class ReadyServices(OrderedServices):
 
     def _start_children(self, _: None) -> None:
         self.running, self._unstarted = 1, list(self)
-        while self._unstarted and self.running:
+        self._start_next()
+
+    def _start_next(self) -> None:
+        self._pause = None
+        if self._unstarted and self.running:
             child = self._unstarted[0]
             try:
+                bind_to_reactor(child, self.node.reactor, _timer_failed)
                 child.privilegedStartService()
-                started = child.startService()
-            except Exception:
+                started = maybeDeferred(lambda it: it, child.startService())
+            except (Exception, SystemExit):
                 self._start_failed(Failure())
                 return
             del self._unstarted[0]
-            maybeDeferred(lambda it: it, started).addErrback(self._failed_later)
+            self._pause = pause = self.node.reactor.callLater(START_SECONDS, self._go_on, child)
+            started.addCallbacks(self._child_started, self._failed_later, (pause,))
+
+    def _child_started(self, _: object, pause: Any) -> None:
+        if pause.active():
+            pause.cancel()
+            self._start_next()
+
+    def _go_on(self, child: IService) -> None:
+        # Its Deferred may stand for its whole work, like that of `LoopingCall.start`.
+        text = "{name} has not started within {seconds} s; starting the remaining services"
+        _log.warn(text, name=child.name or type(child).__name__, seconds=START_SECONDS)
+        self._start_next()
+
+    def _end_pause(self) -> None:
+        if self._pause is not None and self._pause.active():
+            self._pause.cancel()
+
+    @property
+    def _has_started(self) -> bool:
+        return bool(self.running) and not self._unstarted and self._pause is None
 
     def _failed_later(self, failure: Failure) -> None:
         # A stop may cancel a start that is still in progress.
         if self.running:
+            self._end_pause()
             self._start_failed(failure)
 
     def _stop_children(self) -> Deferred[None]:
         if self.running:
             self.running = 0
+            self._end_pause()
             started = [each for each in self if each not in self._unstarted]
             self._stopped = Deferred.fromCoroutine(self._stop(started, self.node.reactor))
         return following(self._stopped)

@@ -2,6 +2,7 @@
 
 import dataclasses
 import pickle
+import sys
 
 import pytest
 from twisted.application.internet import TimerService
@@ -108,7 +109,10 @@ def test_the_application_is_built_again_at_a_restart_and_a_deploy():
         cluster.restart("n1")
         assert cluster.applications["n1"].node is cluster.nodes["n1"] is not first.node
         assert first.calls == ["listen", "start"]
+        cluster.until(lambda: cluster.applications["n1"].calls)
+        second = cluster.applications["n1"]
         cluster.deploy(Adder, lambda node: Part(node, name=" 2"))
+        assert second.calls[-1] == "stopped"
         assert [it.calls for it in cluster.applications.values()] == [["listen 2", "start 2"]] * 3
 
 
@@ -118,6 +122,34 @@ def test_a_timer_of_the_application_runs_on_simulated_time():
     with InProcessCluster(Adder, nodes=1, application=lambda _: timer) as cluster:
         cluster.advance(2.5)
     assert len(calls) == 3
+
+
+@pytest.mark.parametrize(("seconds", "waits"), [(2, 2), (1000, 10)])
+def test_a_child_waits_for_the_start_of_the_previous_one(seconds, waits):
+    with InProcessCluster(Adder, nodes=1) as cluster:
+        node, calls, slow = cluster.nodes["n1"], [], Service()
+        slow.startService = lambda: deferLater(node.reactor, seconds)
+        services = ReadyServices(node, calls.append)
+        for each in slow, Part(node, calls), TimerService(1, lambda: calls.append(0)):
+            each.setServiceParent(services)
+        services.startService()
+        cluster.advance(waits - 0.5)
+        assert (calls, services._has_started) == ([], False)
+        cluster.advance(1)
+        assert (calls, services._has_started) == (["listen", "start", 0], True)
+
+
+def test_a_timer_goes_on_after_a_failure_and_an_exit_is_a_failed_start(logged_errors):
+    with InProcessCluster(Adder, nodes=1) as cluster:
+        failures, calls, exiting = [], [], Service()
+        exiting.startService = sys.exit
+        services = ReadyServices(cluster.nodes["n1"], failures.append)
+        for each in TimerService(1, lambda: calls.append(0) or 1 / 0), exiting:
+            each.setServiceParent(services)
+        services.startService()
+        cluster.advance(2.5)
+        assert (len(calls), [each.type for each in failures]) == (3, [SystemExit])
+    logged_errors.flush()
 
 
 @pytest.mark.parametrize("start", [lambda: 1 / 0, lambda: fail(ZeroDivisionError())])

@@ -10,7 +10,8 @@ EXEMPT = {
         BlockingBulkWrite BulkWrite CommandError Configuration ConfigurationCommitted Context
         OpenedSession Role RoleChanged ServingEnded SessionCall SavedSession Indexed ReadTerms
         Elected HistoryGone KeyChange KeyEntry LimitReached BrokenReference Change Duplicate
-        MachineFault Report Verdict NodeConfig""",
+        MachineFault Report Verdict NodeConfig CommandFailed NotLeader ReadinessChanged Timeout
+        after because""",
     "made by a method of Coordination, whose row has the slips": """
         Election Hold Item Lease Lock SharedCounter Watch WorkQueue Counter Queue Succession""",
     "called by a node, or by the author of a state machine or a client for experts": """
@@ -21,6 +22,7 @@ EXEMPT = {
         answered next begin end contradiction is_idle matters planned put_back""",
     "a call of a ProcessCluster, which shows a slip at once": """
         credentials start statuses wait_for_leader wait_until_equal""",
+    "it refuses a slip with the words of make_node, and ends the process": "NodeProcess",
     "inherited from Python": "add_note with_traceback",
     "inherited from Twisted": "setName setServiceParent addService getServiceNamed removeService",
 }

@@ -77,7 +77,9 @@ async def test_a_small_answer_does_not_wait_for_slow_readers(nodes):
     client, budget = client_of(node), node.components.context.answer_budget
     for parts, kind in (1, "new"), (2, "small"):
         budget.unsent_bytes = parts * budget.limit_bytes
-        assert await client.read([kind, 0, "now"]) == 0
-    assert isinstance(await outcome(client.read(["newer", 0, "now"], 0.2)), Timeout)
+        assert await client.read([kind, 0, "now"], consistency="local") == 0
+    assert isinstance(
+        await outcome(client.read(["newer", 0, "now"], 0.2, consistency="local")), Timeout
+    )
     budget.unsent_bytes = 0
     await client.close()
