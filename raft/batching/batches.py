@@ -109,6 +109,8 @@ class BatchQueue(Protocol):
     """The queue that holds a batch. `size_bytes` is the total size of its batches."""
 
     size_bytes: int
+    operation: str
+    """The word for a request that changes the state, or "" for reads."""
 
     @property
     def repeats(self) -> bool:
