@@ -340,7 +340,8 @@ def test_a_clean_stop_during_a_migration_is_no_lost_attempt(start):
 
 def test_a_migration_that_outgrows_the_quota_halts_the_deploy(start):
     shop = start(3, quota_bytes=50_000)
-    shop.deploy(migrating("self.prices.update((str(n), n) for n in range(999))"), shop.nodes[0])
+    growth = "        self.prices.update((str(n), n) for n in range(999))\n"
+    shop.deploy(migrating() + growth, shop.nodes[0])
     assert "its quota is 50,000" in shop.problem(shop.nodes[0], "rehearsal")
 
 

@@ -93,7 +93,8 @@ def test_an_async_observer_of_an_async_node_is_a_task(tmp_path):
         async with AsyncNode(ProcessCluster(tmp_path, 1).node("node1").config_path) as node:
             await node.write(["set", "k", 1], 20)
             node.service.observe(observer)
-        assert await asyncio.wait_for(events.get(), 20) == raft.ServingEnded(None)
+        heard = {await asyncio.wait_for(events.get(), 20) for _ in range(2)}
+        assert heard == {raft.ReadinessChanged(False, "it does not run"), raft.ServingEnded(None)}
 
     asyncio.run(main())
 

@@ -13,6 +13,7 @@ members
 member list
 member add node1 $127.0.0.1:1 $127.0.0.1:2
 member add-learner node1 $127.0.0.1:1 127.0.0.1:2
+member can-stop $n2
 member demote $n2
 member move $n2 127.0.0.1:1 127.0.0.1:2
 member promote $n2

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from attrs import define, frozen
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 
 from raft.codec import WIDE_BYTES, collector_paused
 from raft.errors import NotAppended, RaftError, StaleSequence, Unauthorized
@@ -138,10 +138,18 @@ class HttpCalls:
             needs_leader = consistency == "lease" and once.forwarder.follows
             terms = ReadTerms("linearizable" if needs_leader else consistency)
             deadline = once.context.clock() + once.serving.seconds_of(seconds)
-            answered: Deferred[Any] = Deferred(
-                lambda _: batch.finish(NotAppended("the caller has disconnected"))
-            )
-            batch = ReadBatch([payload], deadline, answered.callback, terms, is_limited=False)
+
+            def cancel(_: object) -> None:
+                # This comes first, since the batch's `NotAppended` would be retried.
+                answered.errback(CancelledError())
+                batch.finish(NotAppended("the caller has disconnected"))
+
+            def answer(result: object) -> None:
+                if not answered.called:
+                    answered.callback(result)
+
+            answered: Deferred[Any] = Deferred(cancel)
+            batch = ReadBatch([payload], deadline, answer, terms, is_limited=False)
             batch.receiver = response
             self.read_batch(batch)
             return answered.addCallback(_only).addCallback(response.hold)

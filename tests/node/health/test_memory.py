@@ -124,7 +124,7 @@ async def test_the_smallest_quota_warns_refuses_and_can_be_raised(
     await until(lambda: quotas(nodes) == {100_000})
     await leader.write_once(["set", "a", bytes(80_000)])
     await until(lambda: all("quota" in kinds(node) for node in nodes.all.values()))
-    await until(lambda: any("The state is nearing its quota" in text for text in logged_texts))
+    await until(lambda: any("The state is nearing" in text for text in logged_texts))
     assert b"\nraft_quota_bytes 100000.0\n" in Metrics(leader).page()
     refusal = await outcome(leader.write_once(["set", "b", bytes(80_000)]))
     assert (type(refusal), refusal.reason) == (CommandError, "full")

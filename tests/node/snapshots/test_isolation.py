@@ -100,6 +100,8 @@ def test_the_parent_may_ignore_its_children():
 
 
 def test_some_processes_do_not_fork(monkeypatch):
+    # Earlier tests may have left threads.
+    monkeypatch.setattr("raft.runtime.isolation.other_thread", str)
     monkeypatch.delitem(sys.modules, "grpc", raising=False)
     with mmap.mmap(-1, 4096):
         assert "shared memory" in fork_obstacle()

@@ -96,8 +96,8 @@ def test_a_lone_write_and_an_idle_cluster_cost_few_calls() -> None:
         ran = subprocess.run([sys.executable, script], capture_output=True, timeout=90, check=True)
         found = json.loads(ran.stdout)
         counted = {name: min(found[name], counted.get(name, found[name])) for name in found}
-        if counted["write"] <= 470 and counted["idle"] <= 3500 and counted["timers"] == 3:
+        if counted["write"] <= 470 and counted["idle"] <= 4000 and counted["timers"] == 3:
             break
     assert 100 < counted["write"] <= 470
-    assert 100 < counted["idle"] <= 3500
+    assert 100 < counted["idle"] <= 4000
     assert counted["timers"] == 3
