@@ -15,7 +15,7 @@ from attrs import Factory, define
 from raft.ops.call_problems import describe_call
 from raft.ops.problem_kinds import Facts
 from raft.ops.problems import problems, summary, verdict
-from raft.ops.status_keys import APPLICATION_LISTS
+from raft.ops.status.node import APPLICATION_LISTS
 
 EVENT_SECONDS: Final = 3600.0
 MOST_EVENTS: Final = 500

@@ -7,7 +7,7 @@ import pytest
 import raft
 from raft.errors import BadConfiguration, NoSuchNode, RaftError
 from raft.node.service import RaftService
-from raft.ops.status_keys import KEYS
+from raft.ops.status.node import Status
 from tests.node.deployment import Adder, Deployment
 
 USAGE = {"cpu_seconds", "resident_bytes", "most_resident_bytes"}
@@ -21,7 +21,7 @@ class Asking(Adder):
     def apply(self, command, context):
         node = self.node
         assert raft.leader(node.id) is None or node.leader_address()
-        assert set(KEYS) - USAGE == set(raft.status(node.id))
+        assert set(Status.__struct_fields__) - USAGE == set(raft.status(node.id))
         assert node.entry(context.index)["command"] == command
         assert (node.identity.server_id, node.serves) == (node.id, True)
         _ = node.forwards, node.histograms, node.unready(), node.checked_seconds(None)

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import json
-import re
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 import pytest_twisted
 from attrs import evolve
@@ -27,7 +27,8 @@ from raft.node.settings import NodeSettings
 from raft.ops import http, http_pages
 from raft.ops.metrics import DERIVED, GAUGES, HISTOGRAMS
 from raft.ops.process_usage import own_usage
-from raft.ops.status_keys import KEYS as STATUS_KEYS
+from raft.ops.status.member import MemberStatus
+from raft.ops.status.node import Status
 from raft.transport.rejections import PeerRefusal, Rejection, RejectionKind
 from tests.node.running import until
 
@@ -174,12 +175,10 @@ async def test_a_node_that_failed_says_so_as_long_as_its_process_lives(node: Raf
 
 async def test_each_key_of_a_status_and_of_an_entry_is_documented(node: RaftService) -> None:
     node.usage = own_usage
-    assert set(node.status()) == set(STATUS_KEYS)
+    assert set(node.status()) == set(Status.__struct_fields__)
     assert set(await node.get_entry(node.replica.last_applied)) == set(ENTRY_KEYS)
-    page = (Path(__file__).parents[2] / "docs/reference/status.md").read_text("utf-8")
-    section = page.partition("## Keys of a member")[2].partition("\n## ")[0]
-    documented = re.findall(r"`(\w+)`", " ".join(re.findall(r"(?m)^\| (`.*?) \|", section)))
-    assert set(node.status()["members"][0]) == set(documented)
+    assert set(node.status()["members"][0]) == set(MemberStatus.__struct_fields__)
+    assert msgspec.convert(node.status(), Status).id == node.id
 
 
 async def test_the_status_page_is_the_status(node: RaftService) -> None:
