@@ -14,7 +14,8 @@ from raft.cli.json_output import print_result
 from raft.cli.tables import printable
 from raft.cli.waiting import obstacle
 from raft.errors import NotFound, Refused
-from raft.ops.problems import BEHIND_SECONDS, GONE
+from raft.ops.problems import BEHIND_SECONDS
+from raft.ops.status.member import GONE
 
 POLL_SECONDS = 0.5
 

@@ -39,7 +39,7 @@ from raft.errors import (
     RaftError,
     Timeout,
 )
-from raft.ops.problems import GONE
+from raft.ops.status.member import GONE
 from raft.transport.endpoints import is_same, parse_dial, readable
 from raft.transport.rejections import OTHER_INCARNATION
 

@@ -12,9 +12,8 @@ from typing import Any, Final
 
 from attrs import Factory, define
 
-from raft.ops.call_problems import describe_call
-from raft.ops.problem_kinds import Facts
-from raft.ops.problems import problems, summary, verdict
+from raft.ops.problems import describe_call, problems, summary, verdict
+from raft.ops.status.fields import Facts
 from raft.ops.status.node import APPLICATION_LISTS
 
 EVENT_SECONDS: Final = 3600.0

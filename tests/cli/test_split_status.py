@@ -5,13 +5,14 @@ import pytest
 from raft.cli.all_nodes import Row, of_one_cluster
 from raft.cli.status import _verdict, problems_in
 from raft.client.route import FoundCluster
-from raft.ops.problems import _refused, _split
+from raft.ops.problems.members import refused, split
+from raft.ops.status.member import MemberStatus
 
 
 @pytest.mark.parametrize("order", [1, -1])
 def test_a_split_is_reported_although_only_the_nodes_left_behind_know_it(order):
     recovered = {"cluster_id": "c+1", "commit_index": 9, "role": "leader", "problems": []}
-    former = {"cluster_id": "c", "commit_index": 9, "problems": [_split("node2", "node1")]}
+    former = {"cluster_id": "c", "commit_index": 9, "problems": [split("node2", "node1")]}
     rows = [Row("a:1", "node1", recovered), Row("a:2", "node2", former)]
     rows = list(of_one_cluster(rows[::order], FoundCluster()))
     assert [each["kind"] for each in problems_in(rows)] == ["split"]
@@ -32,5 +33,5 @@ def test_the_verdict_agrees_with_a_lost_majority():
 
 
 def test_a_denied_node_is_not_told_to_renew_its_certificate():
-    member = {"refusal": "peer/c is denied by the access file", "refusal_kind": "tls"}
-    assert "`denied`" in _refused("c", member, "a and b")["remedy"][0]["say"]
+    member = MemberStatus(refusal="peer/c is denied by the access file", refusal_kind="tls")
+    assert "`denied`" in refused("c", member, "a and b")["remedy"][0]["say"]

@@ -44,7 +44,7 @@ def test_the_manual_has_a_cause_and_a_remedy_for_each_problem() -> None:
         for kind, title in re.findall(r"(?m)^\| `(\S+)` \| (.+) \| .+ \| .+ \|$", section)
     ]
     assert rows == [
-        (kind, level, title.format(id="node3")) for kind, (level, title) in KINDS.items()
+        (each.name, each.level, each.title.format(id="node3")) for each in KINDS.values()
     ]
 
 

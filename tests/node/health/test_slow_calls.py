@@ -146,7 +146,7 @@ async def test_the_watchdog_sees_every_kind_of_call(nodes: SecuredNodes) -> None
 async def test_a_slow_call_is_named_by_log_status_metrics_and_page(
     nodes: SecuredNodes, logged_texts: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raft.ops.call_problems.SLOW_CALL_SECONDS", 0.2)
+    monkeypatch.setattr("raft.ops.problems.calls.SLOW_CALL_SECONDS", 0.2)
     node = await alone(nodes, options=Options(election_timeout_seconds=0.4))
     node.replica.machine.hooks["apply"] = lambda: time.sleep(0.25)
     await node.write(["set", "a", 1])

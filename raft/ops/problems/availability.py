@@ -1,0 +1,166 @@
+"""Problems of the cluster as a whole: its majority, its leader, and outages."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from shlex import quote
+from typing import Final
+
+from raft.ops.problems.kinds import Problem, check, declare
+from raft.ops.problems.phrases import (
+    CLIENT_PORT_REMEDY,
+    LOST_MAJORITY,
+    RENEWAL,
+    address,
+    join_command,
+    names,
+    start_command,
+)
+from raft.ops.status.node import Status
+
+_SKIP: Final = '"Skip a command at which all nodes stop" in the manual'
+_OUTAGE_REMEDIES: Final = {
+    "client-port": (CLIENT_PORT_REMEDY, ""),
+    "slow": ("Check the disks and the load of those hosts, and the nodes' logs:", "iostat -x 1"),
+    "expired": RENEWAL,
+    "held": ("When `raft skip` is done, start the nodes without --hold.", ""),
+}
+"""The remedy for each kind of outage that is not caused by the members."""
+OUTAGE: Final = declare("outage", "critical", 50, "Writes and reads fail")
+NO_WRITES: Final = declare("no-writes", "critical", 60, "Writes fail; reads work")
+NO_SPARE: Final = declare("no-spare", "warning", 620, "The cluster tolerates no node failure")
+NO_MAJORITY: Final = declare("no-majority", "critical", 10, "Writes and reads have stopped")
+
+
+@check
+def _availability(status: Status) -> Iterator[Problem]:
+    if status.spare_voters < 0:
+        yield _no_majority(status)
+    elif not status.leader:
+        yield _leaderless(status)
+    elif outage := status.outage:
+        kind = NO_WRITES if status.reads_work else OUTAGE
+        remedy = _OUTAGE_REMEDIES.get(outage["kind"]) or (_members_remedy(status), "")
+        yield kind.at("", f"The cause: {outage['cause']}.", remedy)
+    elif status.voters == 2:
+        yield NO_SPARE.at(
+            "",
+            "Both voters are needed: if one stops, writes and reads stop.",
+            _third_voter(status),
+        )
+    elif status.voters == 1 and status.recovered and len(status.recovered["previous_members"]) > 1:
+        yield NO_SPARE.at(
+            "",
+            f"The recovery has left one voter, {status.leader}: if it stops, writes and reads "
+            "stop, and if its disk is lost, so is the data.",
+            (
+                "Start two more nodes with empty data directories, and let each join:",
+                join_command(status),
+            ),
+        )
+
+
+def _no_majority(status: Status) -> Problem:
+    id, needed = status.id, -status.spare_voters
+    away = [each for each in status.members if each.role == "voter" and each.is_gone]
+    gone = [each.id for each in away] or ["a voter that is being removed"]
+    lost = [each.id for each in away if each.state == "set-aside" or each.stale_node]
+    missing = [each for each in gone if each not in lost]
+    recovery, command = _recovery(status)
+    if lost and len(missing) < needed:
+        missing = []
+        say = f"Unless {names(lost, 'or')} can run with the right data directory, {recovery}"
+        remedy = [(say, command)]
+    else:
+        which = names(missing, "or") if needed == 1 else f"{needed} of {names(missing)}"
+        start = start_command(missing[0]) if away else ""
+        is_durable = status.unusable_fields is not None
+        symptom = "does not return" if is_durable else "fails at an entry or does not return"
+        stuck = "restart them" if is_durable else f"use `raft skip`; see {_SKIP}"
+        remedy = [
+            (f"Start {which} again, with the data directory as it is:", start),
+            (f"If they are running, check the network: they may be serving without {id}.", ""),
+            (f"If their logs report a call that {symptom}, {stuck}.", ""),
+            (f"Only if their disks are permanently lost: {recovery}", command),
+        ]
+    effect = (
+        f"No quorum: {id} cannot reach a majority, because {names(gone)} "
+        f"{'is' if len(gone) == 1 else 'are'} missing."
+    )
+    return {**NO_MAJORITY.at("", effect, *remedy), "missing": missing}
+
+
+def _recovery(status: Status) -> tuple[str, str]:
+    """Return the first step of a recovery. No node is named while another may have more entries."""
+    id, directory = status.id, quote(status.data_directory)
+    others = [each for each in status.members if each.id != id]
+    if status.directory_lost:
+        return f"put back the directory of {id}, or restore a backup into a new cluster.", ""
+    # Beyond three members, a second one can survive without being enough for a majority.
+    if len(others) > 2 or any(not each.is_gone or each.role != "voter" for each in others):
+        say = (
+            f"read {LOST_MAJORITY}, and stop all nodes. Only the survivor with the most "
+            f"recent log may be recovered, so compare them, each on its host; for {id}:"
+        )
+        return say, f"raft recover --survey {directory}"
+    say = f"read {LOST_MAJORITY}, stop {id}, and preview a recovery:"
+    return say, f"raft recover --dry-run {directory}"
+
+
+ELECTION: Final = declare("election", "warning", 230, "No leader: an election is in progress")
+
+
+def _leaderless(status: Status) -> Problem:
+    """Return the problem of a majority without a leader. A node under repair cannot be elected."""
+    voters = [each for each in status.members if each.role == "voter"]
+    gone = [each.id for each in voters if each.is_gone]
+    running = [each for each in voters if not each.is_gone]
+    repairing = [each.id for each in running if each.log_repairing]
+    steps = []
+    if repairing and gone:
+        say = f"Start {names(gone)}, which may have the entries that {names(repairing)} lost:"
+        steps.append((say, start_command(gone[0])))
+    if repairing and len(repairing) == len(running):
+        effect = (
+            f"No leader can be elected: the logs of {names(repairing)} are under repair, and only "
+            "a leader with the lost entries can end that."
+        )
+        last = f"If no voter has those entries, read {LOST_MAJORITY}, or restore a backup."
+        return OUTAGE.at("", effect, *steps, (last, ""))
+    ask = f"raft status --endpoint {address(status)}"
+    return ELECTION.at(
+        "",
+        f"Writes and reads are waiting for a leader. {status.id} reports: "
+        f"{status.leaderless_reason}.",
+        *steps,
+        ("Wait. If it lasts longer than 10 s, check the status of all nodes:", ask),
+    )
+
+
+def _members_remedy(status: Status) -> str:
+    if status.directory_lost or any(each.directory_lost for each in status.members):
+        return "Follow the steps for each node below."
+    if any(each.is_gone or each.storage_full for each in status.members):
+        return "Follow the steps for each node below. Writes then resume automatically."
+    return "Run the same release of the state machine on all members."
+
+
+def _third_voter(status: Status) -> tuple[str, str]:
+    for each in status.members:
+        if each.state == "learner":
+            say = f"Give the learner {each.id} a vote, or let a third node join:"
+            return say, f"raft member promote {quote(each.id)} -e {address(status)}"
+    return "Start a third node, and let it join:", join_command(status)
+
+
+def feasible(found: list[Problem]) -> list[Problem]:
+    """Return the problems without their membership changes, if those lack a majority."""
+    if all(each["kind"] != "no-majority" for each in found):
+        return found
+    later = "Members cannot change without a majority. Regain it first, and check the status again."
+
+    def without_changes(steps: list[dict[str, str]]) -> list[dict[str, str]]:
+        kept = [each for each in steps if not each["run"].startswith(("raft member", "raft join"))]
+        return steps if kept == steps else [*kept, {"say": later, "run": ""}]
+
+    return [{**each, "remedy": without_changes(each["remedy"])} for each in found]
