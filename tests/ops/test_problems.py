@@ -12,6 +12,7 @@ import pytest
 from raft.ops.chronicle import EVENT_SECONDS, MOST_EVENTS, SAMPLES, Chronicle
 from raft.ops.histogram import Histogram
 from raft.ops.problems import KINDS, problems, seen_from_outside, verdict
+from raft.ops.problems.kinds import DECLARED
 from raft.transport.handshake import _left_behind
 from raft.transport.rejections import (
     PeerRefusal,
@@ -46,6 +47,19 @@ def test_the_manual_has_a_cause_and_a_remedy_for_each_problem() -> None:
     assert rows == [
         (each.name, each.level, each.title.format(id="node3")) for each in KINDS.values()
     ]
+
+
+def test_the_order_of_the_kinds_does_not_depend_on_that_of_the_imports() -> None:
+    assert len({(each.level, each.rank) for each in KINDS.values()}) == len(DECLARED)
+
+
+def test_a_status_of_another_release_may_have_more_keys_or_fewer() -> None:
+    status = status_with("disk-full")
+    expected = problems(status)
+    for each in (status, *status["members"]):
+        del each["tick_error"]
+        each |= {"later_key": [1], "log_bytes": "a later type"}
+    assert problems(status) == expected != []
 
 
 def test_the_worst_problem_is_the_first() -> None:
