@@ -12,6 +12,7 @@ import msgspec
 
 from raft.errors import BadConfiguration
 from raft.security.private_files import read_guarded, write_private
+from raft.text_files import decode_text
 
 FILE_VARIABLE: Final = "RAFT_CONTEXTS_FILE"
 PATHS: Final = ("certificate", "key", "authorities", "token_file")
@@ -74,8 +75,6 @@ def read_contexts() -> Contexts:
     path = contexts_path()
     if not os.path.exists(path):
         return Contexts()
-    from raft.config.text_files import decode_text
-
     try:
         return msgspec.toml.decode(decode_text(read_guarded(path, secret=False)), type=Contexts)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:

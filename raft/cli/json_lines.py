@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import io
 import json
 import os
@@ -16,6 +15,7 @@ from typing import IO, Any, Final
 import click
 
 from raft.formats.partial_files import open_partial, publish
+from raft.text_files import stream_codec
 
 FORM: Final = 'write {"key": KEY, "value": VALUE}'
 
@@ -31,10 +31,8 @@ def escaped(text: str) -> str:
 
 
 def numbered_lines(file: io.BufferedReader) -> Iterator[tuple[int, str]]:
-    """Yield the number and text of each non-blank line of UTF-8, or of UTF-16 with a BOM."""
-    is_wide = file.peek(2).startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    errors = "surrogatepass" if is_wide else "surrogateescape"
-    text = io.TextIOWrapper(file, "utf-16" if is_wide else "utf-8", errors)
+    """Yield the number and text of each non-blank line."""
+    text = io.TextIOWrapper(file, *stream_codec(file.peek(4)))
     try:
         for number, line in enumerate(text, 1):
             # In concatenated files, each part may start with a byte order mark.

@@ -17,6 +17,7 @@ from raft.codec import LIMIT_OF_NODES, PLAIN
 from raft.errors import RaftError
 from raft.interfaces import CONSISTENCIES
 from raft.machines.json_places import with_place
+from raft.text_files import decode_text
 
 LIMIT_BYTES = 64 << 20
 """The maximum size of standard input, which is more than any node accepts."""
@@ -95,15 +96,13 @@ def text_of(argument: str) -> str:
     """Return `argument`, or the text of standard input if `argument` is `-`."""
     if argument != "-":
         return argument
-    from raft.config.text_files import decode_text
-
     content = sys.stdin.buffer.read(LIMIT_BYTES + 1)
     if len(content) > LIMIT_BYTES:
         raise click.UsageError(
             f"standard input holds more than {LIMIT_BYTES} bytes; {LIMIT_OF_NODES}"
         )
     try:
-        return decode_text(content)
+        return decode_text(content, newline="")
     except UnicodeDecodeError as error:
         raise click.UsageError(
             f"standard input: byte {error.start} is not {error.encoding.upper()}"

@@ -25,9 +25,9 @@ from raft.config.tables import (
     TimingsTable,
     TlsTable,
 )
-from raft.config.text_files import decode_text
 from raft.config.toml_faults import explain
 from raft.errors import BadConfiguration
+from raft.text_files import decode_text
 
 FILE_BYTES = 1 << 20
 

@@ -16,6 +16,7 @@ from raft.errors import BadConfiguration
 from raft.security.certificates import CertificateFacts
 from raft.security.names import Principal
 from raft.security.private_files import read_guarded
+from raft.text_files import decode_text
 
 _HASH: Final = re.compile(r"sha256:[0-9a-f]{64}")
 _KEYS: Final = ("denied", "tokens", "names")
@@ -63,7 +64,7 @@ class AccessRules:
 def read_access(path: str, cluster: str) -> AccessRules:
     """Read the access file. If it is invalid, raise a BadConfiguration that reveals no token."""
     try:
-        return _rules(tomllib.loads(read_guarded(path, secret=False).decode("utf-8-sig")), cluster)
+        return _rules(tomllib.loads(decode_text(read_guarded(path, secret=False))), cluster)
     except UnicodeDecodeError:
         raise BadConfiguration(f"{path}: not UTF-8; save the file as UTF-8") from None
     except (tomllib.TOMLDecodeError, RecursionError) as error:

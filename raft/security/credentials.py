@@ -10,6 +10,7 @@ from attrs import field, frozen
 
 from raft.errors import BadConfiguration
 from raft.security.private_files import read_guarded
+from raft.text_files import decode_text
 
 AUTHORITIES_FILE: Final = "authorities.pem"
 TLS_VERSIONS: Final = ("1.2", "1.3")
@@ -89,5 +90,5 @@ def checked_token(token: object, where: str = "token") -> str:
 
 def read_token(path: str | os.PathLike[str]) -> str:
     """Return the token in a file; raise BadConfiguration if it has none or is not private."""
-    text = read_guarded(path, secret=True).decode("utf-8-sig", "replace")
+    text = decode_text(read_guarded(path, secret=True), "replace")
     return checked_token(text.strip(), str(path))

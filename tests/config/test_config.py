@@ -487,7 +487,7 @@ def test_a_file_that_anyone_may_write_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("content", "expected"),
-    [(b"\xfe\x00", "byte 0 is not UTF-8"), (b"#" * (1 << 20) + b"#", "larger than 1048576 bytes")],
+    [(b"\xfe\n", "byte 0 is not UTF-8"), (b"#" * (1 << 20) + b"#", "larger than 1048576 bytes")],
 )
 def test_a_file_that_is_no_text_or_too_large_is_refused(
     tmp_path: Path, content: bytes, expected: str

@@ -7,8 +7,8 @@ import tomllib
 
 import pytest
 
-from raft.config.text_files import decode_text
 from raft.config.toml_faults import explain
+from raft.text_files import decode_text
 
 
 def told(text: str) -> str:
@@ -63,6 +63,7 @@ def test_a_line_that_nobody_knows_is_shown() -> None:
         "a = 'ü'\n".encode(),
         codecs.BOM_UTF8 + "a = 'ü'\n".encode(),
         "a = 'ü'\n".encode("utf-16"),
+        "a = 'ü'\r\n".encode("utf-16-le"),
         "a = 'ü'\r".encode(),
     ],
 )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import io
 import re
 import sqlite3
@@ -11,6 +10,7 @@ from itertools import islice
 from typing import BinaryIO, Final, NamedTuple
 
 from raft.machines.sqlite.tokens import COMMENT, QUOTED, SPACE, tokens
+from raft.text_files import stream_codec
 
 CHUNK_CHARACTERS: Final = 1 << 20
 
@@ -38,17 +38,15 @@ def line_end_of(text: str) -> str:
 
 
 def text_chunks(file: BinaryIO) -> Iterator[str]:
-    """Yield the text of a seekable file: UTF-8, or UTF-16 with a byte order mark.
+    """Yield the text of a seekable file.
 
     Bytes that are not UTF-8 become surrogates, so that their statement fails. Line ends are
     converted as `line_end_of` says.
     """
     head = file.read(CHUNK_CHARACTERS)
     file.seek(0)
-    is_wide = head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    encoding = "utf-16" if is_wide else "utf-8-sig"
+    encoding, errors = stream_codec(head)
     line_end = line_end_of(head.decode(encoding, "replace"))
-    errors = "surrogatepass" if is_wide else "surrogateescape"
     with io.TextIOWrapper(file, encoding, errors, newline=line_end) as text:
         while lines := text.readlines(CHUNK_CHARACTERS):
             yield "".join(lines).replace(line_end, "\n")
