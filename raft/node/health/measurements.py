@@ -6,23 +6,13 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-import msgspec
 from attrs import Factory, define
 
+from raft.node.reports import Load
 from raft.ops.histogram import ENTRIES, Histogram, quantile
 
 WINDOW: Final = 10
 """How many of the last seconds count as recent."""
-
-
-class Load(msgspec.Struct, frozen=True):
-    """A leader's load in the last second. A field is None if nothing was measured."""
-
-    writes_per_second: float | None = None
-    write_p50_seconds: float | None = None
-    write_p99_seconds: float | None = None
-    sync_p99_seconds: float | None = None
-    uncommitted_bytes: int | None = None
 
 
 @define(eq=False)

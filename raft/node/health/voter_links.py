@@ -13,7 +13,7 @@ from attrs import Factory, define
 from twisted.logger import Logger
 
 from raft.node.context import NodeContext
-from raft.node.health.reports import MISSED, Reports
+from raft.node.reports import MISSED, Reports
 
 _log = Logger()
 

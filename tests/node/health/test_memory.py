@@ -14,8 +14,8 @@ from twisted.internet.defer import Deferred
 
 from raft.errors import CommandError, NodeFailed, RaftError
 from raft.machines.kv import KeyValueStore
+from raft.node import self_check
 from raft.node.bounds import Bounds
-from raft.node.health import self_check
 from raft.node.health.memory import MIB, automatic_quota
 from raft.ops.metrics import Metrics
 from raft.ops.process_usage import memory_limit_bytes, unused_bytes

@@ -15,7 +15,8 @@ import raft
 from raft.core.messages import KeepAlive
 from raft.core.server import Options
 from raft.machines.kv import KeyValueStore
-from raft.node.health import self_check, slowness
+from raft.node import self_check
+from raft.node.health import slowness
 from raft.node.service import RaftService
 from raft.node.turn import ticks
 from raft.node.watchdog.calls import Call

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import gatherResults
 
 from raft.core.server import Options
-from raft.node.health import self_check
+from raft.node import self_check
 from raft.ops.metrics import Metrics
 from raft.storage.wal.writer import LogWriter
 from tests.node.running import Nodes, outcome, until

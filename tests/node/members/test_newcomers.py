@@ -14,8 +14,8 @@ from raft import Member
 from raft.errors import ConfigurationAbandoned
 from raft.machines.kv import KeyValueStore
 from raft.node.bounds import Bounds
-from raft.node.health.self_check import SelfCheck
 from raft.node.integrity import divergence
+from raft.node.self_check import SelfCheck
 from raft.node.watchdog.calls import Call
 from raft.storage.memory import MemoryStorage
 from tests.node.deployment import Adder, Deployment

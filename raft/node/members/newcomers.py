@@ -19,8 +19,8 @@ from raft.core import membership
 from raft.core.roles import Leader
 from raft.errors import NotAppended
 from raft.node.context import NodeContext
-from raft.node.health.reports import BUSY_REPORT_SECONDS, NodeReport, Reports
 from raft.node.integrity.divergence import DivergenceWatch
+from raft.node.reports import BUSY_REPORT_SECONDS, NodeReport, Reports
 from raft.node.upgrades.machine_versions import another_machine
 
 _DIVERGED: Final = (

@@ -27,7 +27,7 @@ from attrs import define
 from raft.core.roles import Leader
 from raft.node.context import NodeContext
 from raft.node.health.outages import Outages
-from raft.node.health.reports import STOPPING, NodeReport, Reports
+from raft.node.reports import STOPPING, NodeReport, Reports
 from raft.node.upgrades.policy import Upgrades
 
 PROMPT_HEARTBEATS: Final = 2

@@ -24,8 +24,8 @@ from twisted.python.failure import Failure
 from raft.core.outputs import Role
 from raft.formats.records import Kind
 from raft.node.context import NodeContext
-from raft.node.health.reports import Reports, RowsReport
 from raft.node.integrity.divergence import Dispute, DivergenceFound, DivergenceWatch
+from raft.node.reports import Reports, RowsReport
 from raft.node.requests.answers import nobody
 from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests

@@ -19,7 +19,7 @@ from raft.errors import RaftError
 from raft.node.context import NodeContext
 from raft.node.health.measurements import WINDOW, Measurements, usual
 from raft.node.health.slowness import SLOW
-from raft.node.health.successors import Successors
+from raft.node.succession.successors import Successors
 
 _log = Logger()
 

@@ -22,7 +22,7 @@ from twisted.logger import Logger
 from raft.core.outputs import Role
 from raft.formats.records import Kind
 from raft.node.context import NodeContext
-from raft.node.health.reports import Reports, StateReport
+from raft.node.reports import Reports, StateReport
 from raft.node.requests.answers import nobody
 from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
