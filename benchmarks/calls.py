@@ -50,7 +50,7 @@ async def idle_calls(reactor) -> float:
 async def main(reactor) -> None:
     names = await raft.test_cluster()
     for node in registry.nodes.values():
-        node.storage._thread.wait.most_seconds = 1.0
+        node.components.storage._thread.wait.most_seconds = 1.0
     sys.setprofile(count)
     idle, timers = [], []
     for _ in range(3):

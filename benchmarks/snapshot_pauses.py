@@ -175,7 +175,7 @@ async def measured(arguments: argparse.Namespace, node: RaftService) -> tuple[St
         begun = during.seconds
         await timed(during, load, node.take_snapshot)
         probe.into = without
-        size = node.snapshots.policy.size_bytes
+        size = node.components.snapshots.policy.size_bytes
         took = during.seconds - begun
         print(f"snapshot {number + 1}: {size >> 20} MiB in {took:.2f} s", file=sys.stderr)
     probe.into = scan = Stretch("first scan")

@@ -75,7 +75,7 @@ def test_an_unconfirmed_move_lasts_until_the_log_has_the_addresses():
     with Deployment(Adder, nodes=1) as cluster:
         (hint := cluster.directory("n1") / "addresses").write_bytes(b"moved\n")
         cluster.install("n1")
-        assert cluster.nodes["n1"].relocation.is_unconfirmed
+        assert cluster.nodes["n1"].components.relocation.is_unconfirmed
         cluster.until(lambda: hint.read_bytes() != b"moved\n")
 
 

@@ -97,7 +97,7 @@ def test_waiting_queries_are_bounded_and_do_not_stop_the_reading() -> None:
         client.write(["set", "k", 1])
         cluster.advance(0.1)
         assert [each.value for each in told] == [1] * 8
-        assert cluster.nodes[cluster.leader].parked.waiting_count == 0
+        assert cluster.nodes[cluster.leader].components.parked.waiting_count == 0
 
 
 def test_a_node_that_cannot_know_says_so() -> None:

@@ -66,7 +66,7 @@ async def test_a_restarted_node_applies_nothing_again(nodes: Nodes, snapshot: bo
     await node.write(["execute", "CREATE TABLE t (id INTEGER PRIMARY KEY, x)"])
     await node.write(["execute", INSERT])
     if snapshot:
-        await node.snapshots.take()
+        await node.components.snapshots.take()
     await node.write(["execute", INSERT])
     before, digest, applied = rows(node), node.replica.digest, node.replica.last_applied
     await node.stopService()
@@ -147,7 +147,7 @@ async def test_an_installed_snapshot_is_not_in_the_database_before_its_mark_in_t
     await gatherResults([leader.write(["execute", INSERT]) for _ in range(20)])
     index = await leader.take_snapshot()
     applied = behind.replica.last_applied
-    slow = behind.context.storage = SlowStorage(behind.storage)
+    slow = behind.context.storage = SlowStorage(behind.components.storage)
     nodes.cut.clear()
     await until(lambda: slow.waiting)
     assert behind.status()["restoring"]
@@ -199,7 +199,7 @@ async def test_a_database_that_was_lost_comes_back_from_snapshot_and_log(nodes: 
     await nodes.leader()
     await node.write(["execute", "CREATE TABLE t (id INTEGER PRIMARY KEY, x)"])
     await node.write(["execute", INSERT])
-    await node.snapshots.take()
+    await node.components.snapshots.take()
     await node.write(["execute", INSERT])
     before, digest, applied = rows(node), node.replica.digest, node.replica.last_applied
     await node.stopService()
@@ -228,7 +228,7 @@ async def test_a_state_that_is_larger_than_what_may_be_held_goes_to_a_new_node(
     tracemalloc.start()
     try:
         before = tracemalloc.get_traced_memory()[0]
-        await node.snapshots.take()
+        await node.components.snapshots.take()
         await node.add_learner(nodes.member(newcomer), 30.0)
         await until(lambda: newcomer.replica.last_applied >= STATE_MEGABYTES, 30.0)
         peak = tracemalloc.get_traced_memory()[1] - before

@@ -78,12 +78,12 @@ class Nodes:
         node = RaftService(settings, machine or KeyValueStore(), clock=self.clock)
         node.startService()
         self.all[id] = node
-        send = node.network.send
+        send = node.components.network.send
 
         def maybe(peer: str, message: ms.Message, *beside: Any) -> bool:
             return (id, peer) not in self.cut and send(peer, message, *beside)
 
-        node.network.send = maybe
+        node.components.network.send = maybe
         return node
 
     async def found(self, ids: Iterable[str] = "abc", **changes: Any) -> list[RaftService]:
@@ -160,6 +160,8 @@ class Nodes:
         await DeferredList([node.stopService() for node in followers])
         gone = [node.id for node in followers]
         await until(
-            lambda: not any(each.network.is_connected(id) for each in leaders for id in gone)
+            lambda: (
+                not any(each.components.network.is_connected(id) for each in leaders for id in gone)
+            )
         )
         await DeferredList([node.stopService() for node in leaders])

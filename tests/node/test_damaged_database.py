@@ -59,7 +59,7 @@ def backup(cluster, id):
 
 
 def checksum(cluster, _):
-    cluster.nodes[cluster.leader].row_checks._marked_at -= 3600
+    cluster.nodes[cluster.leader].components.row_checks._marked_at -= 3600
 
 
 @pytest.mark.parametrize(
@@ -123,7 +123,7 @@ def test_an_idle_node_searches_every_hour_and_the_status_gives_the_remedy(alone)
     alone.damage("n1", INDEX)
     alone.advance(5)
     assert not alone.failures()
-    alone.nodes["n1"].self_check._damage._due -= 3600
+    alone.nodes["n1"].components.self_check._damage._due -= 3600
     alone.advance(2)
     rows = [Row("a:1", "n1", alone.nodes["n1"].status())]
     assert [each["kind"] for each in problems_in(rows)] == ["damaged-database"]

@@ -46,14 +46,14 @@ def partitioned(cluster, id):
 
 
 def full_disk(cluster, id):
-    storage = cluster.nodes[id].storage
+    storage = cluster.nodes[id].components.storage
     storage.full = True
     return lambda: setattr(storage, "full", False)
 
 
 def slow_disk(cluster, id):
     """Report each save later, and in order."""
-    storage, host, held = cluster.nodes[id].storage, cluster._hosts[id], []
+    storage, host, held = cluster.nodes[id].components.storage, cluster._hosts[id], []
     usual = storage._saved
 
     def release(count=None):
@@ -106,14 +106,17 @@ def blocked_client_port(cluster, id):
 
 def refused_certificate(cluster, id):
     """As after an expiry: the present connections stay, and no client makes a new one."""
-    outages, reopen = cluster.nodes[id].self_check.outages, blocked_client_port(cluster, id)
+    outages, reopen = (
+        cluster.nodes[id].components.self_check.outages,
+        blocked_client_port(cluster, id),
+    )
     outages.has_expired = lambda: True
     return lambda: (setattr(outages, "has_expired", bool), reopen())
 
 
 def older_release(cluster, id):
     """Report only what txraft 0.1 does."""
-    reports = cluster.nodes[id].self_check.reports
+    reports = cluster.nodes[id].components.self_check.reports
     new = {"outage": None, "fault": "", "leader_unreachable": "", "last_applied": None}
 
     class Older(type(reports)):

@@ -20,7 +20,7 @@ def cluster():
 def test_it_takes_no_turn_unless_one_is_due(cluster):
     client = cluster.client()
     cluster.run(client.write(["set", "k", 1]))
-    turns, taken = cluster.nodes[cluster.leader].turns, []
+    turns, taken = cluster.nodes[cluster.leader].components.turns, []
     take = turns.take
     turns.take = lambda has_read: (taken.append(None), take(has_read))
     for _ in range(20):
@@ -34,7 +34,7 @@ def test_it_takes_no_turn_unless_one_is_due(cluster):
 def test_slow_ones_wait_for_a_turn(cluster):
     client, node = cluster.client(), cluster.nodes[cluster.leader]
     cluster.run(client.write(["set", "k", 1]))
-    turns, context, times = node.turns, node.context, itertools.count()
+    turns, context, times = node.components.turns, node.context, itertools.count()
     while turns.is_due or node.turn.alarm.deadline < context.clock() + 0.02:
         cluster.advance(0.001)
     clock, answers = context.clock, []

@@ -277,7 +277,7 @@ def test_batches_of_timers_do_not_grow_while_they_time_out(theatre, monkeypatch)
     for seat in range(100):
         theatre.hall.reserve(str(seat), "Ada", 5)
     theatre.advance(1)
-    pending, sizes = theatre.nodes[theatre.leader].pending, []
+    pending, sizes = theatre.nodes[theatre.leader].components.pending, []
 
     def time_out(_, batch):
         sizes.append(len(batch.payloads))
@@ -293,7 +293,7 @@ def test_timers_fire_in_batches_although_commits_outlast_the_election_timeout(th
     for seat in range(100):
         theatre.hall.reserve(str(seat), "Ada", 5)
     theatre.advance(1)
-    pending = theatre.nodes[theatre.leader].pending
+    pending = theatre.nodes[theatre.leader].components.pending
     write, reactor = type(pending).write, theatre.nodes[theatre.leader].reactor
     monkeypatch.setattr(
         type(pending), "write", lambda *words: reactor.callLater(0.4, write, *words)

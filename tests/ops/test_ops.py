@@ -155,7 +155,7 @@ async def test_a_wiped_node_gives_the_probes_its_cause(
 ) -> None:
     wiped = make_node(first_members=(), cluster_id="")
     refusal = PeerRefusal(Rejection(RejectionKind.STALE_DIRECTORY, "wiped"), is_by_peer=True)
-    monkeypatch.setattr(wiped.network, "stale_refusal", lambda: refusal)
+    monkeypatch.setattr(wiped.components.network, "stale_refusal", lambda: refusal)
     for path in ("/health", "/health/ready"):
         answer = await fetch(wiped, path)
         assert answer.status == 503

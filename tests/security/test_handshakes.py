@@ -106,7 +106,7 @@ async def test_a_certificate_of_another_cluster_is_refused(nodes, logged_texts):
 
 async def test_the_dialled_node_must_be_the_one_that_is_meant(nodes, logged_texts):
     a, b = nodes.start("a"), nodes.start("b")
-    a.network.set_peers({"c": address_of(b.peer_port)})
+    a.components.network.set_peers({"c": address_of(b.peer_port)})
     await logged(logged_texts, "No connection to node c", "is for b, not for c")
     await logged(logged_texts, "TLS with", "does not accept the names in our certificate")
 
@@ -136,10 +136,10 @@ async def test_plaintext_is_tried_only_if_it_is_allowed_and_never_with_a_token(n
     assert (await nodes.dial(plain, ClientTls(admin, allow_plaintext=True))).tls is None
     with pytest.raises(NotAppended):
         await nodes.dial(plain, ClientTls(admin, "t" * 30, allow_plaintext=True))
-    strict, before = nodes.start("a"), plain.network.counters.malformed
-    strict.network.set_peers({"p": address_of(plain.peer_port)})
-    await until(lambda: plain.network.counters.malformed >= before + 3)
-    assert strict.network.counters.connected == 0
+    strict, before = nodes.start("a"), plain.components.network.counters.malformed
+    strict.components.network.set_peers({"p": address_of(plain.peer_port)})
+    await until(lambda: plain.components.network.counters.malformed >= before + 3)
+    assert strict.components.network.counters.connected == 0
 
 
 def status_by(context, port, session=None):

@@ -93,13 +93,13 @@ async def test_expiry_closes_clients_and_keeps_nodes(nodes, monkeypatch):
     """sc-U8."""
     a, b = await nodes.found("ab")
     client, forwarder = await nodes.dial(a, "reader/x"), await nodes.dial(a, b.tls)
-    connected = a.network.counters.connected
+    connected = a.components.network.counters.connected
     monkeypatch.setattr(node_side, "time", SimpleNamespace(time=lambda: time.time() + 4e7))
     a.tls.reload()
     await client.lost
     assert b"status" in await ask(forwarder, "Status", caller="peer/b")
-    assert a.network.is_connected("b")
-    assert a.network.counters.connected == connected
+    assert a.components.network.is_connected("b")
+    assert a.components.network.counters.connected == connected
 
 
 @pytest.mark.parametrize("blank", ["", "\ufeff\r\n", "# Who may do what.\n"])

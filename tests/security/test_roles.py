@@ -162,7 +162,11 @@ async def test_a_denied_name_loses_its_connections(nodes):
     old, other = await nodes.dial(a, "writer/old"), await nodes.dial(a, "writer/new")
     nodes.set_access('denied = ["writer/old", "peer/b"]')
     await old.lost
-    await until(lambda: not (a.network.is_connected("b") or b.network.is_connected("a")))
+    await until(
+        lambda: (
+            not (a.components.network.is_connected("b") or b.components.network.is_connected("a"))
+        )
+    )
     assert b"status" in await ask(other, "Status")
     with pytest.raises(PeerRefused, match="denied"):
         await nodes.dial(a, "writer/old")

@@ -216,7 +216,7 @@ def test_a_job_is_refused_after_a_restore_until_the_queues_are_ready(cluster, st
     BlockingHall(cluster).flood(1)
     cluster.run(client.backup(path))
     # After the restore, the leader's next tick makes the queues ready.
-    cluster.nodes[cluster.leader].ticks._not_before = cluster.seconds + 3
+    cluster.nodes[cluster.leader].components.ticks._not_before = cluster.seconds + 3
     cluster.run(client.restore(path, replace=True))
 
     def flood():

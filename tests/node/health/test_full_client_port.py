@@ -34,7 +34,7 @@ def test_a_leader_at_its_limit_of_connections_stays(limit):
         for _ in range(12):
             keep_writing(cluster)
         (leader,) = leaders_within(cluster, 20)
-        assert cluster.nodes[leader].listener.over_limit_count
+        assert cluster.nodes[leader].components.listener.over_limit_count
         assert cluster.nodes[leader].status()["writes_work"]
 
 
@@ -45,9 +45,13 @@ def test_nodes_that_no_client_reaches_while_they_lead_each_try_it_once(monkeypat
             return lambda host: None if node.leader() == node.id else admit(host)
 
         for node in cluster.nodes.values():
-            monkeypatch.setattr(node.listener, "admit", admitting(node, node.listener.admit))
+            monkeypatch.setattr(
+                node.components.listener, "admit", admitting(node, node.components.listener.admit)
+            )
             node.observe(
-                lambda _, node=node: [it.abandon("") for it in [*node.listener._connections]]
+                lambda _, node=node: [
+                    it.abandon("") for it in [*node.components.listener._connections]
+                ]
             )
         keep_writing(cluster)
         assert sorted(leaders_within(cluster, 60)) == ["n1", "n2", "n3"]

@@ -29,7 +29,7 @@ def test_a_repeated_report_has_the_time_at_which_it_is_sent():
     with Deployment(InMemory) as cluster:
         before = cluster.write(1)
         cluster.advance(15)
-        cluster.nodes[cluster.leader].reports.repeat()
+        cluster.nodes[cluster.leader].components.reports.repeat()
         cluster.advance(5)
         cluster.crash(cluster.leader)
         assert 20 <= cluster.write(1) - before <= 22

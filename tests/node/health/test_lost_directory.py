@@ -58,7 +58,7 @@ LOSSES = {
 
 async def lose(nodes, node, how="deleted"):
     # A segment that is being prepared would make the deletion fail.
-    await until(lambda: node.storage._writer.spare)
+    await until(lambda: node.components.storage._writer.spare)
     LOSSES[how](nodes.path / node.id)
     await until(lambda: node.status()["directory_lost"])
 
@@ -118,7 +118,7 @@ async def test_writes_resume_and_last_once_the_directory_is_moved_back(nodes, mo
     results = [await outcome(node.write(["set", "k", bytes(10_000)])) for _ in range(40)]
     assert isinstance(results[-1], StorageFull)
     moved.rename(nodes.path / "a")
-    node.directory_watch.due = 0
+    node.components.directory_watch.due = 0
     await until(lambda: not node.status()["storage_full"])
     await node.write(["set", "k", LARGE])
     await node.stopService()
@@ -148,13 +148,13 @@ async def test_a_backup_that_was_given_up_does_not_block_the_next(nodes):
         await node.write(["set", key, LARGE])
     await lose(nodes, node)
     for count in (0, 1):
-        name, *_ = await node.backups.begin(3)
+        name, *_ = await node.components.backups.begin(3)
         for number in range(count):
-            await node.backups.chunk(name, number)
+            await node.components.backups.chunk(name, number)
         with pytest.raises(Overloaded):
-            await node.backups.begin(3)
-        node.backups.end(name)
-        await until(lambda: not node.snapshots.is_taking)
+            await node.components.backups.begin(3)
+        node.components.backups.end(name)
+        await until(lambda: not node.components.snapshots.is_taking)
     assert await (await restored(nodes, node)).read(["get", "c"]) == LARGE
 
 
@@ -199,7 +199,7 @@ async def test_an_endless_backup_blocks_neither_reads_nor_the_stop(nodes):
     await node.write(["set", "k", 1])
     await lose(nodes, node)
     saving = node.backup(str(nodes.path / "saved"))
-    await until(lambda: any(each.is_busy for each in node.backups._open.values()))
+    await until(lambda: any(each.is_busy for each in node.components.backups._open.values()))
     assert await node.read(["get", "k"]) == 1
     await node.stopService()
     assert isinstance(await outcome(saving), NodeStopped)
@@ -211,7 +211,7 @@ async def test_the_backup_works_at_the_end_of_a_segment(nodes):
     await nodes.found()
     first = await nodes.leader()
     follower, intact = nodes.others(first)
-    writers = [each.storage._writer for each in (first, follower)]
+    writers = [each.components.storage._writer for each in (first, follower)]
     while not all(each.offset > each.segment.size_bytes * 7 // 8 for each in writers):
         await first.write(["set", "k", bytes(writers[0].segment.size_bytes // 50)])
     await until(lambda: follower.replica.last_applied == first.replica.last_applied)
@@ -225,17 +225,17 @@ async def test_the_backup_works_at_the_end_of_a_segment(nodes):
 @pytest_twisted.ensureDeferred
 async def test_a_restarted_node_goes_on_into_its_spare_segment_and_remembers_its_loss(nodes, how):
     (node,) = await nodes.found("a")
-    await until(lambda: node.storage._writer.spare)
+    await until(lambda: node.components.storage._writer.spare)
     await node.stopService()
     node = nodes.start("a")
     await node.when_leader()
-    writer = node.storage._writer
-    await until(lambda: node.storage.room_bytes)
+    writer = node.components.storage._writer
+    await until(lambda: node.components.storage.room_bytes)
     delete(nodes.path / "a") if how == "deleted" else os.unlink(writer.segment.path)
     await until(lambda: node.status()["directory_lost"])
     # As the first entries of a term do, if the segment is nearly full.
     writer.roll(0)
-    assert (node.storage.check_lost(), node.failure) == (True, None)
+    assert (node.components.storage.check_lost(), node.failure) == (True, None)
 
 
 @pytest_twisted.ensureDeferred

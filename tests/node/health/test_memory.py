@@ -165,7 +165,7 @@ async def test_a_node_that_runs_out_of_memory_says_so(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (node,) = await nodes.found("a")
-    monkeypatch.setattr(type(node.storage), "save", lambda *_, **__: bytes(1 << 60))
+    monkeypatch.setattr(type(node.components.storage), "save", lambda *_, **__: bytes(1 << 60))
     await outcome(node.write(["set", "k", 1]))
     assert isinstance(await node.ended, NodeFailed)
     assert "out of memory" in str(node.failure)

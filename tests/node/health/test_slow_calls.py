@@ -111,7 +111,7 @@ def spy_on_looks(node: RaftService) -> list[Call]:
         def call_ended(self, call: Call) -> None:
             pass
 
-    spy, watchdog = Spy(), node.machine_calls.watchdog
+    spy, watchdog = Spy(), node.components.machine_calls.watchdog
     watchdog.add(spy)
     node.ended.addCallback(lambda _: watchdog.remove(spy))
     return seen
@@ -154,7 +154,8 @@ async def test_a_slow_call_is_named_by_log_status_metrics_and_page(
     call = node.status()["slow_call"]
     assert (call["method"], call["index"]) == ("apply", node.replica.last_applied)
     assert call["seconds"] >= 0.25
-    line = f"apply() of the state machine took {node.slow_calls.longest_seconds:.2f} s at index"
+    seconds = node.components.slow_calls.longest_seconds
+    line = f"apply() of the state machine took {seconds:.2f} s at index"
     assert any(f"{line} {call['index']}" in text for text in logged_texts)
     page = Metrics(node).page().decode()
     assert f'raft_last_slow_call_index{{method="apply"}} {call["index"]}.0' in page
@@ -195,22 +196,26 @@ async def test_the_bound_counts_from_the_last_progress(
     machine, seen = node.replica.machine, spy_on_looks(node)
     alsoProvides(machine, raft.IProgressingStateMachine)
     machine.progress, lines = 0, []
-    ahead, clock, lock = [0.0], node.machine_calls.clock, node.machine_calls.watchdog.lock
-    node.machine_calls.clock = lambda: clock() + ahead[0]
+    ahead, clock, lock = (
+        [0.0],
+        node.components.machine_calls.clock,
+        node.components.machine_calls.watchdog.lock,
+    )
+    node.components.machine_calls.clock = lambda: clock() + ahead[0]
 
     def work() -> None:
         for steps in (0, 1, 1, 1, 0):
             with lock:
                 ahead[0] += 6 * bool(seen)
                 machine.progress += steps
-                node.slow_calls._sent_at, count = 0.0, len(seen)
+                node.components.slow_calls._sent_at, count = 0.0, len(seen)
             block_until(lambda count=count: len(seen) > count + 5)
             lines.append(sum("timings.busy_timeout" in text for text in logged_texts))
 
     machine.hooks["query"] = work
     await node.read(["get", "a"])
     assert lines == [0, 0, 0, 0, 1]
-    assert node.machine_calls.watchdog.progress_seconds == 0
+    assert node.components.machine_calls.watchdog.progress_seconds == 0
 
 
 async def test_all_nodes_of_a_reactor_send_keepalives_during_the_call_of_one(
@@ -227,7 +232,7 @@ async def test_all_nodes_of_a_reactor_send_keepalives_during_the_call_of_one(
 
     leader.turn.heard = follower.turn.heard = note
     other = await alone(nodes)
-    queued = [each.slow_calls for each in (leader, follower)]
+    queued = [each.components.slow_calls for each in (leader, follower)]
     begun = leader.clock()
 
     def hook() -> None:
@@ -250,13 +255,13 @@ async def test_only_slow_commands_are_a_reason_to_hand_over(
     monkeypatch.setattr("raft.node.health.slow_calls.SLOW", 0.01)
     monkeypatch.setattr(slowness, "SLOW", 0.01)
     node = await alone(nodes, options=Options(election_timeout_seconds=0.1), slow_reactor_seconds=5)
-    ahead, clock = [0.0], node.machine_calls.clock
-    node.machine_calls.clock = lambda: clock() + ahead[0]
+    ahead, clock = [0.0], node.components.machine_calls.clock
+    node.components.machine_calls.clock = lambda: clock() + ahead[0]
     node.replica.machine.hooks[method] = lambda: ahead.insert(0, 6.0)
     await (node.write(["set", "a", 1]) if is_slow else node.read(["get", "a"]))
-    checks = node.self_check.reports.ticks
-    await until(lambda: node.self_check.reports.ticks > checks)
-    assert bool(node.self_check.slow_leader.slowness(times=1)) == is_slow
+    checks = node.components.self_check.reports.ticks
+    await until(lambda: node.components.self_check.reports.ticks > checks)
+    assert bool(node.components.self_check.slow_leader.slowness(times=1)) == is_slow
     assert node.status()["stall_longest_seconds"] >= 6.0
 
 
@@ -274,7 +279,7 @@ async def test_a_machine_may_log_schedule_and_stop_its_node_during_a_slow_call(
 
     def hook() -> None:
         begun = follower.clock()
-        while follower.slow_calls._sent_at < begun:
+        while follower.components.slow_calls._sent_at < begun:
             Logger().debug("busy")
             reactor.callLater(60, fired.append, "never").cancel()
             time.sleep(0.001)

@@ -100,11 +100,11 @@ async def test_a_disk_that_hangs_is_named_and_its_node_is_seen_to_fall_behind(
 async def test_a_member_without_reports_gets_none_and_is_not_missed(nodes: Nodes) -> None:
     new, other, old = (nodes.start(id, reports=id != "c", **CALM) for id in "abc")
     await new.set_configuration([nodes.member(each) for each in (new, other, old)], 30)
-    goal = new.self_check.reports.ticks + 10
-    await until(lambda: new.self_check.reports.ticks > goal and not seen(new))
+    goal = new.components.self_check.reports.ticks + 10
+    await until(lambda: new.components.self_check.reports.ticks > goal and not seen(new))
     assert [each["log_bytes"] is None for each in new.status()["members"]] == [False, False, True]
-    assert old.self_check.reports.newest == {}
-    new.self_check.reports.heard("b", b"\xc1")
+    assert old.components.self_check.reports.newest == {}
+    new.components.self_check.reports.heard("b", b"\xc1")
     assert new.status()["members"][1]["log_bytes"] is None
 
 
@@ -132,7 +132,10 @@ def outcome_of(written: Any) -> Any:
 async def test_a_report_from_before_an_upgrade_makes_no_successor(nodes: Nodes) -> None:
     await nodes.found(**CALM)
     leader = await nodes.leader()
-    reports, choose = leader.self_check.reports, leader.self_check.slow_leader._transfer_target
+    reports, choose = (
+        leader.components.self_check.reports,
+        leader.components.self_check.slow_leader._transfer_target,
+    )
     await until(lambda: choose(1))
     for id, report in reports.newest.items():
         reports.newest[id] = replace(report, last_applied=None)

@@ -29,9 +29,9 @@ def backup(tmp_path):
 def begin(node, backup, replace=True):
     """Send only the first chunk of `backup` to `node`."""
     with BackupReader.open(str(backup), None) as reader:
-        node.restorations.begin(bytes(16), reader.meta_bytes, replace)
+        node.components.restorations.begin(bytes(16), reader.meta_bytes, replace)
         chunk = next(chunks(reader, 4))
-    return Deferred.fromCoroutine(node.restorations.chunk(bytes(16), 0, chunk, 10))
+    return Deferred.fromCoroutine(node.components.restorations.chunk(bytes(16), 0, chunk, 10))
 
 
 def error_of_the_date(cluster):
@@ -79,7 +79,7 @@ def test_a_clock_that_is_set_while_the_first_chunk_is_in_flight_cancels_no_resto
         cluster.write(None)
         node = cluster.nodes[cluster.leader]
         sent = begin(node, backup)
-        cluster.until(lambda: node.pending.writes.appended)
+        cluster.until(lambda: node.components.pending.writes.appended)
         cluster.date += timedelta(seconds=1)
         cluster.run(node.write(None))
         cluster.run(sent)

@@ -122,7 +122,7 @@ async def test_what_an_id_called_itself_before_it_joined_is_not_pinned(nodes: No
     """M7: a wiped server went on dialling until it was removed, and joins with a new directory."""
     started = await nodes.found()
     for node in started:
-        node.members.heard["d"] = "its directory before"
+        node.components.members.heard["d"] = "its directory before"
     leader, d = await nodes.leader(), nodes.start("d")
     # Nobody can be pinned who is not there: the address is not yet the right one.
     await leader.add_learner(Member("d", "", "tcp:127.0.0.1:1"))
@@ -230,7 +230,7 @@ async def test_a_removed_follower_says_so_and_stands_for_no_election(nodes: Node
     finally:
         globalLogPublisher.removeObserver(observe)
     assert len([line for line in heard if "was removed" in line]) == 1
-    await until(lambda: not leader.network.is_connected(gone.id))
+    await until(lambda: not leader.components.network.is_connected(gone.id))
     server = gone.context.server
     timeout = server.options.election_timeout_seconds
     term, quiet_until = server.current_term, gone.clock() + 2.7 * timeout
@@ -282,7 +282,7 @@ async def test_a_server_that_moves_is_followed_by_an_address_in_the_log(nodes: N
     await leader.write(["set", "k", 1])
     for node in every:
         await applied_by(node, leader)
-        links = node.network._links.values()
+        links = node.components.network._links.values()
         assert all(link.address.startswith("tcp:127.0.0.2:") for link in links)
 
 
@@ -506,7 +506,7 @@ async def test_whom_the_log_would_remove_is_answered_where_it_leads(nodes: Nodes
     await until(lambda: pinned(leader, left.id) and membership.may_change(server))
     nodes.cut |= {(leader.id, left.id), (leader.id, other.id)}
     kept = tuple(m for m in server.configuration.members if m.id != left.id)
-    answered = leader.pending.core.change(kept, server.log.configuration_index, True)
+    answered = leader.components.pending.core.change(kept, server.log.configuration_index, True)
     await until(lambda: answered)
     assert isinstance(answered[0], out.Accepted), answered
     await until(lambda: server.configuration.member(left.id) is None)

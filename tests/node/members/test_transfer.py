@@ -36,7 +36,7 @@ async def test_a_second_transfer_is_refused_at_once_and_the_first_goes_on(nodes:
     second = leader.transfer_leadership(other, LONG_SECONDS)
     assert isinstance(await outcome(second), NotAppended)
     assert await first == transfer_target
-    assert leader.pending.core.transfers == {}
+    assert leader.components.pending.core.transfers == {}
 
 
 @pytest_twisted.ensureDeferred
@@ -45,12 +45,12 @@ async def test_a_transfer_that_is_given_up_fails_when_it_is(nodes: Nodes) -> Non
     await nodes.found()
     leader = await nodes.leader()
     transfer_target = nodes.others(leader)[0]
-    send = leader.network.send
+    send = leader.components.network.send
 
     def lossy(peer: str, message: ms.Message, *beside: object) -> bool:
         return not isinstance(message, ms.TimeoutNow) and send(peer, message, *beside)
 
-    leader.network.send = lossy
+    leader.components.network.send = lossy
     error = await outcome(leader.transfer_leadership(transfer_target.id, LONG_SECONDS))
     assert isinstance(error, Timeout)
     assert "remains the leader" in str(error)
@@ -80,7 +80,12 @@ async def test_without_any_heir_left_a_transfer_is_given_up_at_once(nodes: Nodes
     transfer_targets = [node.id for node in nodes.others(leader)]
     nodes.cut |= {(leader.id, transfer_target) for transfer_target in transfer_targets}
     gone = transfer_leadership(
-        leader.context, leader.pending.core, leader.waiters, None, LONG_SECONDS, ["nobody"]
+        leader.context,
+        leader.components.pending.core,
+        leader.components.waiters,
+        None,
+        LONG_SECONDS,
+        ["nobody"],
     )
     assert isinstance(await outcome(gone), NotAppended)
-    assert leader.pending.core.transfers == {}
+    assert leader.components.pending.core.transfers == {}

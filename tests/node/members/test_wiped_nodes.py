@@ -28,7 +28,7 @@ async def with_wiped_follower(root, monkeypatch):
     await site.all[id].stopService()
     shutil.rmtree(root / "old" / id)
     node = site.start_all(id).all[id]
-    await until(node.network.stale_refusal)
+    await until(node.components.network.stale_refusal)
     return site, node, next(each for each in site.members if each.id == id)
 
 
@@ -61,7 +61,9 @@ async def test_one_refusal_does_not_stop_the_local_reads_of_a_node_with_a_leader
     site = await original(root)
     node = site.others(await site.leader())[0]
     assert await node.read(["get", "k"], consistency="linearizable") == "paid"
-    monkeypatch.setattr(node.network, "stale_refusal", lambda: ("c", "it has run without it"))
+    monkeypatch.setattr(
+        node.components.network, "stale_refusal", lambda: ("c", "it has run without it")
+    )
     assert await node.read(["get", "k"], **LOCAL) == "paid"
     monkeypatch.undo()
     await site.stop()
@@ -113,7 +115,7 @@ async def test_adding_a_wiped_member_again_fails_until_it_is_removed(root, monke
         assert isinstance(error, errors.BadConfiguration)
         assert "Remove it first, and then add it again" in str(error)
     await node.stopService()
-    await until(lambda: not leader.network.refusal_of(member.id), 30)
+    await until(lambda: not leader.components.network.refusal_of(member.id), 30)
     # A member that is merely down may be added again.
     await client.add(member, 15)
     await client.close()

@@ -209,13 +209,13 @@ async def test_the_log_is_compacted_at_a_bound_and_the_problem_stays(nodes, monk
     node = await started(nodes, Forgets(), bounds=Bounds(snapshot_entries=5))
     for _ in range(7):
         await node.write("a")
-    await until(lambda: node.snapshots.policy.is_in_doubt)
+    await until(lambda: node.components.snapshots.policy.is_in_doubt)
     assert not node.status()["snapshot_index"]
     if bound == "periods":
         for _ in range(5 * policy.DOUBT_PERIODS):
             await node.write("a")
     elif bound == "replay":
-        node.snapshots.policy.replay_seconds = 20 * policy.DOUBT_REPLAY_SECONDS
+        node.components.snapshots.policy.replay_seconds = 20 * policy.DOUBT_REPLAY_SECONDS
     else:
         monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=1 << 20))
     await until(lambda: node.status()["snapshot_index"])
@@ -225,7 +225,7 @@ async def test_the_log_is_compacted_at_a_bound_and_the_problem_stays(nodes, monk
 @pytest_twisted.ensureDeferred
 async def test_a_damaged_snapshot_is_replaced_in_spite_of_a_doubt(nodes):
     node = await started(nodes, Forgets(), "a")
-    node.snapshots.take_anew()
+    node.components.snapshots.take_anew()
     assert await node.take_snapshot() == node.replica.last_applied
 
 
@@ -277,7 +277,7 @@ async def test_a_backup_waits_for_its_check(nodes, monkeypatch, tmp_path, is_emb
         await node.backup(str(tmp_path / "backup"))
         assert "back self.calls" in node.status()["snapshot_doubt"]
     else:
-        assert "back self.calls" in (await node.backups.begin(60))[2]
+        assert "back self.calls" in (await node.components.backups.begin(60))[2]
 
 
 @pytest_twisted.ensureDeferred

@@ -11,14 +11,14 @@ def test_a_requested_snapshot_covers_what_was_applied_since_another_began():
     with Deployment(Till, nodes=1) as cluster:
         cluster.write(SELL)
         node = cluster.nodes["n1"]
-        held, call = Deferred(), node.snapshots.threads.call
-        node.snapshots.threads = SimpleNamespace(
+        held, call = Deferred(), node.components.snapshots.threads.call
+        node.components.snapshots.threads = SimpleNamespace(
             call=lambda *it: held.addCallback(lambda _: call(*it))
         )
         first = node.take_snapshot()
         cluster.write(SELL)
         wanted, second = node.replica.last_applied, node.take_snapshot()
-        node.snapshots.threads = call.__self__
+        node.components.snapshots.threads = call.__self__
         held.callback(None)
         assert cluster.run(first) < wanted == cluster.run(second)
 
