@@ -88,7 +88,9 @@ class ReadyServices(OrderedServices):
 
     def _changed(self, _event: object) -> None:
         node = self.node
-        if self.running and (node.failure is not None or node.components.members.is_removed):
+        if self.running and (
+            node.failure is not None or node.components.membership.members.is_removed
+        ):
             if self.services:
                 text = "{id} stops the application's services, because {reason}"
                 _log.warn(text, id=node.id, reason=node.unready())

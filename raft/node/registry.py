@@ -104,7 +104,7 @@ def _client_addresses(node: RaftService) -> list[str]:
     """Return the addresses at which clients reach `node`, the one for other hosts first."""
     member = node.context.server.configuration.member(node.id)
     found = (
-        node.components.advertised_client_address,
+        node.basics.advertised_client_address,
         address_of(node.client_port) if node.client_port else "",
         member.client_address if member else "",
     )

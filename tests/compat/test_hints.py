@@ -75,7 +75,7 @@ def test_an_unconfirmed_move_lasts_until_the_log_has_the_addresses():
     with Deployment(Adder, nodes=1) as cluster:
         (hint := cluster.directory("n1") / "addresses").write_bytes(b"moved\n")
         cluster.install("n1")
-        assert cluster.nodes["n1"].components.relocation.is_unconfirmed
+        assert cluster.nodes["n1"].components.membership.relocation.is_unconfirmed
         cluster.until(lambda: hint.read_bytes() != b"moved\n")
 
 
@@ -83,5 +83,5 @@ def test_a_recorded_dispute_lasts_until_a_majority_agrees():
     with Deployment(Adder) as cluster:
         (hint := cluster.directory("n1") / "disputed").write_bytes(b"3\n")
         cluster.install("n1")
-        assert cluster.nodes["n1"].components.dispute_end.is_recorded
+        assert cluster.nodes["n1"].components.integrity.dispute_end.is_recorded
         cluster.until(lambda: not hint.exists())

@@ -441,7 +441,7 @@ class World:
         node.observe = lambda _: list
         children = SimpleNamespace(updates=self.updates, stops=[], faults=[], holds=0)
         turns = SimpleNamespace(is_open=True)
-        node.components = SimpleNamespace(context=context, children=children, turns=turns)
+        node.basics = SimpleNamespace(children=children, turns=turns)
         return leader_service.LeaderService(node, child)
 
     def lead(self, term):

@@ -56,12 +56,14 @@ def test_a_woken_query_is_answered_and_flushed_in_the_turn_of_the_write() -> Non
         told = Outcome(client.wait(["get", "key"]))
         cluster.advance(0.1)
         parts, turned, left = node.components, node.components.turn.turned, set()
-        assert parts.parked.waiting_count == 1
+        assert parts.frontend.parked.waiting_count == 1
 
         def noted() -> None:
             turned()
             if parts.replica.machine.query(["get", "key"]):
-                left.add((parts.parked.waiting_count, len(parts.listener.unflushed)))
+                left.add(
+                    (parts.frontend.parked.waiting_count, len(parts.frontend.listener.unflushed))
+                )
 
         parts.turn.turned = noted
         cluster.run(client.write(["set", "key", 1]))
@@ -97,7 +99,7 @@ def test_waiting_queries_are_bounded_and_do_not_stop_the_reading() -> None:
         client.write(["set", "k", 1])
         cluster.advance(0.1)
         assert [each.value for each in told] == [1] * 8
-        assert cluster.nodes[cluster.leader].components.parked.waiting_count == 0
+        assert cluster.nodes[cluster.leader].components.frontend.parked.waiting_count == 0
 
 
 def test_a_node_that_cannot_know_says_so() -> None:

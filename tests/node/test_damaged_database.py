@@ -59,7 +59,7 @@ def backup(cluster, id):
 
 
 def checksum(cluster, _):
-    cluster.nodes[cluster.leader].components.row_checks._marked_at -= 3600
+    cluster.nodes[cluster.leader].components.integrity.row_checks._marked_at -= 3600
 
 
 @pytest.mark.parametrize(

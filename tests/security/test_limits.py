@@ -50,7 +50,7 @@ async def test_a_port_accepts_few_connections_in_a_turn(nodes):
     node = await nodes.alone()
     for port, owner in (
         (node.peer_port, node.components.network),
-        (node.client_port, node.components.listener),
+        (node.client_port, node.components.frontend.listener),
     ):
         with Crowd() as crowd:
             crowd.arrive([port.getHost().port], 5 * ACCEPTS)
@@ -71,7 +71,9 @@ async def test_the_time_for_a_greeting_covers_the_handshake(nodes):
         lost += [silent.lost, slow.lost, (await nodes.connect(port, nodes.issue("peer/a"))).lost]
     await gatherResults(lost)
     assert (
-        node.components.network.counters.stalled == node.components.listener.counters.stalled == 3
+        node.components.network.counters.stalled
+        == node.components.frontend.listener.counters.stalled
+        == 3
     )
 
 
@@ -79,8 +81,8 @@ async def test_a_goodbye_waits_for_no_answer(nodes):
     node = await nodes.alone()
     connection = await nodes.dial(node, "reader/x")
     connection.transport.pauseProducing()
-    next(iter(node.components.listener._connections)).finish("goodbye")
-    await until(lambda: not node.components.listener.connection_count)
+    next(iter(node.components.frontend.listener._connections)).finish("goodbye")
+    await until(lambda: not node.components.frontend.listener.connection_count)
     connection.transport.resumeProducing()
 
 
@@ -95,7 +97,7 @@ async def test_strangers_send_small_boxes_only(nodes, pairs):
         assert isinstance(await ask(await nodes.connect(port, who), "Hello", **pairs), NotAppended)
     assert (
         node.components.network.counters.malformed
-        == node.components.listener.counters.malformed
+        == node.components.frontend.listener.counters.malformed
         == 2
     )
     known = await nodes.connect(node.client_port, nodes.issue("reader/x"))
@@ -114,7 +116,9 @@ async def test_a_handshake_has_few_bytes(nodes, logged_texts):
 async def test_strangers_make_room_and_a_verified_certificate_stays(nodes):
     node = await nodes.alone(client_limits=ClientLimits(unauthenticated=4, first_seconds=60))
     proven = await nodes.connect(node.client_port, nodes.issue("reader/x"))
-    await until(lambda: any(each.is_proven for each in node.components.listener._connections))
+    await until(
+        lambda: any(each.is_proven for each in node.components.frontend.listener._connections)
+    )
     strangers = [await nodes.connect(node.client_port, None) for _ in range(10)]
     await until(lambda: [each.is_open for each in strangers] == [False] * 6 + [True] * 4)
     assert b"status" in await ask(proven, "Status")
@@ -126,7 +130,7 @@ async def test_answers_wait_for_a_client_that_does_not_read(nodes, who):
     node = await nodes.alone(allow_plaintext=True)
     await node.write(["set", "k", bytes(200_000)])
     connection, query = await nodes.dial(node, who), PLAIN.encode(["get", "k"])
-    (served,) = node.components.listener._connections
+    (served,) = node.components.frontend.listener._connections
     connection.transport.pauseProducing()
     asked = [connection.read_batch([query], 50_000) for _ in range(400)]
     await until(lambda: served.is_paused and not node.components.pending.reads.waiting_bytes)

@@ -67,7 +67,7 @@ def queues(queued_bytes: int = 0, clients: int = 0, peers: int = 0) -> Any:
     outgoing = [Anything(queued_bytes=queued_bytes)]
     components = Anything(
         network=Anything(_outgoing=outgoing, _incoming=[None] * peers, limits=limits),
-        listener=Anything(connection_count=clients, limits=limits),
+        frontend=Anything(listener=Anything(connection_count=clients, limits=limits)),
     )
     return Anything(id="n1", components=components)
 

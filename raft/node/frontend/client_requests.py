@@ -87,11 +87,11 @@ class ClientRequests:
     """Validates clients' writes and reads, and queues or forwards them.
 
     Attributes:
-        take: accepts a batch of queries, or refuses it if this node may not answer it. The
-            assembly sets it to `Components.read_batch`.
-        only_queues: returns whether a command may be delayed until the next one. The assembly takes
-            it from the state machine. It is None if no command may be.
-        may_read_locally: the assembly sets it to `LocalState.may_answer`.
+        take: accepts a batch of queries, or refuses it if this node may not answer it. It
+            is `Frontend.read_batch`.
+        only_queues: returns whether a command may be delayed until the next one. It comes
+            from the state machine. It is None if no command may be.
+        may_read_locally: it is `LocalState.may_answer`.
     """
 
     context: NodeContext

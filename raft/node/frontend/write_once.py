@@ -30,7 +30,6 @@ from raft.core.outputs import Refusal
 from raft.errors import NotLeader, OutcomeUnknown, RaftError
 from raft.formats.records import NONCE_BYTES
 from raft.interfaces import PLAIN_TERMS, ReadTerms
-from raft.node.context import NodeContext, Serving
 from raft.node.frontend.forwarding import Forwarder
 from raft.node.frontend.local_calls import decoded
 from raft.node.frontend.retries import Retries
@@ -56,17 +55,17 @@ class WriteOnce:
 
     def __init__(
         self,
-        context: NodeContext,
-        serving: Serving,
+        retries: Retries,
         forwarder: Forwarder,
         sessions: SessionEntries,
         codec: Codec,
         write_batch: WriteBatch,
     ) -> None:
         """Start without a session."""
-        self.context, self.serving, self.forwarder = context, serving, forwarder
+        context = retries.context
+        self.context, self.serving, self.forwarder = context, retries.serving, forwarder
         self.sessions, self.codec, self.write_batch = sessions, codec, write_batch
-        self.retries = Retries(context, serving)
+        self.retries = retries
         hooks = Hooks(
             begin=self._begin,
             refused=self._back_off,

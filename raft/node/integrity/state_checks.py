@@ -42,7 +42,7 @@ class StateChecks:
     """Computes a node's checksum, and compares it with those of the other members.
 
     Attributes:
-        checksum: the assembly sets it to `Snapshots.checksum`.
+        checksum: it is `Snapshots.checksum`.
         own: what this node reports.
         sides: the members, grouped by their checksum, once two comparisons in a row have differed.
     """

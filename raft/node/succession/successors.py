@@ -28,7 +28,7 @@ from raft.core.roles import Leader
 from raft.node.context import NodeContext
 from raft.node.health.outages import Outages
 from raft.node.reports import STOPPING, NodeReport, Reports
-from raft.node.upgrades.policy import Upgrades
+from raft.node.upgrades.policy import UpgradePolicy
 
 PROMPT_HEARTBEATS: Final = 2
 """A follower that has answered within so many heartbeats can take over without a delay."""
@@ -63,7 +63,7 @@ class Successors:
     context: NodeContext
     reports: Reports
     outages: Outages
-    upgrades: Upgrades
+    upgrades: UpgradePolicy
 
     def obstacles(self, id: str) -> Obstacles:
         """Return why voter `id`, which may be this node, should not take over now."""

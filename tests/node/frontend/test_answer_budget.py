@@ -27,7 +27,7 @@ class Reader(StringTransport):
     def __init__(self, cluster: InProcessCluster) -> None:
         super().__init__()
         self.cluster, self.boxes, self.parser = cluster, list[Box](), BoxParser(64 * MIB, 2000)
-        self.connection = cluster.nodes["n1"].components.listener.admit("")
+        self.connection = cluster.nodes["n1"].components.frontend.listener.admit("")
         self.connection.makeConnection(self)
 
     def write(self, data: bytes) -> None:
@@ -143,6 +143,6 @@ def test_a_stop_answers_the_waits_that_are_held(cluster):
     stalled_readers(cluster)
     late = Reader(cluster).ask(*WAIT)
     cluster.advance(0.1)
-    cluster.nodes["n1"].components.parked.stop()
+    cluster.nodes["n1"].components.frontend.parked.stop()
     cluster.advance(0.01)
     assert [box[b"_error_code"] for box in late.boxes] == [b"NODE_STOPPED"]

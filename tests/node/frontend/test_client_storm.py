@@ -276,7 +276,7 @@ def test_behind_a_part_that_found_no_room_no_part_of_the_box_goes() -> None:
     """S9: it would only wait for its turn, and hold the answer up."""
     with InProcessCluster(Journal, bounds=Bounds(queued_bytes=1_500_000)) as cluster:
         leader = cluster.nodes[cluster.leader]
-        service = leader.components.client_service
+        service = leader.components.frontend.client_service
         session = SessionCall(cluster.run(leader.open_session()).id, 1, 1)
         Outcome(leader.write(["add", "x" * 600_000]))
         commands = [PLAIN.encode(["add", "y" * size]) for size in (1_000_000, 500_000)]
@@ -296,7 +296,7 @@ def test_what_was_passed_on_over_a_link_that_breaks_is_unknown() -> None:
 
         def pass_on(number: int) -> None:
             call, commands = SessionCall(opened.id, number, number), [PLAIN.encode(["add", number])]
-            service = follower.components.client_service
+            service = follower.components.frontend.client_service
             service.write_batch(commands, 3.0, answers.append, session=call)
             cluster.advance(0.1)
 

@@ -262,7 +262,7 @@ async def test_a_command_that_is_refused_by_itself_holds_up_nobody(nodes: Nodes)
     leader = await nodes.leader()
     opened = await leader.open_session()
     client = await _client(leader)
-    leader.components.client_service.requests.codec = Codec(limit_bytes=50)
+    leader.components.frontend.client_service.requests.codec = Codec(limit_bytes=50)
     good, bad = PLAIN.encode(["append", "n", 1]), bytes(51)
     boxes = [[good], [bad], [good, bad], [bad, good], [bad], [good]]
     sequence, asked = 1, []
@@ -281,7 +281,7 @@ async def test_a_node_that_passes_boxes_on_passes_on_what_is_refused_too(nodes: 
     await nodes.found("abc", forward=True)
     leader = await nodes.leader()
     for node in nodes.all.values():
-        node.components.client_service.requests.codec = Codec(limit_bytes=50)
+        node.components.frontend.client_service.requests.codec = Codec(limit_bytes=50)
     follower = nodes.others(leader)[0]
     client = await _client(follower)
     opened = await client.open_session(b"12345678", 3000)

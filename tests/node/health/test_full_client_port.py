@@ -34,7 +34,7 @@ def test_a_leader_at_its_limit_of_connections_stays(limit):
         for _ in range(12):
             keep_writing(cluster)
         (leader,) = leaders_within(cluster, 20)
-        assert cluster.nodes[leader].components.listener.over_limit_count
+        assert cluster.nodes[leader].components.frontend.listener.over_limit_count
         assert cluster.nodes[leader].status()["writes_work"]
 
 
@@ -46,11 +46,13 @@ def test_nodes_that_no_client_reaches_while_they_lead_each_try_it_once(monkeypat
 
         for node in cluster.nodes.values():
             monkeypatch.setattr(
-                node.components.listener, "admit", admitting(node, node.components.listener.admit)
+                node.components.frontend.listener,
+                "admit",
+                admitting(node, node.components.frontend.listener.admit),
             )
             node.observe(
                 lambda _, node=node: [
-                    it.abandon("") for it in [*node.components.listener._connections]
+                    it.abandon("") for it in [*node.components.frontend.listener._connections]
                 ]
             )
         keep_writing(cluster)

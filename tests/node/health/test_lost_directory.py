@@ -118,7 +118,7 @@ async def test_writes_resume_and_last_once_the_directory_is_moved_back(nodes, mo
     results = [await outcome(node.write(["set", "k", bytes(10_000)])) for _ in range(40)]
     assert isinstance(results[-1], StorageFull)
     moved.rename(nodes.path / "a")
-    node.components.directory_watch.due = 0
+    node.components.health.directory_watch.due = 0
     await until(lambda: not node.status()["storage_full"])
     await node.write(["set", "k", LARGE])
     await node.stopService()
@@ -148,12 +148,12 @@ async def test_a_backup_that_was_given_up_does_not_block_the_next(nodes):
         await node.write(["set", key, LARGE])
     await lose(nodes, node)
     for count in (0, 1):
-        name, *_ = await node.components.backups.begin(3)
+        name, *_ = await node.components.frontend.backups.begin(3)
         for number in range(count):
-            await node.components.backups.chunk(name, number)
+            await node.components.frontend.backups.chunk(name, number)
         with pytest.raises(Overloaded):
-            await node.components.backups.begin(3)
-        node.components.backups.end(name)
+            await node.components.frontend.backups.begin(3)
+        node.components.frontend.backups.end(name)
         await until(lambda: not node.components.snapshots.is_taking)
     assert await (await restored(nodes, node)).read(["get", "c"]) == LARGE
 
@@ -199,7 +199,9 @@ async def test_an_endless_backup_blocks_neither_reads_nor_the_stop(nodes):
     await node.write(["set", "k", 1])
     await lose(nodes, node)
     saving = node.backup(str(nodes.path / "saved"))
-    await until(lambda: any(each.is_busy for each in node.components.backups._open.values()))
+    await until(
+        lambda: any(each.is_busy for each in node.components.frontend.backups._open.values())
+    )
     assert await node.read(["get", "k"]) == 1
     await node.stopService()
     assert isinstance(await outcome(saving), NodeStopped)

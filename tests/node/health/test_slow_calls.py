@@ -154,7 +154,7 @@ async def test_a_slow_call_is_named_by_log_status_metrics_and_page(
     call = node.status()["slow_call"]
     assert (call["method"], call["index"]) == ("apply", node.replica.last_applied)
     assert call["seconds"] >= 0.25
-    seconds = node.components.slow_calls.longest_seconds
+    seconds = node.components.health.slow_calls.longest_seconds
     line = f"apply() of the state machine took {seconds:.2f} s at index"
     assert any(f"{line} {call['index']}" in text for text in logged_texts)
     page = Metrics(node).page().decode()
@@ -208,7 +208,7 @@ async def test_the_bound_counts_from_the_last_progress(
             with lock:
                 ahead[0] += 6 * bool(seen)
                 machine.progress += steps
-                node.components.slow_calls._sent_at, count = 0.0, len(seen)
+                node.components.health.slow_calls._sent_at, count = 0.0, len(seen)
             block_until(lambda count=count: len(seen) > count + 5)
             lines.append(sum("timings.busy_timeout" in text for text in logged_texts))
 
@@ -232,7 +232,7 @@ async def test_all_nodes_of_a_reactor_send_keepalives_during_the_call_of_one(
 
     leader.turn.heard = follower.turn.heard = note
     other = await alone(nodes)
-    queued = [each.components.slow_calls for each in (leader, follower)]
+    queued = [each.components.health.slow_calls for each in (leader, follower)]
     begun = leader.clock()
 
     def hook() -> None:
@@ -279,7 +279,7 @@ async def test_a_machine_may_log_schedule_and_stop_its_node_during_a_slow_call(
 
     def hook() -> None:
         begun = follower.clock()
-        while follower.components.slow_calls._sent_at < begun:
+        while follower.components.health.slow_calls._sent_at < begun:
             Logger().debug("busy")
             reactor.callLater(60, fired.append, "never").cancel()
             time.sleep(0.001)

@@ -116,7 +116,7 @@ async def test_the_rest_of_a_start_is_no_stall(nodes: Nodes) -> None:
     node = nodes.start("a", first_members=(Member("a", "", "tcp:127.0.0.1:1"),), cluster_id="c")
     threading.Event().wait(1.5)
     await node.when_leader()
-    assert node.components.slowness.stalls.longest_seconds < 1.0
+    assert node.components.health.slowness.stalls.longest_seconds < 1.0
 
 
 def test_a_long_turn_that_makes_the_timer_late_is_one_stall() -> None:

@@ -29,9 +29,11 @@ def backup(tmp_path):
 def begin(node, backup, replace=True):
     """Send only the first chunk of `backup` to `node`."""
     with BackupReader.open(str(backup), None) as reader:
-        node.components.restorations.begin(bytes(16), reader.meta_bytes, replace)
+        node.components.frontend.restorations.begin(bytes(16), reader.meta_bytes, replace)
         chunk = next(chunks(reader, 4))
-    return Deferred.fromCoroutine(node.components.restorations.chunk(bytes(16), 0, chunk, 10))
+    return Deferred.fromCoroutine(
+        node.components.frontend.restorations.chunk(bytes(16), 0, chunk, 10)
+    )
 
 
 def error_of_the_date(cluster):

@@ -122,7 +122,7 @@ async def test_what_an_id_called_itself_before_it_joined_is_not_pinned(nodes: No
     """M7: a wiped server went on dialling until it was removed, and joins with a new directory."""
     started = await nodes.found()
     for node in started:
-        node.components.members.heard["d"] = "its directory before"
+        node.components.membership.members.heard["d"] = "its directory before"
     leader, d = await nodes.leader(), nodes.start("d")
     # Nobody can be pinned who is not there: the address is not yet the right one.
     await leader.add_learner(Member("d", "", "tcp:127.0.0.1:1"))

@@ -195,7 +195,7 @@ def test_the_timeout_counts_only_while_it_applies_nothing(cluster, is_working, o
 def slow_call(cluster, id, seconds):
     """Keep a node in one call of its state machine, and do what its watchdog's thread would."""
     node = cluster.nodes[id]
-    network, watcher = node.components.network, node.components.slow_calls
+    network, watcher = node.components.network, node.components.health.slow_calls
 
     def report(content):
         network.gathers = True
@@ -215,7 +215,7 @@ def slow_call(cluster, id, seconds):
 @pytest.mark.parametrize("id", ["n1", "n2"])
 def test_a_call_that_outlasts_the_timeout_does_not_end_the_join(cluster, id, has_stored):
     cluster.start_empty(Adder)
-    newcomers = cluster.first.components.newcomers
+    newcomers = cluster.first.components.membership.newcomers
     for node in cluster.nodes.values():
         server = node.context.server
         server.options = evolve(server.options, join_timeout_seconds=3, busy_timeout_seconds=1)

@@ -242,7 +242,7 @@ async def test_large_states_travel_in_pieces_and_are_resumed(
         chunk = await given(self, name, number)
         asked.append(number)
         if asked.count(number) == 1 and number in (0, 3):
-            for connection in list(node.components.listener._connections):
+            for connection in list(node.components.frontend.listener._connections):
                 connection.abandon("the network failed")
         return chunk
 
@@ -263,15 +263,15 @@ async def test_a_backup_that_nobody_reads_is_given_up(
     (node,) = await nodes.found("a")
     await node.write(["set", "k", 1])
     with pytest.raises(NotFound):
-        await node.components.backups.chunk("none", 0)
-    name, *_ = await node.components.backups.begin(3.0)
-    assert await node.components.backups.chunk(name, 0)
+        await node.components.frontend.backups.chunk("none", 0)
+    name, *_ = await node.components.frontend.backups.begin(3.0)
+    assert await node.components.frontend.backups.chunk(name, 0)
     with pytest.raises(NotFound, match="start the backup again"):
-        await node.components.backups.chunk(name, 2)
-    assert await node.components.backups.chunk(name, 1) == b""
+        await node.components.frontend.backups.chunk(name, 2)
+    assert await node.components.frontend.backups.chunk(name, 1) == b""
     monkeypatch.setattr(backups, "IDLE_SECONDS", 0.01)
-    assert await node.components.backups.chunk(name, 1) == b""
-    await until(lambda: not node.components.backups._open)
+    assert await node.components.frontend.backups.chunk(name, 1) == b""
+    await until(lambda: not node.components.frontend.backups._open)
     node.context.settings = evolve(node.context.settings, bounds=Bounds(backups=0))
     assert "0 backups" in str(await outcome(node.backup("x")))
     await nodes.stop()
@@ -293,7 +293,7 @@ async def test_a_snapshot_of_a_moment_before_is_no_backup(
         return succeed(before) if len(asked) == 1 else take(snapshots)
 
     monkeypatch.setattr(Snapshots, "take", joined)
-    _, meta_bytes, _ = await node.components.backups.begin(3.0)
+    _, meta_bytes, _ = await node.components.frontend.backups.begin(3.0)
     assert decode_meta(meta_bytes).index > before
     assert len(asked) == 2
     await nodes.stop()
@@ -305,14 +305,16 @@ async def test_no_more_backups_are_begun_at_once_than_there_may_be(nodes: Nodes)
     (node,) = await nodes.found("a")
     await node.write(["set", "k", 1])
     begun = [
-        Deferred.fromCoroutine(outcome(Deferred.fromCoroutine(node.components.backups.begin(3.0))))
+        Deferred.fromCoroutine(
+            outcome(Deferred.fromCoroutine(node.components.frontend.backups.begin(3.0)))
+        )
         for _ in range(Bounds().backups + 2)
     ]
     found = await gatherResults(begun)
     assert len([each for each in found if isinstance(each, Overloaded)]) == 2
-    assert len(node.components.backups._open) == Bounds().backups
-    node.components.backups.close()
-    assert isinstance(await node.components.backups.begin(3.0), tuple)
+    assert len(node.components.frontend.backups._open) == Bounds().backups
+    node.components.frontend.backups.close()
+    assert isinstance(await node.components.frontend.backups.begin(3.0), tuple)
     await nodes.stop()
 
 

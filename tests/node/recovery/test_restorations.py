@@ -214,7 +214,7 @@ async def test_a_client_that_dies_midway_holds_up_snapshots_for_a_while_only(
     await node.backup(str(path))
     with restore_file.BackupReader.open(str(path)) as reader:
         meta_bytes = reader.meta_bytes
-    own = node.components.restorations
+    own = node.components.frontend.restorations
     own.begin(b"1" * 16, meta_bytes, True)
     await own.chunk(b"1" * 16, 0, b"some", 3.0)
     with pytest.raises(RestoreInProgress):
@@ -260,7 +260,10 @@ async def test_a_restoration_is_given_up_once_the_log_takes_that(
     await node.backup(str(tmp_path / "x"))
     with restore_file.BackupReader.open(str(tmp_path / "x")) as reader:
         meta_bytes = reader.meta_bytes
-    own, refused = node.components.restorations, node.components.pending.writes.refused_count
+    own, refused = (
+        node.components.frontend.restorations,
+        node.components.pending.writes.refused_count,
+    )
     own.begin(b"1" * 16, meta_bytes, True)
     monkeypatch.setattr(restorations, "IDLE_SECONDS", 0.01)
     await own.chunk(b"1" * 16, 0, b"some", 3.0)
@@ -284,7 +287,7 @@ async def test_pieces_are_taken_one_at_a_time_and_in_one_term(nodes: Nodes, tmp_
     await node.backup(str(tmp_path / "x"))
     with restore_file.BackupReader.open(str(tmp_path / "x")) as reader:
         meta_bytes = reader.meta_bytes
-    own, log = node.components.restorations, node.context.server.log
+    own, log = node.components.frontend.restorations, node.context.server.log
     own.begin(b"1" * 16, meta_bytes, True)
     last = log.last_index
     both = [Deferred.fromCoroutine(own.chunk(b"1" * 16, at, b"some", 3.0)) for at in (0, 4)]
@@ -311,7 +314,7 @@ async def test_a_restoration_that_has_filled_the_disk_is_given_up_on_the_full_di
     await node.backup(str(tmp_path / "x"))
     with restore_file.BackupReader.open(str(tmp_path / "x")) as reader:
         meta_bytes = reader.meta_bytes
-    own = node.components.restorations
+    own = node.components.frontend.restorations
     own.begin(b"1" * 16, meta_bytes, True)
     await own.chunk(b"1" * 16, 0, b"some", 3.0)
     monkeypatch.setattr(type(node.components.storage), "full", True)
@@ -337,10 +340,10 @@ async def test_a_backup_that_is_refused_at_its_end_does_not_move_the_time(
         meta_bytes, content = reader.meta_bytes, b"".join(reader.chunks())
     numbering = Numbering(await node.open_session())
     id = b"1" * 16
-    node.components.restorations.begin(id, meta_bytes, True)
-    await node.components.restorations.chunk(id, 0, content, 3.0)
+    node.components.frontend.restorations.begin(id, meta_bytes, True)
+    await node.components.frontend.restorations.chunk(id, 0, content, 3.0)
     refused = await outcome(
-        node.components.restorations.end(id, len(content), b"another".ljust(32), 3.0)
+        node.components.frontend.restorations.end(id, len(content), b"another".ljust(32), 3.0)
     )
     assert isinstance(refused, BadBackup)
     await node.write(["set", "k", 2], session=numbering.next())
@@ -397,7 +400,9 @@ async def test_what_does_not_fit_is_refused_before_anything_is_appended(
     node = other.start("a", Stack())
     await node.set_configuration([other.member(node)])
     await until(
-        lambda: node.components.members._unpinned is False and node.replica.last_applied == 3
+        lambda: (
+            node.components.membership.members._unpinned is False and node.replica.last_applied == 3
+        )
     )
     last = node.context.server.log.last_index
     client = client_of(node)

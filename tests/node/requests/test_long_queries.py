@@ -172,7 +172,7 @@ async def test_a_quick_query_does_not_wait_for_another_callers_long_one(nodes: N
     node, views = await started(nodes)
     told: dict[str, Any] = {}
     for query in ("gated", "quick"):
-        node.components.client_service.read_batch(
+        node.components.frontend.client_service.read_batch(
             [PLAIN.encode(query)], 20, PLAIN_TERMS, lambda got, key=query: told.update({key: got})
         )
     await until(lambda: told)
@@ -190,7 +190,7 @@ async def test_the_answers_of_a_box_are_bounded(
     monkeypatch.setattr(node.replica, "answers_bytes", 1500)
     await node.write("x" * 1000)
     told: list[Any] = []
-    node.components.client_service.read_batch(
+    node.components.frontend.client_service.read_batch(
         [PLAIN.encode("long")] * 4, 20, PLAIN_TERMS, told.append
     )
     await until(lambda: told)
@@ -229,7 +229,9 @@ async def test_a_long_query_starts_only_once_the_budget_for_answers_has_space(no
 
     answer.connection = SimpleNamespace(is_open=True, is_paused=False, queued_bytes=0)
     budget.unsent_bytes = budget.limit_bytes
-    node.components.client_service.read_batch([PLAIN.encode("long")] * 2, 20, PLAIN_TERMS, answer)
+    node.components.frontend.client_service.read_batch(
+        [PLAIN.encode("long")] * 2, 20, PLAIN_TERMS, answer
+    )
     await node.read("quick", 20)
     assert not views
     budget.unsent_bytes = 0

@@ -277,7 +277,7 @@ async def test_a_backup_waits_for_its_check(nodes, monkeypatch, tmp_path, is_emb
         await node.backup(str(tmp_path / "backup"))
         assert "back self.calls" in node.status()["snapshot_doubt"]
     else:
-        assert "back self.calls" in (await node.components.backups.begin(60))[2]
+        assert "back self.calls" in (await node.components.frontend.backups.begin(60))[2]
 
 
 @pytest_twisted.ensureDeferred

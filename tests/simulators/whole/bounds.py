@@ -21,7 +21,7 @@ class QueueBounds:
 
     def look(self, service: RaftService) -> None:
         """See that nothing has grown beyond its bound."""
-        network, listener = service.components.network, service.components.listener
+        network, listener = service.components.network, service.components.frontend.listener
         for connection in network._outgoing:
             if connection.queued_bytes > network.limits.queue_bytes + MARGIN_BYTES:
                 self._report(service, f"{connection.queued_bytes} bytes wait for a peer")

@@ -156,14 +156,14 @@ class Host:
             open_directory=lambda path, id, cluster: DataDirectory.load(path, id, cluster, mount),
         )
         service.date = lambda: process.date() + self.ahead_seconds
-        service.components.release = "former" if self.has_missed_deploy else "present"
+        service.basics.release = "former" if self.has_missed_deploy else "present"
         service.ended.addCallback(self._service_ended, process)
         try:
             service.startService()
         except RaftError as error:
             self._refuse(process, error)
             return
-        repair = service.components.log_repair.repair
+        repair = service.components.health.log_repair.repair
         if repair is not None and repair.state != DONE:
             world.fired["repair begun"] += 1
             world.log(self.id, f"repairs its log: {repair}")

@@ -324,7 +324,7 @@ class Run:
         for host in self._members():
             if host.service is None:
                 continue
-            repair = host.service.components.log_repair.repair
+            repair = host.service.components.health.log_repair.repair
             if repair is not None and repair.state != DONE:
                 self._violated("L3", f"{host.id} is at {applied}, and still repairs {repair}")
             if repair is not None:

@@ -40,18 +40,20 @@ class SimulatedWatchdog:
             self._look_later(self._began_at)
 
     def _look_later(self, began_at: float) -> None:
-        seconds = self.service.components.slow_calls.interval_seconds
+        seconds = self.service.components.health.slow_calls.interval_seconds
         self.process.timeline.after(seconds, self.process.enter, self._look, began_at)
 
     def _look(self, began_at: float) -> None:
         if began_at == self._began_at:
-            self.service.components.slow_calls.call_lasts(self._call(began_at))
+            self.service.components.health.slow_calls.call_lasts(self._call(began_at))
             self._look_later(began_at)
 
     def _end(self) -> None:
         began_at, self._began_at = self._began_at, None
         if began_at is not None:
-            self.process.enter(self.service.components.slow_calls.call_ended, self._call(began_at))
+            self.process.enter(
+                self.service.components.health.slow_calls.call_ended, self._call(began_at)
+            )
 
     def _call(self, began_at: float) -> Call:
         replica = self.service.replica
