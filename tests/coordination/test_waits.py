@@ -60,7 +60,7 @@ def test_a_woken_query_is_answered_and_flushed_in_the_turn_of_the_write() -> Non
 
         def noted() -> None:
             turned()
-            if parts.replica.machine.query(["get", "key"]):
+            if node.replica.machine.query(["get", "key"]):
                 left.add(
                     (parts.frontend.parked.waiting_count, len(parts.frontend.listener.unflushed))
                 )

@@ -79,7 +79,7 @@ async def test_a_leader_whose_observer_has_become_slow_gives_way(nodes: Nodes) -
     slow = nodes.others(leader := await nodes.leader())[0]
     slow.observe_commands(lambda _, command, __: time.sleep(command[2]), lambda *_: None)
     await slow.when_ready()
-    slow.basics.command_observers.entry_count = 1024
+    slow.components.frontend.reporter.entry_count = 1024
     await gatherResults([leader.write(["set", "k", 0.02], 8.0) for _ in range(500)])
     await until(lambda: leader.components.self_check.reports.has_backlog(slow.id))
     await leader.transfer_leadership(slow.id, 8.0)
