@@ -71,7 +71,7 @@ class FaultDriver:
             self.resume_disk(each)
 
     def take_snapshot(self, node: Any) -> None:
-        node.snapshots.take().addErrback(lambda _: None)
+        node.turn.snapshots.take().addErrback(lambda _: None)
 
 
 class CallsUnderFaults(FaultDriver):
