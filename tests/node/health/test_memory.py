@@ -14,8 +14,8 @@ from twisted.internet.defer import Deferred
 
 from raft.errors import CommandError, NodeFailed, RaftError
 from raft.machines.kv import KeyValueStore
+from raft.node import self_check
 from raft.node.bounds import Bounds
-from raft.node.health import self_check
 from raft.node.health.memory import MIB, automatic_quota
 from raft.ops.metrics import Metrics
 from raft.ops.process_usage import memory_limit_bytes, unused_bytes
@@ -165,7 +165,7 @@ async def test_a_node_that_runs_out_of_memory_says_so(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (node,) = await nodes.found("a")
-    monkeypatch.setattr(type(node.storage), "save", lambda *_, **__: bytes(1 << 60))
+    monkeypatch.setattr(type(node.components.storage), "save", lambda *_, **__: bytes(1 << 60))
     await outcome(node.write(["set", "k", 1]))
     assert isinstance(await node.ended, NodeFailed)
     assert "out of memory" in str(node.failure)
