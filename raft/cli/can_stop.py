@@ -34,7 +34,7 @@ def can_stop(cluster: Cluster, as_json: bool, id: str, wait_seconds: float | Non
     """
     deadline, has_said = time.monotonic() + (wait_seconds or 0), False
     with interruptible():
-        while reason := reason_to_keep(gather(cluster), id):
+        while reason := _reason_after_a_moment(cluster, id):
             if time.monotonic() >= deadline:
                 raise click.ClickException(f"do not stop {id}: {reason}")
             if not has_said:
@@ -45,8 +45,18 @@ def can_stop(cluster: Cluster, as_json: bool, id: str, wait_seconds: float | Non
     print_result(as_json, printable(f"{id} can be stopped."), id=id, can_stop=True)
 
 
-def reason_to_keep(rows: Sequence[Row], id: str) -> str:
-    """Return why the node `id` must keep running now, or "".
+def _reason_after_a_moment(cluster: Cluster, id: str) -> str:
+    """Also require that the voters get, within a moment, all that is committed now."""
+    rows = gather(cluster)
+    index = max((row.status["commit_index"] for row in rows if row.status and row.leads), default=0)
+    if (reason := reason_to_keep(rows, id)) or not reason_to_keep(rows, id, index):
+        return reason
+    time.sleep(POLL_SECONDS)
+    return reason_to_keep(gather(cluster), id, index)
+
+
+def reason_to_keep(rows: Sequence[Row], id: str, index: int = 0) -> str:
+    """Return why the node `id` must keep running now, or "". A voter needs the entry `index`.
 
     Raises:
         NotFound, Refused: waiting would not help.
@@ -68,13 +78,13 @@ def reason_to_keep(rows: Sequence[Row], id: str) -> str:
             "or accept that it does not serve meanwhile"
         )
     answers = {row.id: row for row in rows}
-    faults = [it for at in others if (it := _fault(members[at], answers.get(at), led))]
+    faults = [it for at in others if (it := _fault(members[at], answers.get(at), led, index))]
     if len(others) - len(faults) >= needed:
         return ""
     return f"a majority needs {needed} of the other voters, but {'; '.join(faults)}"
 
 
-def _fault(member: Mapping[str, Any], row: Row | None, led: Mapping[str, Any]) -> str:
+def _fault(member: Mapping[str, Any], row: Row | None, led: Mapping[str, Any], index: int) -> str:
     """Return why a voter does not count. `member` is its row in the leader's status `led`."""
     id = member["id"]
     if row is None or row.status is None:
@@ -86,4 +96,4 @@ def _fault(member: Mapping[str, Any], row: Row | None, led: Mapping[str, Any]) -
     if member["state"] in GONE or not member["connected"] or row.status["term"] != led["term"]:
         return f"{id} does not follow the leader"
     is_behind = member["behind_seconds"] is None or member["behind_seconds"] >= BEHIND_SECONDS
-    return f"{id} has not caught up" if is_behind else ""
+    return f"{id} has not caught up" if is_behind or member["match_index"] < index else ""

@@ -60,6 +60,7 @@ def test_a_voter_that_lags_and_a_change_of_members_forbid_a_stop():
         cluster.advance(3)
         rows, id = rows_of(cluster), follower_of(cluster)
         (led,) = (row.status for row in rows if row.leads)
+        assert "not caught up" in can_stop.reason_to_keep(rows, id, led["commit_index"] + 1)
         next(each for each in led["members"] if each["id"] == id)["behind_seconds"] = 5
         assert f"{id} has not caught up" in can_stop.reason_to_keep(rows, led["id"])
         led["joint"] = True
