@@ -214,7 +214,8 @@ class SerialOrder:
         bulk = [run for run, _ in instance.bulk.values()]
         if bulk != [model.bulk] * BULK_ROWS * bool(model.bulk):
             violated("C4", f"{id} has the rows of the runs {bulk}, not of {model.bulk}")
-        version = instance.first_version + model.migrations
+        # If the first leader is lost after its switch, a later release stores the initial values.
+        version = max(instance.first_version, 1 + model.migrations)
         if instance.last and instance.active_version != version:
             violated("C6", f"{id} has version {instance.active_version}, and data of {version}")
         counts = machine.coordination.is_ready and machine.query(["queue", QUEUE])
