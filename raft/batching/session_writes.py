@@ -6,18 +6,15 @@ that is refused, or whose answer is lost, is resent unchanged to the current lea
 node is used at a time: all writes go to a new leader in order, and those in flight to the old one
 count as lost.
 
-An expired or cancelled command counts as answered. If an earlier number is still unanswered, this
-leaves a *hole*, beyond which the cluster accepts nothing. So nothing after the hole is sent until
-the low mark has passed it, which happens when the earlier commands are answered.
+The rules for numbers, doubt and the end of a session are in
+`raft/transport/client/session_rules.py`.
 """
 
 from __future__ import annotations
 
-from bisect import insort
 from collections.abc import Callable
 from typing import Any, Final
 
-from attrs import define, field
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
@@ -29,84 +26,14 @@ from raft.batching.batches import (
 )
 from raft.batching.request_queues import Hooks, WriteQueue
 from raft.errors import OutcomeUnknown, RaftError, SessionExpired, Timeout
-from raft.numbering import Numbering, SessionCall
 from raft.transport.client.boxes import Results
-from raft.transport.client.retry_rules import Meaning, final_error, meaning, outcome
+from raft.transport.client.retry_rules import outcome
+from raft.transport.client.session_rules import ClientSession, is_partial, verdict
 
 LATE_SHARE: Final = 0.1
 """A batch is not retried after a node's `Timeout` if less than this share of its time is left."""
 
-PART: Final = 4
-"""A batch that does not fit is split only if at least 1/PART of the session's window is free.
-
-Otherwise a full window would be refilled with ever smaller boxes.
-"""
-
 ENDED: Final = "the session ended before there was an answer"
-
-
-@define(eq=False)
-class ClientSession:
-    """The client-side state of one session.
-
-    Attributes:
-        resumed: whether the session was opened before the application restarted. Any command may
-            have been sent back then, so one that finds the session gone may have been applied.
-        in_doubt: whether nothing has been answered since that restart, so that the current commands
-            may repeat ones that were sent before it.
-        ended: whether the cluster has reported that the session is gone.
-    """
-
-    numbering: Numbering
-    resumed: bool = False
-    in_doubt: bool = False
-    ended: bool = False
-    _holes: list[int] = field(factory=list, init=False)
-    """The first number of each batch that was dropped above the low mark, in order."""
-
-    def call(self, batch: RequestBatch) -> SessionCall:
-        """Return the `SessionCall` for `batch`, and assign its numbers if it has none yet."""
-        numbering = self.numbering
-        if batch.sequence:
-            return SessionCall(numbering.opened.id, batch.sequence, numbering.low_mark)
-        call = numbering.next(len(batch.requests))
-        batch.sequence = call.sequence
-        return call
-
-    def answered(self, batch: RequestBatch) -> None:
-        """Count the sequence numbers of `batch` as answered."""
-        if batch.sequence:
-            self.numbering.answered(batch.sequence, len(batch.requests))
-
-    def dropped(self, batch: RequestBatch) -> None:
-        """Count the numbers of `batch` as answered, although they may never reach the log.
-
-        If an earlier number is still unanswered, no later one may be sent until it is; see
-        `may_send`.
-        """
-        self.answered(batch)
-        if batch.sequence > self.numbering.low_mark:
-            insort(self._holes, batch.sequence)
-
-    def may_send(self, sequence: int) -> bool:
-        """Return whether `sequence` may be sent, because no lower number was abandoned unanswered.
-
-        An abandoned number stops blocking once the session's low mark has passed it.
-        """
-        holes = self._holes
-        while holes and holes[0] < self.numbering.low_mark:
-            holes.pop(0)
-        return not holes or sequence < holes[0]
-
-    def fitting(self, count: int) -> int:
-        """Return how many of `count` new commands fit into the session's limit on cached results.
-
-        If not all fit and little capacity is left, the result is 0, which avoids tiny batches.
-        """
-        room = self.numbering.room
-        if count <= room:
-            return count
-        return room if room * PART >= self.numbering.opened.results else 0
 
 
 class SessionWriteQueue(WriteQueue):
@@ -231,7 +158,7 @@ class SessionWriteQueue(WriteQueue):
             ):
                 # Use up its numbers, which it may have had before the restart, so that no other
                 # command gets them.
-                client_session.call(batch)
+                batch.sequence = client_session.call(batch.sequence, len(batch.requests)).sequence
                 self._time_out(batch, sent=True)
                 continue
             self._put(link, batch, now)
@@ -268,7 +195,7 @@ class SessionWriteQueue(WriteQueue):
         self.client_session = None
         came_back = self._in_order()
         self.returned.clear()
-        lost = [batch for batch in came_back if batch.in_doubt or client_session.resumed]
+        lost = [batch for batch in came_back if not client_session.may_renumber(batch.in_doubt)]
         for batch in reversed([batch for batch in came_back if batch not in lost]):
             batch.sequence = 0
             batch.keep([at for at, request in enumerate(batch.requests) if not request.called])
@@ -323,8 +250,10 @@ class SessionWriteQueue(WriteQueue):
         client_session = self.client_session
         if client_session is None:
             raise ValueError("there is no session in which to send the batch; this is a bug")
+        call = client_session.call(batch.sequence, len(batch.requests))
+        batch.sequence = call.sequence
         return link.connection.write_batch(
-            batch.payloads, timeout_ms, batch.options is not None, client_session.call(batch)
+            batch.payloads, timeout_ms, batch.options is not None, call
         )
 
     def _answered(self, results: Results, batch: RequestBatch, link: BatchLink) -> None:
@@ -358,13 +287,13 @@ class SessionWriteQueue(WriteQueue):
         """Return those positions in `failed` whose errors are not final."""
         positions: list[int] = []
         for position in failed:
-            what = meaning(results[position])
-            if what is Meaning.ENDED:
+            found = verdict(results[position], batch.in_doubt)
+            if found.has_ended:
                 # Its outcome is decided in `_settle`, once the session has nothing in flight.
                 self.end_session()
-            if what is not Meaning.FINAL:
+            if found.has_ended or found.error is None:
                 positions.append(position)
-                batch.in_doubt = batch.in_doubt or what is Meaning.DOUBT
+                batch.in_doubt = found.in_doubt
         return positions
 
     def _deliver_part(
@@ -383,8 +312,7 @@ class SessionWriteQueue(WriteQueue):
             self._hooks.delivered()
         if any(not batch.requests[at].called for at in positions):
             self._trim(batch, positions[0], positions[-1] + 1)
-            # After a partial response, ask the same node for the results that did not fit into it.
-            self._return(batch, error, link, stays=bool(answered) and type(error) is OutcomeUnknown)
+            self._return(batch, error, link, stays=is_partial(bool(answered), error))
         else:
             # All requests that would be resent have been cancelled.
             self._drop(batch)
@@ -410,13 +338,13 @@ class SessionWriteQueue(WriteQueue):
         self._came_back(batch, error)
         batch.request = None
         batch.link = None
-        what = meaning(error)
-        if what is Meaning.ENDED:
+        found = verdict(error, batch.in_doubt)
+        if found.has_ended:
             self.end_session()
-        if what is Meaning.FINAL and isinstance(error, RaftError):
-            self._end(batch, final_error(error, batch.in_doubt) or error)
+        if found.error is not None and not found.has_ended:
+            self._end(batch, found.error)
         else:
-            batch.in_doubt = batch.in_doubt or what is Meaning.DOUBT
+            batch.in_doubt = found.in_doubt
             lost = OutcomeUnknown("the connection was given up before the command was answered")
             known = error if isinstance(error, RaftError) else lost
             self._return(batch, known, link)
@@ -445,7 +373,7 @@ class SessionWriteQueue(WriteQueue):
 
     def _drop(self, batch: RequestBatch) -> None:
         if batch.sequence and self.client_session is not None:
-            self.client_session.dropped(batch)
+            self.client_session.dropped(batch.sequence, len(batch.requests))
 
     def expire(self, batch: RequestBatch) -> None:
         """Fail an overdue batch. One that may predate a restart stays queued to get its numbers."""
@@ -462,8 +390,8 @@ class SessionWriteQueue(WriteQueue):
 
     def _finished(self, batch: RequestBatch) -> None:
         client_session = self.client_session
-        if client_session is not None:
-            client_session.answered(batch)
+        if client_session is not None and batch.sequence:
+            client_session.numbering.answered(batch.sequence, len(batch.requests))
 
     def _released(self) -> None:
         """Schedule a `send` for batches that waited for the window or for an earlier command."""

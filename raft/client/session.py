@@ -10,7 +10,7 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.python.failure import Failure
 
 from raft.batching.request_queues import Hooks
-from raft.batching.session_writes import ClientSession, SessionWriteQueue
+from raft.batching.session_writes import SessionWriteQueue
 from raft.client.connections import NodeLink
 from raft.client.links import Link
 from raft.client.search import NodeSearch
@@ -22,6 +22,7 @@ from raft.transport.arguments import pack_sessions, unpack_present
 from raft.transport.client.boxes import node_timeout_ms
 from raft.transport.client.protocol import ClientConnection
 from raft.transport.client.retry_rules import Meaning, meaning
+from raft.transport.client.session_rules import ClientSession
 
 NONCE_BYTES: Final = 8
 
@@ -74,16 +75,11 @@ class SessionKeeper:
         queue = self.queue
         if queue.client_session is None or queue.client_session.ended or queue.has_unnumbered:
             return None
-        numbering = queue.client_session.numbering
-        opened = numbering.opened
-        return SavedSession(
-            opened.id, numbering.next_sequence, opened.results, opened.timeout_seconds
-        )
+        return queue.client_session.saved
 
     def resume(self, saved: SavedSession) -> None:
         """Resume a session that the application saved before its restart."""
-        opened = OpenedSession(saved.id, saved.timeout_seconds, saved.results, 0)
-        self._begin(ClientSession(Numbering(opened, saved.next_sequence), True, True))
+        self._begin(ClientSession.resuming(saved))
 
     # -- Opening -----------------------------------------------------------------------------
 

@@ -24,13 +24,15 @@ from raft.blocking import batches, session_writes
 from raft.client.search import NodeSearch
 from raft.numbering import SessionCall
 from raft.transport.boxes import BoxParser
-from raft.transport.client import retry_rules
+from raft.transport.client import retry_rules, session_rules
 from tests.client.test_sessions_model import OneLog
 from tests.client_bench import Asked, Node, Outcome
 
 Line = tuple[str, int]
 
-INTERRUPTED = {each.__file__ for each in (session_writes, batches, retry_rules, numbering)}
+INTERRUPTED = {
+    each.__file__ for each in (session_writes, batches, retry_rules, session_rules, numbering)
+}
 
 
 class Result:

@@ -13,7 +13,6 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-import raft.batching.session_writes
 import raft.core.configuration
 import raft.core.membership
 import raft.formats.records
@@ -44,6 +43,7 @@ from raft.storage.wal.writer import LogWriter, Save
 from raft.transport.boxes import Box
 from raft.transport.client.protocol import ClientConnection
 from raft.transport.client.retry_rules import Meaning, meaning
+from raft.transport.client.session_rules import ClientSession
 from tests.simulation import planted_leases
 from tests.simulation.planted import Bug, Patch
 from tests.simulators import twin
@@ -306,13 +306,12 @@ def a_client_repeats_without_a_session(patch: pytest.MonkeyPatch) -> None:
 @injected("I16", "I17", "raised")
 def a_resumed_session_gets_new_numbers(patch: pytest.MonkeyPatch) -> None:
     """[S7]: a batch that comes back is numbered anew."""
-    call = raft.batching.session_writes.ClientSession.call
+    call = ClientSession.call
 
-    def anew(account: Any, batch: Any) -> Any:
-        batch.sequence = 0
-        return call(account, batch)
+    def anew(account: Any, sequence: int, count: int) -> Any:
+        return call(account, 0, count)
 
-    patch.setattr(raft.batching.session_writes.ClientSession, "call", anew)
+    patch.setattr(ClientSession, "call", anew)
 
 
 @injected("I16", "I17")

@@ -23,7 +23,7 @@ from raft.batching.deferred_bulk import BulkWrites, DeferredBulkWrite, as_of_now
 from raft.batching.iterators import AsyncBulkWrite, Wait
 from raft.batching.pipeline import Pipeline
 from raft.batching.request_queues import Hooks, RequestQueue
-from raft.batching.session_writes import ClientSession, SessionWriteQueue
+from raft.batching.session_writes import SessionWriteQueue
 from raft.batching.slots import Slots
 from raft.codec import Codec
 from raft.core.outputs import Refusal
@@ -40,6 +40,7 @@ from raft.node.requests.refusals import refusal
 from raft.numbering import Numbering, OpenedSession, SessionCall
 from raft.transport.client.boxes import Results
 from raft.transport.client.retry_rules import Meaning, meaning
+from raft.transport.client.session_rules import ClientSession
 from raft.transport.overload import Admission
 
 OPEN_SECONDS: Final = 3.0

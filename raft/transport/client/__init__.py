@@ -1,1 +1,1 @@
-"""The client's end of a connection. `boxes` and `retry_rules` import no Twisted."""
+"""The client's end of a connection. `boxes` and the modules of rules import no Twisted."""

@@ -11,11 +11,8 @@ from __future__ import annotations
 from enum import Enum, auto
 
 from raft.errors import (
-    CommandError,
-    CommandFailed,
     NotApplied,
     OutcomeUnknown,
-    RaftError,
     Refused,
     ResultDropped,
     SessionExpired,
@@ -65,17 +62,3 @@ def outcome(error: BaseException, in_doubt: bool) -> BaseException:
     )
     unknown.__cause__ = error
     return unknown
-
-
-def final_error(error: RaftError, in_doubt: bool) -> BaseException | None:
-    """Return the error to report for a session's command, or None if it should be retried.
-
-    `in_doubt` says whether an earlier attempt may be in the log. A result of `SessionExpired` means
-    that no attempt was applied, so the command may be sent again in a new session.
-    """
-    if meaning(error) in (Meaning.AGAIN, Meaning.DOUBT):
-        return None
-    # These come from the state machine or the session table, so they hold for every attempt.
-    if isinstance(error, CommandError | CommandFailed | StaleSequence | ResultDropped):
-        return error
-    return outcome(error, in_doubt)
