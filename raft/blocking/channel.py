@@ -25,7 +25,6 @@ from raft.transport.arguments import BadValue
 from raft.transport.boxes import CHUNK_BYTES, BadBox, Box, BoxParser
 from raft.transport.client.boxes import (
     ANSWER_BYTES,
-    CHANGING_REQUESTS,
     CHUNK_REQUESTS,
     error_in,
     request_box,
@@ -33,6 +32,7 @@ from raft.transport.client.boxes import (
 )
 from raft.transport.client.failures import connection_lost, plain_address
 from raft.transport.progress import PROGRESS, ReportPace, progress_box, request_of
+from raft.transport.responses import CHANGING_REQUESTS
 
 T = TypeVar("T")
 

@@ -13,8 +13,7 @@ import pytest
 from raft import RaftClient, aio, blocking, coordination
 from raft.bridge.remote import ClientOptions
 from raft.coordination.elections import Succession
-from raft.transport import commands
-from raft.transport.client import boxes as call_boxes
+from raft.transport import commands, responses
 
 ORIGINALS = {
     "Client": RaftClient,
@@ -73,15 +72,14 @@ def test_the_clients_take_the_same_options() -> None:
     assert parameters(blocking.BlockingClient)[1:] == wanted
 
 
-def test_the_tables_without_twisted_follow_the_declared_commands() -> None:
-    changing = {each.__name__ for each in commands.QUESTIONS if each.changes}
-    assert changing | {"Write"} == call_boxes.CHANGING_REQUESTS
-    others = {commands.Hello, commands.Write, commands.Read, commands.Wait}
-    for request in set(commands.QUESTIONS) - others:
+def test_a_key_has_one_type_in_all_responses() -> None:
+    """A client without Twisted decodes a value by its key alone."""
+    assert list(responses.RESPONSES) == [each.__name__ for each in commands.QUESTIONS]
+    for request in set(commands.QUESTIONS) - {commands.Write, commands.Read, commands.Wait}:
         for key, kind in request.response:
             name = type(kind).__name__
-            assert (key.decode() in call_boxes.TEXT_KEYS) == (name == "Unicode"), key
-            assert (key.decode() in call_boxes.INTEGER_KEYS) == (name == "Integer"), key
+            assert (key.decode() in responses.TEXT_KEYS) == (name == "Unicode"), key
+            assert (key.decode() in responses.INTEGER_KEYS) == (name == "Integer"), key
 
 
 def test_a_mock_of_an_asyncio_queue_can_be_awaited() -> None:
