@@ -266,9 +266,19 @@ class BlockingLog(OneLog):
         self.clock.advance(seconds)
         self.run_callers()
 
+    def tear(self) -> None:
+        """Elect a leader that has only the first command of the last box."""
+        if self.log and not (box := self.log[-1]).results:
+            asked = box.asked
+            asked.answer(errors.OutcomeUnknown(), *[errors.Superseded()] * len(asked.items[1:]))
+            box.asked = Asked("write", [msgspec.msgpack.encode(asked.items[0])], 0, asked.call)
+            self.elect(self.rng.choice(["n1", "n2", "n3"]))
+
     def act(self, act: str) -> None:
         if act in ("write", "short"):
             self.write(0.4 if act == "short" else self.rng.choice([8.0, 9.0]))
+        elif act == "tear":
+            self.tear()
         elif act != "cancel":
             super().act(act)
         # Otherwise the callers are slow, and find that more has happened.

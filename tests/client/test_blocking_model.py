@@ -14,6 +14,9 @@ from tests.tiers import ci_and_deep
 SEEDS = 100
 """The schedules of one test."""
 
+CROWDED = ["write", "short", "short", "take", "take", "tear", "overload", "commit", "wait", "turn"]
+"""With these, callers often time out in a batch that others still wait for."""
+
 
 def run(
     seed: int, interrupt: tuple[Line, int] | None = None, without: frozenset[str] = frozenset()
@@ -24,7 +27,7 @@ def run(
         cluster = BlockingLog(rng.choice([3, 10, 1000]), rng, patch, interrupt)
         try:
             for _ in range(rng.randrange(10, 100)):
-                if (act := rng.choice(ACTS)) not in without:
+                if (act := rng.choice(CROWDED if seed % 2 else ACTS)) not in without:
                     cluster.act(act)
             cluster.finish()
             cluster.interrupt, lines = None, cluster.lines.copy()
