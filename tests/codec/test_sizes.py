@@ -18,7 +18,7 @@ from raft.machines.kv import KeyValueStore
 from raft.node.requests import answers
 from raft.node.service import RaftService
 from raft.replica import Replica
-from raft.replica import replica as answering
+from raft.replica import queries as answering
 from raft.transport.arguments import unpack_results
 from raft.transport.ports import address_of
 from tests.node.running import Nodes, outcome, until

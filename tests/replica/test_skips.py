@@ -226,7 +226,7 @@ def test_a_backup_of_another_cluster_brings_none_of_its_skips() -> None:
     replica = Replica(KeyValueStore())
     replica.skips.expect(1)
     apply(replica, command(1, "set", "x", 1))
-    list(replica._taking_backup(said, chunks, False))
+    list(replica.transfer.taking_backup(said, chunks, False))
     assert (get(replica, "x"), get(replica, "b")) == (None, 1)
     assert replica.skips.done == {1}
 

@@ -14,7 +14,7 @@ from raft.errors import BadCommand, RaftError, Refused, Timeout
 from raft.node.context import NodeContext
 from raft.node.frontend.local_calls import decoded
 from raft.node.requests.answers import Outcome, error_of
-from raft.replica.replica import LONG
+from raft.replica.queries import LONG
 
 
 @define(eq=False)

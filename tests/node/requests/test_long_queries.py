@@ -187,7 +187,7 @@ async def test_the_answers_of_a_box_are_bounded(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node, _ = await started(nodes)
-    monkeypatch.setattr(node.replica, "answers_bytes", 1500)
+    monkeypatch.setattr(node.replica.queries, "answers_bytes", 1500)
     await node.write("x" * 1000)
     told: list[Any] = []
     node.client_service.read_batch([PLAIN.encode("long")] * 4, 20, PLAIN_TERMS, told.append)
