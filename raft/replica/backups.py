@@ -2,30 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 
 import msgspec
-from zope.interface import Interface
 
 from raft.replica.snapshot_format import Header, unwrap, wrap
 from raft.replica.versions import SECTION as _VERSION_SECTION
-
-
-class IBackupCheckingStateMachine(Interface):
-    """A built-in state machine whose snapshots are read by a library, its `engine` (SQLite)."""
-
-    def _checking(
-        chunks: Iterator[bytes], doubtful: list[str]
-    ) -> Iterator[Callable[[], None] | None]:
-        """Check in steps that a snapshot could be restored, without changing the state.
-
-        The parts that an older engine may be unable to read are added to `doubtful`. A step that
-        takes long is yielded as a function, which the caller runs in another thread.
-
-        Raises:
-            StateMachineFailed, OSError: this node could not restore it.
-            BadBackup: a yielded function has found damage.
-        """
 
 
 def content_around(chunks: Iterable[bytes], version: int) -> Iterator[bytes]:

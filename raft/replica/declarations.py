@@ -22,8 +22,7 @@ from raft.interfaces import (
     IVersionedStateMachine,
     IWaitingStateMachine,
 )
-from raft.internal_interfaces import IClassMachine
-from raft.replica.machine import is_built_in
+from raft.replica.machine import Machine, is_built_in
 
 _SIGNS: Final[dict[Any, tuple[str, ...]]] = {
     IEncodedStateMachine: ("decoding", "encoded_answer"),
@@ -45,7 +44,8 @@ _COMMON_WORDS: Final = (IOnDiskStateMachine, IPreparingStateMachine, IGradualSta
 
 def undeclared_interface(machine: object) -> str:
     """Return a message if `machine` has the members of an interface that it lacks, or else ""."""
-    if IClassMachine.providedBy(machine):
+    resolved = Machine(machine)
+    if resolved.class_machine is not None:
         return ""
     kind = type(machine)
     # A subclass of the key-value store inherits such members, and is meant to have no versions.
@@ -54,11 +54,7 @@ def undeclared_interface(machine: object) -> str:
     if classes == list(kind.__mro__):
         own.update(getattr(machine, "__dict__", ()))
     for interface, names in _SIGNS.items():
-        if (
-            own.issuperset(names)
-            and not interface.providedBy(machine)
-            and _fits(machine, interface)
-        ):
+        if own.issuperset(names) and not resolved.provides(interface) and _fits(machine, interface):
             return (
                 f"{kind.__module__}.{kind.__qualname__} has {', '.join(names)}, but no node uses "
                 f"them, because the class lacks @implementer({interface.__name__}). Add that, or "

@@ -8,6 +8,7 @@ from typing import Any
 
 from raft.errors import BadConfiguration
 from raft.interfaces import IOnDiskStateMachine
+from raft.replica.machine import Machine
 
 
 def takes_directory(factory: Callable[..., object]) -> bool:
@@ -29,7 +30,7 @@ def new_machine(factory: Callable[..., Any], directory: str) -> Any:
         refuse_missing_argument(factory)
         return factory()
     machine = factory(directory)
-    if not IOnDiskStateMachine.providedBy(machine):
+    if not Machine(machine).provides(IOnDiskStateMachine):
         raise BadConfiguration(
             f"the function that makes {type(machine).__qualname__} needs an argument; only one "
             "that makes an IOnDiskStateMachine gets one, which is the path of its directory"

@@ -8,9 +8,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from raft.interfaces import IQuotaStateMachine, ISchemaStateMachine
-from raft.internal_interfaces import IClassMachine
-from raft.replica.machine import is_built_in
+from raft.replica.machine import Machine
 
 Attributes = dict[str, int | bytes | None]
 
@@ -18,14 +16,14 @@ _MOST_SCHEMA_BYTES: Final = 32_768
 """A snapshot's header must stay below twice this size."""
 
 
-def attributes_of(machine: object) -> Attributes:
+def attributes_of(machine: Machine) -> Attributes:
     """Return the attributes to save with a snapshot of `machine`."""
     found: Attributes = {}
-    if IClassMachine.providedBy(machine) or is_built_in(type(machine)):
+    if not machine.is_hand_written:
         return found
-    if (quota := IQuotaStateMachine(machine, None)) is not None:
+    if (quota := machine.quota) is not None:
         found.update(quota_bytes=quota.quota_bytes, inherited_bytes=quota.inherited_bytes)
-    if (schemas := ISchemaStateMachine(machine, None)) is not None:
+    if (schemas := machine.schemas) is not None:
         schema = schemas.active_schema
         found.update({"active_schema": schema} if len(schema) <= _MOST_SCHEMA_BYTES else {})
     return {name: it for name, it in found.items() if it is None or type(it) in (int, bytes)}

@@ -16,17 +16,10 @@ from raft.errors import (
     Refused,
     UnknownCommand,
 )
-from raft.interfaces import (
-    IEncodedStateMachine,
-    ILongQueryStateMachine,
-    IPreparingStateMachine,
-    IReadView,
-    IStateMachine,
-    LongQuery,
-    Value,
-)
+from raft.interfaces import IReadView, IStateMachine, LongQuery, Value
 from raft.replica.damage import DamageAlarm
 from raft.replica.error_facts import class_name, encoded_error
+from raft.replica.machine import Machine
 from raft.replica.outcomes import NOTHING, Outcomes, Result
 
 ANSWERS_BYTES: Final = 16 << 20
@@ -50,8 +43,7 @@ class Queries:
 
     def __init__(
         self,
-        machine: IStateMachine,
-        encoded: IEncodedStateMachine | None,
+        resolved: Machine,
         codec: Codec,
         outcomes: Outcomes,
         damage: DamageAlarm,
@@ -59,28 +51,31 @@ class Queries:
         log_exception: Callable[[BaseException], None],
     ) -> None:
         """Take the replica's own parts. `log_exception` gets what a query raises unexpectedly."""
-        self._machine, self._encoded, self._codec = machine, encoded, codec
+        self._resolved, self._codec = resolved, codec
+        self._machine: IStateMachine = resolved.instance
+        self._encoded = resolved.encoded
         self._outcomes, self._damage = outcomes, damage
         self._clock, self._log_exception = clock, log_exception
         self.answers_bytes, self.answered_bytes = ANSWERS_BYTES, 0
 
     @cached_property
     def _prepare(self) -> Callable[[Value, bool], bool] | None:
-        is_preparing = IPreparingStateMachine.providedBy(self._machine)
-        return IPreparingStateMachine(self._machine).prepare if is_preparing else None
+        machine = self._resolved.preparing
+        return None if machine is None else machine.prepare
 
     @cached_property
     def _quick_query(self) -> Callable[[Value], Value] | None:
-        has_views = ILongQueryStateMachine.providedBy(self._machine)
-        return ILongQueryStateMachine(self._machine).quick_query if has_views else None
+        machine = self._resolved.long_queries
+        return None if machine is None else machine.quick_query
 
     def read_view(self) -> IReadView | None:
         """Return a view of the current state, on which slow queries can run in another thread.
 
-        The state machine must provide `ILongQueryStateMachine`. It may return None while other
-        views are open.
+        The result is None without an `ILongQueryStateMachine`, and may be None while other views
+        are open.
         """
-        return ILongQueryStateMachine(self._machine).read_view()
+        machine = self._resolved.long_queries
+        return None if machine is None else machine.read_view()
 
     def query(self, payload: bytes) -> Result:
         """Return the encoded outcome of an encoded query, from the current state.

@@ -18,6 +18,7 @@ from raft.codec import UNREADABLE
 from raft.errors import BadConfiguration, NodeFailed, StateMachineFailed
 from raft.formats.records import HIGHEST_VERSION
 from raft.interfaces import IVersionedStateMachine
+from raft.replica.machine import Machine
 from raft.replica.outcomes import skip_remedy, where
 
 SECTION: Final = ("version", 1)
@@ -41,6 +42,7 @@ class Versions:
         is_behind: whether the active version is older than the oldest supported one.
     """
 
+    _resolved: Machine
     machine: IVersionedStateMachine | None
     oldest: int = 1
     newest: int = 1
@@ -48,18 +50,17 @@ class Versions:
     is_behind: bool = False
 
     @classmethod
-    def of(cls, machine: object) -> Versions:
+    def of(cls, machine: Machine) -> Versions:
         """Read the versions of `machine`; raise `BadConfiguration` if they are invalid."""
-        if not IVersionedStateMachine.providedBy(machine):
-            return cls(None)
-        versioned = IVersionedStateMachine(machine)
-        oldest = _checked(versioned, "oldest_version", getattr(versioned, "oldest_version", 1))
+        if (versioned := machine.versioned) is None:
+            return cls(machine, None)
+        oldest = _checked(versioned, "oldest_version", machine.oldest_version)
         newest = _checked(versioned, "version", versioned.version)
         if oldest > newest:
             raise BadConfiguration(
-                f"{_name(machine)}.oldest_version is {oldest}, above its version {newest}"
+                f"{_name(machine.instance)}.oldest_version is {oldest}, above its version {newest}"
             )
-        versions = cls(versioned, oldest, newest)
+        versions = cls(machine, versioned, oldest, newest)
         versions._set(1)
         return versions
 
@@ -71,7 +72,7 @@ class Versions:
     @property
     def first(self) -> int:
         """The version to which a new cluster switches before its first command."""
-        return max(self.oldest, min(getattr(self.machine, "_first_version", 1), self.newest))
+        return max(self.oldest, min(self._resolved.first_version, self.newest))
 
     def _set(self, version: int) -> None:
         self.active, self.is_behind = version, version < self.oldest

@@ -20,6 +20,7 @@ from raft.node.requests.batches import Batch
 from raft.node.settings import NodeSettings
 from raft.node.watchdog.calls import MachineCalls
 from raft.replica import Replica
+from raft.replica.machine import Machine
 from raft.storage.memory import MemoryStorage
 from raft.testing.cluster.whole_node import WholeNode, leader_of
 from raft.testing.cluster.wire import Wire
@@ -121,6 +122,13 @@ class Node(WholeNode):
         settings.setdefault("options", self.options)
         machine = settings.pop("machine", None) or type(self.machine)()
         return Node(self.wire, self.id, (), self.storage.crash(), machine, **settings)
+
+    def swap_machine(self, machine: Any) -> Any:
+        """Put another state machine in the place of one that has applied no command."""
+        self.machine = self.replica.machine = machine
+        self.replica.resolved = Machine(machine)
+        self.replica.queries._machine = machine
+        return machine
 
 
 class RecordedAnswers:

@@ -16,6 +16,7 @@ from raft.codec.scanning import Steps
 from raft.ops.api.server import Api
 from raft.ops.http import IDLE_SECONDS, KEEP_ALIVE_SECONDS, HttpServer
 from raft.ops.http_connections import LIMITS, in_turns, most_api_connections
+from raft.replica.machine import Machine
 from raft.transport.server.turns import ReadingTurns
 from tests.fuzz.text_targets import Node
 
@@ -38,7 +39,7 @@ class Visit:
     def __init__(self, has_api: bool = False, beside: Visit | None = None) -> None:
         self.clock: Any = beside.clock if beside else Clock()
         node: Any = SlowNode(self.clock)
-        api = Api(node, object(), PLAIN) if has_api else None
+        api = Api(node, Machine(object()), PLAIN) if has_api else None
         self.server: Any = beside.server if beside else HttpServer(node, self.clock, api)._server
         self.connection = self.server.buildProtocol(ADDRESS)
         self.transport: Any = StringTransport(ADDRESS, ADDRESS)

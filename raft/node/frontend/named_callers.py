@@ -38,10 +38,10 @@ class NamedCaller:
         self._codec = codec
         self._calls = calls
         self.check: Callable[[bytes], None] = codec.check
-        machine = calls.replica.machine
-        if name.role != "admin" and hasattr(machine, "role_of"):
-            self._role_of: Callable[[object], str] = machine.role_of
-            self._may_outline = calls.replica.encoded is not None
+        machine = calls.replica.resolved
+        if name.role != "admin" and machine.has_roles:
+            self._role_of: Callable[[object], str] = machine.instance.role_of
+            self._may_outline = machine.encoded is not None
             self.check = self._check_role
 
     def check_for_leader(self, payload: bytes) -> None:
@@ -83,7 +83,7 @@ class NamedCaller:
         if b"failed" not in query or RANKS[self.name.role] >= RANKS["admin"]:
             return query
         replica = self._calls.replica
-        if replica.class_machine is not None or hasattr(replica.machine, "_queue_status"):
+        if replica.class_machine is not None or replica.resolved.queues is not None:
             with suppress(RaftError):
                 match PLAIN.decode(query):
                     case ["failed", _, _, _, True, *rest] as words:

@@ -33,7 +33,7 @@ class Label(msgspec.Struct, array_like=True, frozen=True):
     @classmethod
     def of(cls, replica: Replica) -> Label:
         """Return the label of a replica's state machine, which has no data yet."""
-        kind, name = type(replica.machine), str(getattr(replica.machine, "machine_name", ""))
+        kind, name = type(replica.machine), replica.resolved.name
         if replica.class_machine is not None:
             return cls(CLASS, has_data=False)
         if is_built_in(kind):

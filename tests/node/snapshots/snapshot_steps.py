@@ -34,7 +34,7 @@ def compacted(machine: type[Journal] = Bulky) -> tuple[World, Wire, Node, Node]:
     """Return a leader whose log begins behind what a cut-off follower has, and that follower."""
     world, wire, nodes = cluster(3, trailing_entries=0, trailing_bytes=0)
     for node in nodes.values():
-        node.machine = node.replica.machine = machine()
+        node.swap_machine(machine())
     leader = leader_of(wire)
     behind = others(wire, leader)[0]
     world.run(1.0, lambda: behind.applied == leader.applied)

@@ -48,7 +48,7 @@ def test_a_snapshot_is_made_by_small_pieces_between_turns() -> None:
     """N2, sc-S14: slices of at most 2,000 keys; apply and heartbeats go on between two of them."""
     world, wire, nodes = cluster(3, trailing_entries=0)
     for node in nodes.values():
-        node.machine = node.replica.machine = Watched()
+        node.swap_machine(Watched())
         for number in range(KEYS):
             node.machine.apply(["set", f"key {number:09}", "v" * 64], None)
     leader = leader_of(wire)
@@ -84,7 +84,7 @@ def loaded(**settings: Any) -> tuple[World, Wire, Node, Node]:
     """Return a leader with the snapshot policy on, and a follower that has nothing."""
     world, wire, nodes = cluster(3, trailing_entries=0, trailing_bytes=8 << 20, **settings)
     for node in nodes.values():
-        node.machine = node.replica.machine = Bulky()
+        node.swap_machine(Bulky())
     leader = leader_of(wire)
     behind = others(wire, leader)[0]
     wire.isolate(behind.id)
@@ -159,7 +159,7 @@ def test_a_snapshot_that_fails_leaves_what_was_written_to_small_steps() -> None:
     world, wire, nodes = cluster(1)
     node = nodes["a"]
     values = Overlaid(dict.fromkeys(f"key {number:09}" for number in range(KEYS)))
-    machine = node.machine = node.replica.machine = KeyValueStore()
+    machine = node.swap_machine(KeyValueStore())
     machine.snapshot = lambda: values.view(packed)
     leader_of(wire)
     turns_take_time(world)

@@ -421,7 +421,7 @@ def test_all_who_ask_for_a_snapshot_get_the_same_outcome() -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(MemorySnapshotWriter, "commit", broken)
         # The machine's first breath is a turn, so the second one asks while it is taken.
-        node.machine = node.replica.machine = Breathing()
+        node.swap_machine(Breathing())
         fired = [Outcome(node.snapshots.take()) for _ in range(3)]
         assert not fired[0].fired
         world.run()
@@ -548,7 +548,7 @@ def test_a_rate_bounds_all_transfers_together_and_none_times_out() -> None:
         3, trailing_entries=0, trailing_bytes=0, snapshot_bytes_per_second=100_000
     )
     for node in nodes.values():
-        node.machine = node.replica.machine = Bulky()
+        node.swap_machine(Bulky())
     leader = leader_of(wire)
     behind = others(wire, leader)[0]
     wire.isolate(behind.id)
