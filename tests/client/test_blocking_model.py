@@ -42,7 +42,7 @@ def run(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first", ci_and_deep(range(0, 20 * SEEDS, SEEDS), 1))
+@pytest.mark.parametrize("first", ci_and_deep(range(0, 20 * SEEDS, SEEDS), 2))
 def test_any_schedule_applies_each_command_once_and_in_order(first: int) -> None:
     """S2, S7, S9: whatever is lost, each write has one true outcome, and none is applied twice."""
     for seed in range(first, first + SEEDS):
