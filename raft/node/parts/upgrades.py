@@ -32,7 +32,7 @@ class Upgrades:
         # Cycle: a switch is appended through `pending`, and must precede the writes queued there.
         pending.check_first_schema = self.policy.check_first_schema
         pending.first_switch = self.versions.first_switch
-        if hasattr(context.replica.machine, "_screened"):
+        if context.replica.resolved.screens_commands:
             pending.screen = self.versions.screen
 
     def begin(self) -> None:
