@@ -284,16 +284,18 @@ class SessionWriteQueue(WriteQueue):
     def _open_positions(
         self, batch: RequestBatch, results: Results, failed: list[int]
     ) -> list[int]:
-        """Return those positions in `failed` whose errors are not final."""
-        positions: list[int] = []
+        """Return the positions in `failed` that stay open, and give the others their outcomes."""
+        positions, was_in_doubt = list[int](), batch.in_doubt
         for position in failed:
-            found = verdict(results[position], batch.in_doubt)
+            found = verdict(results[position], was_in_doubt)
             if found.has_ended:
                 # Its outcome is decided in `_settle`, once the session has nothing in flight.
                 self.end_session()
             if found.has_ended or found.error is None:
                 positions.append(position)
-                batch.in_doubt = found.in_doubt
+                batch.in_doubt |= found.in_doubt
+            else:
+                results[position] = found.error
         return positions
 
     def _deliver_part(

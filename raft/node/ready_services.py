@@ -76,18 +76,33 @@ class ReadyServices(OrderedServices):
 
     def _start_next(self) -> None:
         self._pause = None
-        if self._unstarted and self.running:
+        while self._unstarted and self.running:
             child = self._unstarted[0]
             try:
                 bind_to_reactor(child, self.node.reactor, _timer_failed)
                 child.privilegedStartService()
-                started = maybeDeferred(lambda it: it, child.startService())
+                result = child.startService()
             except (Exception, SystemExit):
                 self._start_failed(Failure())
                 return
-            del self._unstarted[0]
-            self._pause = pause = self.node.reactor.callLater(START_SECONDS, self._go_on, child)
-            started.addCallbacks(self._child_started, self._failed_later, (pause,))
+            self._unstarted.remove(child)
+            if result is not None:
+                self._pause = pause = self.node.reactor.callLater(START_SECONDS, self._go_on, child)
+                started = maybeDeferred(lambda it: it, result)
+                started.addCallbacks(self._child_started, self._failed_later, (pause,))
+                return
+
+    def addService(self, service: IService) -> None:
+        """Add a child. It starts at once if the others run."""
+        if self.running:
+            bind_to_reactor(service, self.node.reactor, _timer_failed)
+        super().addService(service)  # type: ignore[no-untyped-call]
+
+    def removeService(self, service: IService) -> Any:
+        """Remove a child, and stop it if the others run."""
+        if service in self._unstarted:
+            self._unstarted.remove(service)
+        return super().removeService(service)  # type: ignore[no-untyped-call]
 
     def _child_started(self, _: object, pause: Any) -> None:
         if pause.active():

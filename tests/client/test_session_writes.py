@@ -606,6 +606,16 @@ def test_the_part_of_a_box_that_is_in_doubt_is_unknown_when_its_session_is_gone(
     assert isinstance(writes[1].error, errors.OutcomeUnknown)
 
 
+def test_a_refusal_of_a_retry_leaves_the_outcome_unknown() -> None:
+    bench = session_bench()
+    writes = [Outcome(bench.client.write(each)) for each in "abc"]
+    bench.turn()
+    box(bench["n1"]).answer("A", errors.OutcomeUnknown(), errors.BadCommand("no"))
+    bench.turn(1.0)
+    box(bench["n1"]).answer(errors.BadCommand("no"))
+    assert [type(each.error) for each in writes[1:]] == [errors.OutcomeUnknown, errors.BadCommand]
+
+
 def test_a_result_is_told_where_all_that_came_back_beside_it_is_cancelled() -> None:
     bench = session_bench()
     writes = [Outcome(bench.client.write(each)) for each in "abc"]

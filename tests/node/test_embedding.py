@@ -186,3 +186,16 @@ def test_a_refusal_keeps_its_own_field_named_outcome():
         score: int
 
     assert Decided("draw", 0).outcome == "draw"
+
+
+def test_many_children_start_but_none_that_was_taken_away():
+    with InProcessCluster(Adder, nodes=1) as cluster:
+        node, calls, slow = cluster.nodes["n1"], [], Service()
+        slow.startService = lambda: deferLater(node.reactor, 1)
+        services = ReadyServices(node, calls.append)
+        for each in slow, (part := Part(node, calls)), *(Service() for _ in range(1000)):
+            each.setServiceParent(services)
+        services.startService()
+        part.disownServiceParent()
+        cluster.advance(2)
+        assert ("start" in calls, services._has_started) == (False, True)

@@ -524,3 +524,21 @@ def test_a_change_of_a_helper_that_may_be_innocent_is_only_logged(cause, caplog,
         release.do("self.orders.ids.last += 1; self.rows[9]")
     assert release.see("self.orders.ids.last") == 3
     assert ["App.orders.ids.last is not stored" in each for each in caplog.messages] == [True]
+
+
+def test_a_former_key_is_a_member_or_is_refused():
+    source = (STATES % "Enum").replace("[int, Order]", "[tuple[State, int], int]")
+    first = Release(source).do("self.orders.update({(it, 1): 0 for it in State})")
+    body = "for key, _ in self.former('orders'%s): self.orders[key] = int(key[0] == State.PAID)"
+    with pytest.raises(MigrationFailed, match="give typed=True, so that each State"):
+        first.then(migrating(source, body % "")).migrate()
+    (second := first.then(migrating(source, body % ", typed=True"))).migrate()
+    assert second.see("list(self.orders.values())") == [0, 0, 1]
+
+
+def test_a_combination_of_flags_is_not_read_by_bits_that_have_moved():
+    first = Release(STATES % "Flag").do("self.orders[1] = Order(State.NEW | State.OLD)")
+    source = first.source.replace("    OLD = enum.auto()\n", "").replace(": State\n", ": str\n")
+    body = "convert_rows(self.orders, lambda row: {'state': row.state.name})"
+    (second := first.then(migrating(source, body))).migrate()
+    assert second.see("self.orders[1].state") == "NEW|OLD"
