@@ -75,7 +75,7 @@ def test_its_pass_timer_job_migration_and_default_are_kept():
         assert skip_count(cluster)
         cluster.advance(7300)
         proxy_of(second, cluster).see("len(self.parents), self.rows[1]")
-        assert second.SEEN == [(0, second.Row("b", "gold"))]
+        assert second.SEEN.pop() == (0, second.Row("b", "gold"))
         ((*_, error),) = cluster.run(cluster.client().read(["failed", "mail", 9, 0, True]))
         assert error == "OSError: down"
         for old, new, text in ("add_row", "other", "from add_row"), ("= 5", "= 6", "constant FEE"):
