@@ -66,8 +66,8 @@ FAULTS: dict[str, tuple[Any, str, str]] = {
     "date-never-back": (timers.run_due, "head.dated_at is None", "True"),
     "same-everywhere": (
         snapshots.TablesView.__init__,
-        "packed([FORMATS[state.version], encode(state.head)])",
-        "packed(chain([FORMATS[state.version]], map(encode, [state.head])))",
+        "packed([FORMATS[min(state.version, max(FORMATS))], encode(state.head)])",
+        "packed(chain([FORMATS[min(state.version, max(FORMATS))]], map(encode, [state.head])))",
     ),
     "refused-unchanged": (
         Tables.atomically,
