@@ -243,21 +243,25 @@ class Held(Durable):
     indexed: Table[int, Order]
     rows: Table[int, Row]
     tagged: Table[int, Row]
+    dicts: Table[int, dict[str, int]]
     totals: dict[str, int] = {}  # noqa: RUF012
     by_name = Index[str, int, Row]("rows", lambda _, row: row.name, unique=True)
     by_owner = Index[int, int, Row]("tagged", lambda _, row: row.owner)
     by_sku = Index[str, int, Order]("indexed", lambda _, row: [line.sku for line in row.lines])
+    by_item = Index[int, int, dict[str, int]]("dicts", lambda _, row: row["owner"])
 
     @command
     def fill(self, n: int) -> None:
         self.rows.clear()
         self.tagged.clear()
+        self.dicts.clear()
         self.orders[1] = Order()
         self.indexed[1] = Order()
         self.totals = {}
         for k in range(n):
             self.rows[k] = Row(f"n{k}", k, k)
             self.tagged[k] = Row(f"n{k}", k, k)
+            self.dicts[k] = {"cents": k, "owner": k}
 
     @command
     def add_line(self, k: int) -> None:
@@ -339,6 +343,12 @@ class Held(Durable):
         for row in sorted(self.tagged.values(), key=lambda row: row.cents):
             if not self.by_owner.find(row.owner + n):
                 row.owner += n
+
+    @command
+    def sorted_dicts_changed_and_lookup(self, n: int) -> None:
+        for row in sorted(self.dicts.values(), key=lambda row: row["cents"]):
+            if not self.by_item.find(row["owner"] + n):
+                row["owner"] += n
 
     @command
     def sorted_rows_changed_and_inner_command(self, n: int) -> None:

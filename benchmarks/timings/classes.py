@@ -50,6 +50,16 @@ def held() -> None:
             row(
                 name, cluster, (100, 1000), partial(_call, cluster, name), partial(_filled, cluster)
             )
+    row("baseline of lines_and_a_lookup_for_each", None, (100, 1000), _index_each_line)
+
+
+def _index_each_line(count: int) -> None:
+    """An index's function takes the whole row, so the job itself is quadratic."""
+    order, found = apps.Order(), set()
+    for number in range(count):
+        if f"s{number}" not in found:
+            order.lines.append(apps.Line(f"s{number}", 1))
+            found = {line.sku for line in order.lines}
 
 
 def _charge(cluster: Cluster, way: str) -> None:

@@ -4,6 +4,7 @@ import copy
 import random
 from contextlib import suppress
 from dataclasses import dataclass, field
+from decimal import Decimal
 from typing import TypedDict
 
 import attrs
@@ -107,8 +108,48 @@ def test_changing_held_records_in_any_order_is_linear_and_leaves_their_class_alo
     assert [vars(kind).get(each) for each in names] == before
 
 
-def test_held_dicts_are_seen_too():
-    assert calls_for(Plain, 40)
+def test_an_index_runs_only_for_the_changed_ones_of_held_dicts():
+    assert calls_for(Plain, 200) < 5 * calls_for(Plain, 50)
+
+
+class Mixed(TypedDict):
+    count: Decimal
+    data: Data
+
+
+class Mixtures(Durable):
+    rows: Table[int, Mixed]
+    by_name = Index[str, int, Mixed]("rows", lambda _, it: it["data"].name)
+
+    @command
+    def fill(self) -> None:
+        for number in range(40):
+            self.rows[number] = Mixed(count=Decimal(0), data=Data("old", []))
+
+    @command
+    def rename(self) -> list[int]:
+        held, counts = list(self.rows.values()), [len(self.by_name.find("new"))]
+        for row in held:
+            row["data"].name = "new"
+            counts.append(len(self.by_name.find("new")))
+            row["count"] += 1
+        return counts
+
+    @command
+    def replace_beside_a_value_without_equality(self) -> list[int]:
+        held, counts = list(self.rows.values()), [len(self.by_name.find("new"))]
+        for row in held:
+            row["count"], row["data"] = Decimal("sNaN"), Data("new", [])
+            counts.append(len(self.by_name.find("new")))
+            row["count"] = Decimal(1)
+        return counts
+
+
+@pytest.mark.parametrize("name", ["rename", "replace_beside_a_value_without_equality"])
+def test_a_change_that_the_comparison_of_a_held_dict_misses_is_seen(name):
+    bench = Bench(Mixtures)
+    bench.proxy.fill()
+    assert getattr(bench.proxy, name)() == list(range(41))
 
 
 def test_a_change_through_an_earlier_reference_is_seen():
