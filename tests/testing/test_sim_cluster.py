@@ -337,6 +337,16 @@ def test_what_is_lost_between_a_snapshot_and_its_restore_is_found_without_a_cras
     cluster.close()
 
 
+@pytest.mark.slow
+def test_a_long_test_restores_a_large_state_ever_more_rarely() -> None:
+    with SimCluster(KeyValueStore, seed=1) as cluster:
+        cluster.write(["set", "large", bytes(100_000)])
+        for number in range(1200):
+            cluster.write(["set", "small", number])
+        # One restore in six entries would be 200.
+        assert 50 < cluster._auditor.restored_count < 140
+
+
 def test_a_machine_that_was_tampered_with_is_found_by_its_state() -> None:
     cluster = SimCluster(Jobs, seed=1)
     cluster.write(["join", "ann"])
