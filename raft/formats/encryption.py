@@ -3,7 +3,7 @@
 Format, as the manual shows it:
 
 An encrypted segment, snapshot or backup uses AES-256-GCM. It has 256 added to its format version,
-so older releases refuse it, and contains a key note:
+and contains a key note:
 
     key id    8 bytes   the beginning of HMAC-SHA-256 of b"raft key id" under the operator's key
     salt      16 bytes  random; the file's key is HKDF-SHA-256 of the operator's, with this salt and

@@ -14,7 +14,7 @@ from raft.formats.records import encode_sessions
 MARKER: Final = encode_sessions([bytes(8) + b"checksum"])
 """The payload of a KEEP_ALIVE entry at which all nodes compute a checksum.
 
-It names a session of entry 0, which cannot exist, so that older releases apply it without effect.
+It names a session of entry 0, which cannot exist, so it keeps no session alive.
 """
 
 

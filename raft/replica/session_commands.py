@@ -3,8 +3,8 @@
 A program that resumes a session may give a number to another command than before its restart. That
 command must not be answered with the result of the former one, as if it had been applied.
 
-This is no replicated state. A node lacks it for the results in an earlier release's snapshot, and
-it decides only what a caller is told.
+This is no replicated state. A snapshot may lack it for some or all of its results, and it
+decides only what a caller is told.
 """
 
 from __future__ import annotations

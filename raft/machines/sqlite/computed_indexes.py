@@ -39,7 +39,7 @@ class IndexNotRebuilt(StateMachineFailed):
 def writer_note(progress: bytes | None) -> bytes:
     """Return the note for a commit of this SQLite, in which the replica stores `progress`.
 
-    Earlier releases leave the note as it is, so it must not be valid beside any other progress.
+    A stored note may be older than the last commit, so it is valid only beside this progress.
     """
     return b"%s %08x" % (_WRITER, crc32(progress or b""))
 

@@ -43,7 +43,7 @@ class NewCluster:
             self.store(self._hint(starts[0]) if self.is_new else "")
 
     def _hint(self, start: str) -> str:
-        # Earlier releases leave the hint as it is, but record their starts.
+        # A start that does not renew the hint makes it invalid.
         identity = self.context.identity
         return f"{identity.release} {identity.versions[1]} {start}"
 

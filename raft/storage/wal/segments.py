@@ -21,8 +21,8 @@ zeros. The header is little-endian:
     incarnation  u64      of the data directory
     size         u64      in bytes, at least: a shorter file has lost its end
 
-These 48 bytes keep their layout in all versions, so that an old release can report the version of a
-newer file.
+These 48 bytes keep their layout in all versions, so that a node can report the version of a newer
+file.
 """
 
 from __future__ import annotations

@@ -34,10 +34,7 @@ class Condition(Enum):
         "leave its references whole, also where an older caller's row gets a new field's default."
     )
     NOT_CALLED = "No caller calls {or}."
-    MAY_WRITE = (
-        "Each caller of {or} is a proxy that may write, and all nodes and callers have txraft 0.6 "
-        "or later."
-    )
+    MAY_WRITE = "Each caller of {or} is a proxy that may write."
     NO_TIMER = "No pending timer or pass calls {or}."
     JOBS_HAVE = "Each pending job has {and}, even one that an earlier release has enqueued."
 

@@ -14,7 +14,7 @@ class History:
     """What one client knows of its cluster's history.
 
     Attributes:
-        incarnations: those of the cluster that was met last. Nodes up to 0.9 name none.
+        incarnations: those of the cluster that was met last.
     """
 
     def __init__(self) -> None:

@@ -5,8 +5,8 @@ Only the leader runs commands, so only it needs the quota, and the log does not 
 This module enforces these rules:
 
 A11  A command that would take the state past its quota fails. One that does not enlarge the state
-    is always accepted. An automatic quota is above the size that the state had when a release with
-    quotas first led.
+    is always accepted. An automatic quota is above the size of any state that was written before
+    the cluster had a quota.
 """
 
 from __future__ import annotations
