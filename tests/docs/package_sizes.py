@@ -28,7 +28,7 @@ JOBS = {
         "depends only on the log, so all nodes get the same results, and so does `raft replay` "
         "from a stopped node's files."
     ),
-    "storage transport": ("Handle files and connections."),
+    "storage transport": ("Handle the log, snapshots and data directory, and AMP connections."),
     "formats codec": ("Encode what disk and wire share, and the application's values."),
     "client batching": ("Find the leader, batch requests, and retry them."),
     "ops": (
@@ -50,7 +50,10 @@ JOBS = {
         "Have the `raft` command, which uses a node through a client, the test clusters, and the "
         "programs behind `raft bench`, `chaos`, `release` and `replay`."
     ),
-    "": "Has the errors, interfaces, configuration, security and the use of Twisted's internals.",
+    "": (
+        "Has the errors and interfaces, `raft/config/`, `raft/security/`, all uses of Twisted's "
+        "internals in `raft/runtime/`, and the readers of old data in `raft/earlier/`."
+    ),
 }
 PLAIN_NODE = """
 import os, sys
