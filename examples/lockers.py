@@ -1,4 +1,4 @@
-"""A state machine that lends five lockers; docs/howto/testing.md tests it."""
+"""A state machine that lends five lockers; docs/howto/test-state-machine.md tests it."""
 
 from __future__ import annotations
 

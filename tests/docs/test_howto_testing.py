@@ -14,7 +14,7 @@ import pytest
 from raft.testing import MachineFault, SimCluster
 
 ROOT = Path(__file__).parents[2]
-GUIDE = (ROOT / "docs" / "howto" / "testing.md").read_text()
+GUIDE = (ROOT / "docs" / "howto" / "test-state-machine.md").read_text()
 LOCKERS = (ROOT / "examples" / "lockers.py").read_text()
 TESTS = (ROOT / "examples" / "test_lockers.py").read_text()
 

@@ -67,7 +67,7 @@ def pidfile(session: Session) -> Iterator[Path]:
 @pytest_twisted.ensureDeferred
 async def test_the_example_for_pytest_twisted_passes(session: Session) -> None:
     """The transcript of the whole guide runs only in the deep tier."""
-    found = steps(section("testing.md", "Test with pytest-twisted"))
+    found = steps(section("test-state-machine.md", "Test with pytest-twisted"))
     assert isinstance(found[-1], Command)
     await session.perform(found)
 
