@@ -25,7 +25,6 @@ EXCERPTS = {
     "chat-service": ("chat/chat.tac",),
     "sqlite-publisher": ("sqlite_publisher.py", "publish_sales"),
     "cache": ("cache.py", "Cache"),
-    "ledger": ("ledger.py",),
     "django-view": ("tickets/shop/views.py", "answer", "pay"),
     "django-test": ("tickets/test_views.py", "test_a_seat_is_sold_once"),
     "lock": (RECIPES, "report"),

@@ -675,7 +675,7 @@ def work(value):
 
 def test_sentry_gets_failed_jobs_and_calls_with_the_setup_of_the_manual(program):
     pytest.importorskip("sentry_sdk")
-    manual = (CHECKOUT / "docs/howto/monitor.md").read_text("utf-8")
+    manual = (CHECKOUT / "docs/howto/integrations.md").read_text("utf-8")
     (setup,) = re.findall(r"```python\n([^`]*sentry_sdk[^`]*)```", manual)
     (path := program.path / "events").touch()
     setup = TRANSPORT % str(path) + setup + DICT_CONFIG
