@@ -23,7 +23,7 @@ CHECKOUT = os.environ.get("RAFT_CHECKOUT", ROOT)
 SHOP = Path(__file__).with_name("shop.py")
 BLOCKS = {
     step.words[0]: step.text.removeprefix("$ ").removesuffix("...\n").strip()
-    for page in ("howto/kubernetes.md", "earlier-releases/index.md")
+    for page in ("howto/kubernetes.md", "earlier-releases.md")
     for step in steps((ROOT / "docs" / page).read_text("utf-8"))
     if isinstance(step, Directive) and step.verb == "kubernetes"
 }
