@@ -3,7 +3,7 @@ r"""Backup files: a cluster's state at one index, with a checksum over all of it
 A backup is written under a temporary name, fsynced and renamed, and then its directory is fsynced.
 So it is always complete under its final name. Everything here blocks.
 
-Format, as the manual shows it:
+Format:
 
 The layout is little-endian:
 

@@ -1,6 +1,6 @@
 """Encrypted segments, snapshots and backups: AES-256-GCM, with a key for each file.
 
-Format, as the manual shows it:
+Format:
 
 An encrypted segment, snapshot or backup uses AES-256-GCM. It has 256 added to its format version,
 and contains a key note:

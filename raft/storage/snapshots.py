@@ -5,7 +5,7 @@ and renamed, and then the directory is fsynced. It takes effect only once the lo
 
 Because of the chaining, each checksum also covers all chunks before it.
 
-Format, as the manual shows it:
+Format:
 
 The layout of `snapshot-<index>-<term>.snap` is little-endian:
 

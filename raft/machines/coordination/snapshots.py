@@ -1,6 +1,6 @@
 """Snapshots of the coordination machine, which are sequences of slices (`raft.machines.slices`).
 
-Format, as the manual shows it:
+Format:
 
 A snapshot is a sequence of slices. The first is `["coordination 3", head]`; while version 1 or 2 of
 the machine is in force, it has that number. Then each table follows: a slice with its number of

@@ -6,7 +6,7 @@ still builds the same state.
 The salt of its hashes is stored only in the log, so the file reveals nothing about the content of
 an encrypted directory.
 
-Format, as the manual shows it:
+Format:
 
 The file is overwritten in place, and is fsynced only at a clean stop. It may be out of date, and a
 torn or missing one is ignored. Its numbers are little-endian:

@@ -4,7 +4,7 @@ Each start adds a random id to the file `lives`. The file `peer-lives` holds the
 this node has seen of each other member. It must survive restarts, or the node would accept an old
 copy of that member's directory [RULES M9].
 
-Format, as the manual shows it:
+Format:
 
 `lives` is one JSON object:
 

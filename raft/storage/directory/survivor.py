@@ -6,7 +6,7 @@ two. So both changes are first written atomically to one file. From then on the 
 the new cluster, and the next process that opens it completes the remaining steps. Each step is
 idempotent.
 
-Format, as the manual shows it:
+Format:
 
 `survivor.pending` holds the changes of a recovery until they are made. It is little-endian:
 

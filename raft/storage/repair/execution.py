@@ -12,7 +12,7 @@ The planned changes are first written atomically to the file `repair`. The next 
 the directory completes them, and each step is idempotent. Damaged segments are never deleted. They
 are renamed, and remain available for inspection.
 
-Format, as the manual shows it:
+Format:
 
 `repair` is one JSON object:
 

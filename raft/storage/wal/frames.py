@@ -4,7 +4,7 @@ Frame n is written only after the fsync of frame n-1 has returned, so a valid fr
 n-1 was durable. Invalid bytes are therefore either a torn frame that was never acknowledged, if no
 valid frame follows them, or damage, if one does.
 
-Format, as the manual shows it:
+Format:
 
 A frame wraps whole records. Layout, little-endian:
 

@@ -1,6 +1,6 @@
 r"""Records that are local to one node's log: hard state, truncation, snapshot mark and segment.
 
-Format, as the manual shows it:
+Format:
 
 The kinds of records that are local to one log are:
 

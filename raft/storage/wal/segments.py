@@ -8,7 +8,7 @@ frames it would only double what the disk writes, so the space is then just allo
 unused space reads as zeros. Old segments are never recycled, because stale frames after the last
 one would hide damage.
 
-Format, as the manual shows it:
+Format:
 
 A segment `log-<number>.wal` has a header in a 512-byte block of its own, then frames, and then
 zeros. The header is little-endian:

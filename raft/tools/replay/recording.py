@@ -1,6 +1,6 @@
 """Recordings: the results of a replay, as a file of JSON lines.
 
-Format, as the manual shows it:
+Format:
 
 Each line is one JSON object, and its `type` says which:
 

@@ -1,6 +1,6 @@
 """Keys as bytes whose order is that of the keys, and which can be decoded without a class.
 
-Format, as the manual shows it:
+Format:
 
 Each part of a key begins with a letter for its type. A *number* is the value plus 2^71, in nine
 bytes with the most significant first.

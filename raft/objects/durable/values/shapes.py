@@ -4,7 +4,7 @@ The cluster records one shape for each field, which covers all that any release 
 and the fingerprints of the shapes that it has accepted. Code with a known fingerprint always
 starts, which permits a rollback. Other code must be able to read the recorded shape.
 
-Format, as the manual shows it:
+Format:
 
 The row of `$types` is a MessagePack map. Here and within it, a key with an empty value is left out.
 
