@@ -1,7 +1,9 @@
 """A decorator above `@worker.handler` is not part of the registered function."""
 
-from contextlib import closing
+import sys
+from contextlib import closing, nullcontext
 from functools import wraps
+from types import ModuleType
 
 import pytest
 
@@ -38,3 +40,23 @@ def test_only_a_bypassed_decorator_stops_the_worker():
         assert right.drain(cluster) == 0
         with pytest.raises(BadConfiguration, match=r"bypass the decorators of bypassed\(\)"):
             wrong.drain(cluster)
+
+
+@pytest.mark.parametrize(
+    ("source", "is_refused"),
+    [
+        ("@worker.handler('a')\n{0}\n@Worker().handler('b')\n{0}", False),
+        ("for each in worker, Worker():\n  @each.handler('a')\n  {0}", False),
+        ("@lambda it: worker.handler('a')(it) and print\n{0}", False),
+        ("@lambda it: worker.handler('a')(it) and None\n{0}", False),
+        ("@lambda it: lambda job: it(job)\n@worker.handler('a')\n{0}", True),
+        ("@atomic\n@lambda it: worker.handler('a')(it)\n{0}", True),
+    ],
+)
+def test_another_use_of_a_handlers_name_is_no_decorator(source, is_refused, monkeypatch):
+    monkeypatch.setitem(sys.modules, "jobs", module := ModuleType("jobs"))
+    vars(module).update(worker=Worker(), Worker=Worker, atomic=atomic, Item=BlockingItem)
+    exec(source.format("def work(job: Item[int]): ..."), vars(module))
+    expected = pytest.raises(BadConfiguration, match="bypass") if is_refused else nullcontext()
+    with closing(InProcessCluster(nodes=1)) as cluster, expected:
+        assert module.worker.drain(cluster) == 0
