@@ -1,8 +1,12 @@
 """An older caller's nested record never gets the values of a record that may be another one."""
 
+from contextlib import nullcontext
+from functools import partial
+
 import pytest
 
 from raft.errors import CommandError
+from raft.objects import BlockingProxy
 from tests.objects.durable.releases import Release, module_of
 from tests.objects.durable.test_other_callers import caller
 
@@ -212,3 +216,38 @@ def test_a_longer_list_of_other_values_is_no_extension():
     _, save = deployed("Contact(['a'], Email('x', True))", "Contact", "Email", source=source)
     with pytest.raises(CommandError, match=REFUSAL):
         save("Contact(['a', 'b'], Email('x'))")
+
+
+FORMS = """
+@dataclass
+class Form:
+    name: str
+    # field
+@dataclass
+class Cart:
+    note: str = ""
+class App(Durable):
+    carts: Table[int, Cart]
+    @command
+    def save(self, form: Form) -> None: %s
+"""
+
+
+@pytest.mark.parametrize(
+    ("code", "is_copy"),
+    [
+        ("self.carts[1] = Cart()", False),
+        ("self.carts[1].note = ''", False),
+        ("self.carts[1] = Cart(form.note)", True),
+        ("self.carts[1].note = form.note.upper()", True),
+        ("self.carts[1].note, self.carts[2].note = '', form.note", True),
+    ],
+)
+def test_another_class_may_reset_a_field_of_that_name_unless_it_copies_it(code, is_copy):
+    node = Release(FORMS.replace("# field", "note: str = ''") % code)
+    node.do("self.carts.update({1: Cart('a'), 2: Cart('b')})")
+    old = module_of(FORMS % "pass")
+    save = partial(type("Old", (BlockingProxy, old.App), {})(node).save, old.Form("x"))
+    with pytest.raises(CommandError, match=r"reset Cart\.note") if is_copy else nullcontext():
+        save()
+    assert node.see("[it.note for it in self.carts.values()]") == ["a" if is_copy else "", "b"]
