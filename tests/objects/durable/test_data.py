@@ -260,6 +260,16 @@ def test_an_older_release_keeps_the_fields_that_it_lacks(raft, cluster, tmp_path
     assert [(each["name"], each["row"]) for each in rows] == [("imported", 7), ("set", 7)]
 
 
+def test_bytes_beside_a_text_are_imported_as_they_were_exported():
+    release = Release("class App(Durable):\n    items: Table[int, bytes | str]")
+    release.do("self.items.update({1: b'ab', 2: 'YWI='})")
+    lines, *_ = release.write(["$data", "export", "items", None, None, b"out"])
+    release.do("self.items.clear()")
+    release.write(["$data", "stage", "items", b"in", True, [*enumerate(lines, 1)]])
+    release.write(["$data", "import", "items", b"in", 2])
+    assert release.see("[*self.items.values()]") == [b"ab", "YWI="]
+
+
 def test_given_fields_are_stored_as_they_are_and_an_export_is_exact():
     source = """
 from typing import Any
