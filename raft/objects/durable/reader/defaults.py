@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import ast
 import inspect
+import sys
 import textwrap
 from contextlib import suppress
-from functools import lru_cache
+from enum import EnumType
+from functools import lru_cache, partial
 from typing import Final
 
 from raft.objects.durable.reader.source import last_name
@@ -23,7 +25,7 @@ def literal_defaults(kind: type) -> frozenset[str]:
             with suppress(OSError, SyntaxError, TypeError):
                 for node in ast.parse(textwrap.dedent(inspect.getsource(cls))).body[0].body:  # type: ignore[attr-defined]
                     if isinstance(node, ast.AnnAssign) and node.value is not None:
-                        found[last_name(node.target)] = _is_literal(node.value)
+                        found[last_name(node.target)] = _is_literal(node.value, cls.__module__)
     return frozenset(name for name, is_literal in found.items() if is_literal)
 
 
@@ -34,18 +36,18 @@ def _has_single_values(cls: type) -> bool:
     return any(not hasattr(type(it), "__get__") or inspect.ismemberdescriptor(it) for it in values)
 
 
-def _is_literal(node: ast.expr) -> bool:
+def _is_literal(node: ast.expr, module: str) -> bool:
+    is_literal = partial(_is_literal, module=module)
     match node:
         case ast.Constant():
             return True
-        case ast.Attribute(ast.Name(owner), name):
-            # It is the member of an enum.
-            return name.isupper() and owner[0].isupper()
+        case ast.Attribute(ast.Name(owner), _):
+            return issubclass(type(getattr(sys.modules.get(module), owner, None)), EnumType)
         case ast.Call(called, [], keywords) if last_name(called) in ("field", "ib"):
-            return any(each.arg == "default" and _is_literal(each.value) for each in keywords)
+            return any(each.arg == "default" and is_literal(each.value) for each in keywords)
         case ast.Call(called, given, keywords) if last_name(called) in _OF_LITERALS:
-            return all(map(_is_literal, (*given, *(each.value for each in keywords))))
+            return all(map(is_literal, (*given, *(each.value for each in keywords))))
         case ast.UnaryOp() | ast.BinOp() | ast.Tuple() | ast.List() | ast.Set() | ast.Dict():
             parts = (each for each in ast.iter_child_nodes(node) if isinstance(each, ast.expr))
-            return all(map(_is_literal, parts))
+            return all(map(is_literal, parts))
     return False
