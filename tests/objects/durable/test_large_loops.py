@@ -13,6 +13,7 @@ import pydantic
 import pytest
 
 from raft.objects import Durable, Index, Refusal, Table, command, query
+from raft.objects.durable.indexes.container_watch import ContainerWatch
 from raft.objects.durable.rows import copying
 from raft.objects.durable.values import in_place
 from tests.objects.durable.bench import Bench
@@ -136,6 +137,14 @@ class Mixtures(Durable):
         return counts
 
     @command
+    def let_go(self) -> int:
+        held = list(self.rows.values())
+        assert "new" not in self.by_name
+        held[0]["data"] = Data("new", [])
+        del held
+        return sum("new" in self.by_name for _ in range(600))
+
+    @command
     def replace_beside_a_value_without_equality(self) -> list[int]:
         held, counts = list(self.rows.values()), [len(self.by_name.find("new"))]
         for row in held:
@@ -143,6 +152,18 @@ class Mixtures(Durable):
             counts.append(len(self.by_name.find("new")))
             row["count"] = Decimal(1)
         return counts
+
+
+def test_dicts_that_a_command_has_let_go_are_not_compared_for_ever(monkeypatch):
+    sizes, changed = [], ContainerWatch.changed
+    monkeypatch.setattr(
+        ContainerWatch, "changed", lambda it: sizes.append(len(it._rows)) or changed(it)
+    )
+    bench = Bench(Mixtures)
+    bench.proxy.fill()
+    assert bench.proxy.let_go() == 600
+    assert max(sizes) > 30
+    assert sizes[-1] == 0
 
 
 @pytest.mark.parametrize("name", ["rename", "replace_beside_a_value_without_equality"])

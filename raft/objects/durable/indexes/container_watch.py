@@ -9,7 +9,10 @@ from __future__ import annotations
 
 from itertools import compress
 from operator import ne
-from typing import Any
+from typing import Any, Final
+
+RENEWED_EVERY: Final = 256
+"""Each such search gives all rows, so that those which the command has let go are dropped."""
 
 
 class ContainerWatch:
@@ -18,6 +21,7 @@ class ContainerWatch:
     def __init__(self) -> None:
         self._rows: dict[bytes, object] = {}
         self._copies: dict[bytes, object] = {}
+        self._search_count = 0
 
     def add(self, key: bytes, row: object) -> None:
         """Watch a row, if it is a container."""
@@ -30,7 +34,10 @@ class ContainerWatch:
         self._copies.pop(key, None)
 
     def changed(self) -> list[tuple[bytes, object]]:
-        """Return the key and the copy of each row that has changed. A value's `==` may raise."""
+        """Return the key and the copy of each row that may have changed. Their `==` may raise."""
+        self._search_count += 1
+        if not self._search_count % RENEWED_EVERY:
+            return [*self._copies.items()]
         differences = map(ne, self._rows.values(), self._copies.values())
         return list(compress(self._copies.items(), differences))
 
