@@ -408,3 +408,47 @@ def test_the_active_version_changes_with_the_migration(first):
     assert second.see("self.active_version") == 1
     second.migrate()
     assert second.see("self.active_version") == 2
+
+
+LISTS = """
+from typing import Any
+@dataclass
+class Box:
+    tags: list[str]
+class App(Durable):
+    lists: Table[str, dict[str, list[int]]]
+    boxes: Table[int, Box]
+    archive: Table[int, Any]
+"""
+
+
+@pytest.mark.parametrize(
+    ("body", "seen", "expected"),
+    [
+        (
+            "convert_rows(self.lists, lambda it: type(it) is dict and it['a'].append(2) or it)",
+            "self.lists['x']",
+            {"a": [1, 2]},
+        ),
+        (
+            "convert_rows(self.boxes, lambda it: (new := copy.deepcopy(it))['tags'].pop() and new)",
+            "self.boxes[1].tags",
+            ["a"],
+        ),
+        (
+            "self.archive.update((key, dict(row)) for key, row in self.former('boxes'))",
+            "self.archive[1]",
+            {"tags": ["a", "b"]},
+        ),
+    ],
+)
+def test_rows_without_records_and_copies_of_rows_are_ordinary_values(body, seen, expected):
+    first = Release(LISTS).do("self.lists['x'] = {'a': [1]}; self.boxes[1] = Box(['a', 'b'])")
+    assert migrated(first, migrating(LISTS, body)).see(seen) == expected
+
+
+def test_the_refusal_of_a_further_key_says_how_to_keep_the_former_rows(first):
+    loop = "for key, text in %s: self.prices[key + 'x'] = text"
+    remedy = "list(self.prices.items())"
+    assert remedy in failure(first, migrating(FIRST, loop % "self.former('prices')"))
+    assert migrated(first, migrating(FIRST, loop % remedy)).see("len(self.prices)") == 4

@@ -108,6 +108,24 @@ def test_an_edited_default_is_refused_while_the_field_has_the_former_one():
     deployed(FEES, FEES)
 
 
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ("x: int = 0", "x: float = 0.0"),
+        ("x: str = Build.OLD", "x: str = Build.NEW"),
+    ],
+)
+def test_an_equal_default_or_a_constant_of_a_class_is_no_edit(first, second):
+    source = "class Build:\n    OLD, NEW = 'ab'\nclass App(Durable):\n    "
+    deployed(source + first, source + second)
+
+
+def test_another_member_of_an_enum_is_an_edited_default():
+    source = "class Plan(enum.Enum):\n    A, B = 'ab'\nclass App(Durable):\n    x: Plan = Plan."
+    with pytest.raises(BadConfiguration, match="make it the constant X"):
+        deployed(source + "A", source + "B")
+
+
 class Forbidden(Refusal): ...
 
 
@@ -530,7 +548,9 @@ def test_a_former_key_is_a_member_or_is_refused():
     source = (STATES % "Enum").replace("[int, Order]", "[tuple[State, int], int]")
     first = Release(source).do("self.orders.update({(it, 1): 0 for it in State})")
     body = "for key, _ in self.former('orders'%s): self.orders[key] = int(key[0] == State.PAID)"
-    with pytest.raises(MigrationFailed, match="give typed=True, so that each State"):
+    with pytest.raises(
+        MigrationFailed, match=r"give typed=True for .*; each State.* equals no str"
+    ):
         first.then(migrating(source, body % "")).migrate()
     (second := first.then(migrating(source, body % ", typed=True"))).migrate()
     assert second.see("list(self.orders.values())") == [0, 0, 1]
