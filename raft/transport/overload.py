@@ -46,11 +46,9 @@ class Admission:
 
     Attributes:
         bytes_per_second: the estimated throughput; infinite while it is unknown.
-        refused_count: the number of requests, or batches of them, that were refused.
     """
 
     bytes_per_second: float = math.inf
-    refused_count: int = 0
     _progressed_at: float = -math.inf
     _resumed_at: float = -math.inf
 
@@ -89,15 +87,12 @@ class Admission:
     def refusal(self, ahead_bytes: int, seconds: float) -> Overloaded | None:
         """Return `Overloaded` if a new request would wait too long in the queue, or else None.
 
-        A refusal is also counted in `refused_count`.
-
         `ahead_bytes` are queued before the request, and `seconds` is its timeout.
         """
         if ahead_bytes <= FREE_BYTES or not self.is_known:
             return None
         if ahead_bytes <= self.bytes_per_second * SHARE * seconds:
             return None
-        self.refused_count += 1
         expected = (
             f"{ahead_bytes / self.bytes_per_second:.2g} s" if self.bytes_per_second else "all"
         )

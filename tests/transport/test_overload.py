@@ -40,7 +40,6 @@ def test_who_would_wait_for_more_than_half_of_its_time_is_refused() -> None:
     error = admission.refusal(int(1.51 * MIB), 3.0)
     assert isinstance(error, Overloaded)
     assert "1.5 s" in str(error)
-    assert admission.refused_count == 1
     # Who has more time may wait for longer.
     assert admission.refusal(int(1.51 * MIB), 4.0) is None
 

@@ -9,8 +9,6 @@ from raft.tools.chaos.mesh import CLIENTS
 from raft.tools.chaos.proxy import Link, Mode
 from raft.tools.chaos.stage import Nobody, Stage
 
-Links = list[Link]
-
 
 async def _during(
     stage: Stage, links: Iterable[Link], mode: Mode, units: float, delay_seconds: float = 0.0
