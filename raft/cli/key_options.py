@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from raft.config import read_tables
+from raft.config.parsing import read_tables
 from raft.security.keys import NO_KEYS, Keyring
 
 

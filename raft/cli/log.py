@@ -17,8 +17,8 @@ from raft.cli.key_options import key_options
 from raft.cli.log_entries import described_entries
 from raft.cli.progress import progress
 from raft.cli.tables import print_table, say
-from raft.config import read_tables
 from raft.config.node_config import MACHINE_DIRECTORY
+from raft.config.parsing import read_tables
 from raft.errors import NotFound
 from raft.formats.records import Kind
 from raft.security.keys import Keyring

@@ -22,8 +22,9 @@ from raft.cli.progress import progress
 from raft.cli.replay_report import Replayed, print_traceback
 from raft.cli.write_read import text_of
 from raft.codec import ANY_SIZE, Codec, codec_of
-from raft.config import NodeConfig, load_machine, read_tables
-from raft.config.machines import as_machine
+from raft.config import NodeConfig
+from raft.config.machines import as_machine, load_machine
+from raft.config.parsing import read_tables
 from raft.errors import BadConfiguration, RaftError
 from raft.formats.backup_file import BackupMeta, BackupWriter, encode_meta
 from raft.interfaces import IOnDiskStateMachine, SnapshotMeta

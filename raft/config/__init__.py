@@ -10,46 +10,7 @@ names the file, the key, the value and the remedy:
 `node_files` writes the files of new nodes.
 """
 
-from raft.config.checks import HEARTBEATS_IN_TIMEOUT, ipv4_warning, listens_on_ipv4
-from raft.config.machines import MACHINES, load_machine
-from raft.config.node_config import MACHINE_DIRECTORY, NodeConfig, make_machine
-from raft.config.parsing import FILE_BYTES, parse_config, read_config, read_tables
-from raft.config.tables import (
-    LARGEST_DRIFT,
-    LARGEST_FACTOR,
-    SLOWEST_RATE,
-    AdvertiseTable,
-    EncryptionTable,
-    LimitsTable,
-    ListenTable,
-    MemberTable,
-    NodeTable,
-    TimingsTable,
-    TlsTable,
-)
+from raft.config.node_config import NodeConfig
+from raft.config.parsing import read_config
 
-__all__ = [
-    "FILE_BYTES",
-    "HEARTBEATS_IN_TIMEOUT",
-    "LARGEST_DRIFT",
-    "LARGEST_FACTOR",
-    "MACHINES",
-    "MACHINE_DIRECTORY",
-    "SLOWEST_RATE",
-    "AdvertiseTable",
-    "EncryptionTable",
-    "LimitsTable",
-    "ListenTable",
-    "MemberTable",
-    "NodeConfig",
-    "NodeTable",
-    "TimingsTable",
-    "TlsTable",
-    "ipv4_warning",
-    "listens_on_ipv4",
-    "load_machine",
-    "make_machine",
-    "parse_config",
-    "read_config",
-    "read_tables",
-]
+__all__ = ["NodeConfig", "read_config"]

@@ -27,27 +27,12 @@ from typing import Final
 from attrs import define, evolve, frozen
 
 from raft.testing.checker.counterexample import chunk_text, shrunk
-from raft.testing.checker.models import Judged, Model, Step
-from raft.testing.checker.moves import State
-from raft.testing.checker.objects import KEY_VALUE, LOCK, MODELS, QUEUE, REGISTER
+from raft.testing.checker.models import Model
+from raft.testing.checker.objects import KEY_VALUE, MODELS
 from raft.testing.checker.ordering import Outcome, Search
 from raft.testing.history import Operation
 
-__all__ = [
-    "BUDGET_STEPS",
-    "KEY_VALUE",
-    "LOCK",
-    "MODELS",
-    "QUEUE",
-    "REGISTER",
-    "Judged",
-    "Model",
-    "Report",
-    "State",
-    "Step",
-    "Verdict",
-    "check",
-]
+__all__ = ["KEY_VALUE", "MODELS", "Model", "Report", "Verdict", "check"]
 
 BUDGET_STEPS: Final = 5_000_000
 """How many steps (a few microseconds each) all searches may take together."""

@@ -15,11 +15,11 @@ import attrs
 import click
 import pytest
 
-from raft import config
 from raft.cli import main as cli
 from raft.cli.all_nodes import Row
 from raft.cli.status import _print_problems
 from raft.config import read_config
+from raft.config.tables import LimitsTable, ListenTable, NodeTable, TimingsTable
 from raft.errors import BadConfiguration, InvariantViolated, NotLeader
 from raft.ops.problems import problems
 
@@ -211,8 +211,8 @@ TAKEN_OVER = {
     "tls.client_authorities": '"/etc/Clients.pem"',
     "tls.access": '"access.toml"',
     "tls.minimum": '"1.2"',
-    **{f"timings.{key.name}": "2.5" for key in attrs.fields(config.TimingsTable)},
-    **{f"limits.{key.name}": "100000" for key in attrs.fields(config.LimitsTable)},
+    **{f"timings.{key.name}": "2.5" for key in attrs.fields(TimingsTable)},
+    **{f"limits.{key.name}": "100000" for key in attrs.fields(LimitsTable)},
     "timings.heartbeat": "0.5",
     "limits.snapshot_factor": "2",
     "limits.long_queries": "3",
@@ -324,7 +324,7 @@ def test_every_key_of_the_tables_is_in_the_file_with_its_help(tmp_path: Path) ->
     init(tmp_path)
     text = (tmp_path / "node1.toml").read_text()
     comments = " ".join(text.replace("\n# ", " ").split())
-    for table in (config.NodeTable, config.ListenTable, config.TimingsTable, config.LimitsTable):
+    for table in (NodeTable, ListenTable, TimingsTable, LimitsTable):
         for key in attrs.fields(table):
             assert re.search(rf"(?m)^(# )?{key.name} (= |\(not set\))", text), key.name
             assert key.metadata["help"].replace("`", "") in comments

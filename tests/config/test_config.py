@@ -12,22 +12,19 @@ from pathlib import Path
 import attrs
 import pytest
 
-from raft.config import (
+from raft.config import NodeConfig, addresses, read_config, tables
+from raft.config.machines import load_machine
+from raft.config.node_config import make_machine
+from raft.config.parsing import parse_config
+from raft.config.readers import shown
+from raft.config.tables import (
     AdvertiseTable,
     LimitsTable,
     ListenTable,
     MemberTable,
-    NodeConfig,
     NodeTable,
     TimingsTable,
-    addresses,
-    load_machine,
-    make_machine,
-    parse_config,
-    read_config,
-    tables,
 )
-from raft.config.readers import shown
 from raft.core.configuration import Configuration, Member
 from raft.core.options import Options
 from raft.errors import BadConfiguration

@@ -9,8 +9,8 @@ import pytest
 from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.logger import globalLogPublisher
 
-from raft.config import parse_config
 from raft.config.own_names import check_own_names
+from raft.config.parsing import parse_config
 
 FILE = """
 [node]

@@ -11,7 +11,8 @@ from twisted.internet.address import IPv4Address
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
-from raft import config as node_config
+from raft.config import node_config
+from raft.config.parsing import parse_config
 from raft.errors import BadConfiguration, StorageDamaged
 from raft.machines.kv import KeyValueStore
 from raft.node.settings import NodeSettings
@@ -105,7 +106,7 @@ def config(octets: bytes) -> object:
         return None
     with mock.patch.object(node_config, "load_machine", _no_import):
         try:
-            return node_config.parse_config(text, "node.toml")
+            return parse_config(text, "node.toml")
         except BadConfiguration as error:
             check(str(error).startswith("node.toml"), f"no file is named: {error}")
             return None

@@ -15,6 +15,7 @@ import pytest
 import yaml
 
 from raft import config
+from raft.config.parsing import parse_config
 from raft.node.health.busy_file import VARIABLE
 from raft.ops.http_pages import ROUTES
 from raft.release import VERSION
@@ -110,7 +111,7 @@ def test_further_keys_reach_the_node_with_their_types(tmp_path):
     (tmp_path / "values.yaml").write_text(yaml.dump({"config": given}))
     options = f"--values={tmp_path}/values.yaml", "--set=config.timings.heartbeat=0.05", EVERYTHING
     text = objects(*options)["ConfigMap/raft"]["data"]["node.toml"]
-    node = config.parse_config(re.sub("@[A-Z]+@", "x", text), "node.toml")
+    node = parse_config(re.sub("@[A-Z]+@", "x", text), "node.toml")
     assert (node.limits.quota_bytes, node.timings.heartbeat) == (3_000_000_000, 0.05)
     assert {"raft.example.com", "raft.x.svc"} < set(node.listen.http_hosts)
     assert (list(node.encryption.key_command), node.encryption.encrypt) == (command, False)

@@ -12,8 +12,9 @@ from zope.interface.verify import verifyObject
 
 from raft.errors import RaftError, StateMachineFailed
 from raft.interfaces import IOnDiskStateMachine, Value
-from raft.machines.sqlite import ROWS_LIMIT, SQLiteDatabase
+from raft.machines.sqlite import SQLiteDatabase
 from raft.machines.sqlite import machine as sqlite_machine
+from raft.machines.sqlite.statements import ROWS_LIMIT
 from tests.machines.sqlite_node import TABLE, TIME_US, Node, reason
 
 

@@ -9,7 +9,7 @@ import socket
 import pytest
 from twisted.internet.threads import deferToThread
 
-from raft.config import parse_config
+from raft.config.parsing import parse_config
 from raft.errors import BadConfiguration
 from raft.node.settings import NodeSettings, check_settings
 from raft.tap import settings_of

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raft.config import parse_config
+from raft.config.parsing import parse_config
 from raft.errors import Refused
 from raft.storage.memory import MemoryStorage
 from raft.tap import settings_of
