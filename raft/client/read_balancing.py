@@ -98,11 +98,6 @@ class ReadBalancer:
         self._refresh_at = 0.0
         self._timer: Any = None
 
-    @property
-    def links(self) -> list[NodeLink]:
-        """The connections among which reads are distributed."""
-        return self._ring
-
     def options(self, terms: ReadTerms, indexed: bool) -> AnswerOptions:
         """Return the answer options for a read with `terms` that any member may serve.
 

@@ -155,11 +155,6 @@ class MemoryStorage:
     _recovered: bool = False
     _ended: bool = False
 
-    @property
-    def waiting(self) -> int:
-        """The number of saves that are not yet complete."""
-        return len(self._waiting)
-
     def recover(self) -> Recovered:
         """Return the stored state, as a node reads it at startup.
 

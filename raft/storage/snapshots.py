@@ -122,11 +122,6 @@ def name(index: int, term: int) -> str:
     return f"snapshot-{index:020}-{term:020}.snap"
 
 
-def encode_header(meta: SnapshotMeta, incarnation: int) -> tuple[bytes, int]:
-    """Return a plain snapshot file's header and its checksum."""
-    return _header(encode_meta(meta), incarnation, FORMAT_VERSION)
-
-
 def _header(form: bytes, incarnation: int, version: int) -> tuple[bytes, int]:
     versioned = MAGIC + version.to_bytes(4, "little")
     rest = struct.pack("<QI", incarnation, len(form)) + form

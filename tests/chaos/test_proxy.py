@@ -23,6 +23,10 @@ pytestmark = pytest.mark.integration
 HELLO = encode_box([(b"_ask", b"1"), (b"_command", b"Hello"), (b"server_id", b"a")])
 
 
+def has_connections(mesh: Mesh) -> bool:
+    return any(proxy.pairs for pair in mesh._proxies.values() for proxy in pair)
+
+
 class End(Protocol):
     """One end of a connection."""
 
@@ -137,7 +141,7 @@ async def test_an_open_link_passes_everything_both_ways(stand: Stand) -> None:
     near.transport.loseConnection()
     await stand.until(lambda: far.is_lost)
     assert far.received.endswith(b"last")
-    await stand.until(lambda: stand.mesh.connection_count() == 0)
+    await stand.until(lambda: not has_connections(stand.mesh))
 
 
 @stands
@@ -270,4 +274,4 @@ async def test_where_nobody_listens_connections_end(stand: Stand) -> None:
     await stand.node.close()
     near = await stand.dial(stand.proxy_addresses.clients, b"anyone?")
     await stand.until(lambda: near.is_lost)
-    await stand.until(lambda: stand.mesh.connection_count() == 0)
+    await stand.until(lambda: not has_connections(stand.mesh))

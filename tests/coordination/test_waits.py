@@ -56,13 +56,13 @@ def test_a_woken_query_is_answered_and_flushed_in_the_turn_of_the_write() -> Non
         told = Outcome(client.wait(["get", "key"]))
         cluster.advance(0.1)
         parts, turned, left = node.components, node.components.turn.turned, set()
-        assert parts.frontend.parked.waiting_count == 1
+        assert len(parts.frontend.parked._sizes) == 1
 
         def noted() -> None:
             turned()
             if node.replica.machine.query(["get", "key"]):
                 left.add(
-                    (parts.frontend.parked.waiting_count, len(parts.frontend.listener.unflushed))
+                    (len(parts.frontend.parked._sizes), len(parts.frontend.listener.unflushed))
                 )
 
         parts.turn.turned = noted
@@ -99,7 +99,7 @@ def test_waiting_queries_are_bounded_and_do_not_stop_the_reading() -> None:
         client.write(["set", "k", 1])
         cluster.advance(0.1)
         assert [each.value for each in told] == [1] * 8
-        assert cluster.nodes[cluster.leader].components.frontend.parked.waiting_count == 0
+        assert len(cluster.nodes[cluster.leader].components.frontend.parked._sizes) == 0
 
 
 def test_a_node_that_cannot_know_says_so() -> None:

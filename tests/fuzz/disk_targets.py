@@ -346,8 +346,9 @@ def snapshots(octets: bytes) -> object:
     except (StorageDamaged, BadConfiguration):
         check(not disk._open, "a file is left open")
         return None
-    header, _ = snapshot_files.encode_header(meta, 0)
-    check(snapshot_files.decode_meta(snapshot_files.encode_meta(meta)) == meta, "another meta")
+    form = snapshot_files.encode_meta(meta)
+    header, _ = snapshot_files._header(form, 0, snapshot_files.FORMAT_VERSION)
+    check(snapshot_files.decode_meta(form) == meta, "another meta")
     check(len(header) + len(found) < len(content) + 4096, "more than the file holds")
     check(not disk._open, "a file is left open")
     return meta, found

@@ -38,7 +38,7 @@ async def test_no_read_of_any_member_misses_what_was_written_before(
         await deferLater(reactor, 0)
     spread = reader._spread
     assert spread is not None
-    assert {link.server for link in spread.links} == set(shared.nodes)
+    assert {link.server for link in spread._ring} == set(shared.nodes)
 
 
 @pytest_twisted.ensureDeferred

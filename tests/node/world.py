@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any
+from typing import Any, TypeVar
 
 from attrs import evolve
 from twisted.internet.task import Clock
@@ -22,7 +22,7 @@ from raft.node.watchdog.calls import MachineCalls
 from raft.replica import Replica
 from raft.replica.machine import Machine
 from raft.storage.memory import MemoryStorage
-from raft.testing.cluster.whole_node import WholeNode, leader_of
+from raft.testing.cluster.whole_node import ELECTED_SECONDS, WholeNode
 from raft.testing.cluster.wire import Wire
 from raft.testing.cluster.world import Outcome, Pool, World
 from raft.transport.handshake import Identity
@@ -41,6 +41,8 @@ __all__ = [
     "leader_of",
     "others",
 ]
+
+N = TypeVar("N", bound=WholeNode)
 
 NODE_ARGUMENTS = ("world", "clock", "codec", "options")
 """The settings that are arguments of a node; all others are its bounds."""
@@ -194,3 +196,18 @@ def a_context(server: Any, clock: Clock, **settings: Any) -> NodeContext:
 def others(wire: Wire[Node], node: Node) -> list[Node]:
     """Return all nodes but `node`."""
     return [each for each in wire.nodes.values() if each is not node]
+
+
+def leader_of(wire: Wire[N], among: Iterable[str] = "", seconds: float = ELECTED_SECONDS) -> N:
+    """Advance time until a node in `among`, or any node, leads and can serve; return that node.
+
+    Raises:
+        NeverHappened: there is none within `seconds`.
+    """
+    ids = set(among) or set(wire.nodes)
+
+    def found() -> list[N]:
+        return [node for id, node in wire.nodes.items() if id in ids and node.serves]
+
+    wire.world.run(seconds, found)
+    return max(found(), key=lambda node: node.context.server.current_term)

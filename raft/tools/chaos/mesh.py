@@ -76,10 +76,6 @@ class Mesh:
             if link.mode is not Mode.OPEN or link.delay_seconds:
                 link.become(Mode.OPEN)
 
-    def connection_count(self) -> int:
-        """Return the number of open connections."""
-        return sum(len(proxy.pairs) for pair in self._proxies.values() for proxy in pair)
-
     async def close(self) -> None:
         """Abort all connections and stop listening."""
         closing = [proxy.close() for pair in self._proxies.values() for proxy in pair]
