@@ -233,6 +233,18 @@ def read_all(files: Files, fd: int, size_bytes: int, offset: int) -> bytes:
     return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
 
+def read_file(files: Files, path: str, most_bytes: int | None = None) -> bytes | None:
+    """Return the content of a file, or only its first `most_bytes`; None if there is no file."""
+    try:
+        fd = files.open(path)
+    except FileNotFoundError:
+        return None
+    try:
+        return read_all(files, fd, files.size(fd) if most_bytes is None else most_bytes, 0)
+    finally:
+        files.close(fd)
+
+
 def sync(files: Files, fd: int) -> None:
     """Fsync the file. Only an interrupted call is retried, because it has not failed."""
     while True:

@@ -33,7 +33,7 @@ from typing import Final
 from zlib_ng.zlib_ng import crc32
 
 from raft.formats.checkpoint import Checkpoint
-from raft.storage.files import Files, read_all, sync, write_all
+from raft.storage.files import Files, read_file, sync, write_all
 
 CHECKPOINT_NAME: Final = "checkpoint"
 
@@ -58,13 +58,10 @@ def decode_checkpoint(content: bytes, incarnation: str) -> Checkpoint | None:
 def read_checkpoint(files: Files, path: str, incarnation: str) -> Checkpoint | None:
     """Return the checkpoint of the directory `path`, or None if it has no usable one. Blocks."""
     try:
-        fd = files.open(os.path.join(path, CHECKPOINT_NAME))
-        try:
-            return decode_checkpoint(read_all(files, fd, _BODY.size + 4, 0), incarnation)
-        finally:
-            files.close(fd)
+        content = read_file(files, os.path.join(path, CHECKPOINT_NAME), _BODY.size + 4)
     except OSError:
         return None
+    return None if content is None else decode_checkpoint(content, incarnation)
 
 
 def write_checkpoint(

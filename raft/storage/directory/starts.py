@@ -30,7 +30,7 @@ from zlib_ng.zlib_ng import crc32
 from raft.errors import BadConfiguration, StorageDamaged
 from raft.formats.start_history import KEPT, NAME_CHARACTERS, StartHistory
 from raft.storage.directory.reserved_space import replace_in_reserved_space
-from raft.storage.files import Files, failure, read_all
+from raft.storage.files import Files, failure, read_file
 from raft.storage.remedy import REPLACE_NODE
 
 START_HISTORY_NAME = "lives"
@@ -102,7 +102,7 @@ def begin_life(files: Files, path: str) -> StartHistory:
         StorageFailed, StorageFull: an I/O error occurred, or the disk is full.
     """
     try:
-        content = _content(files, path, START_HISTORY_NAME)
+        content = read_file(files, os.path.join(path, START_HISTORY_NAME))
         before = StartHistory()
         if content is not None:
             before = decode_start_history(content, os.path.join(path, START_HISTORY_NAME))
@@ -153,7 +153,7 @@ def read_peers(files: Files, path: str) -> dict[str, tuple[str, StartHistory]]:
         StorageFailed: an I/O error occurred.
     """
     try:
-        content = _content(files, path, PEER_START_HISTORY_NAME)
+        content = read_file(files, os.path.join(path, PEER_START_HISTORY_NAME))
     except OSError as error:
         raise failure(path, error, "reading the start history of peers") from error
     if content is None:
@@ -171,18 +171,6 @@ def write_peers(files: Files, path: str, peers: PeerStartHistories) -> None:
         replace_in_reserved_space(files, path, PEER_START_HISTORY_NAME, encode_peers(peers))
     except OSError as error:
         raise failure(path, error, "recording the start of a peer") from error
-
-
-def _content(files: Files, path: str, name: str) -> bytes | None:
-    """Return the content of a file of the directory `path`; None if there is no such file."""
-    try:
-        fd = files.open(os.path.join(path, name))
-    except FileNotFoundError:
-        return None
-    try:
-        return read_all(files, fd, files.size(fd), 0)
-    finally:
-        files.close(fd)
 
 
 def _check_version(content: bytes, path: str) -> None:

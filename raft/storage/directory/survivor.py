@@ -36,7 +36,7 @@ from raft.core.outputs import HardState
 from raft.errors import BadConfiguration, InvariantViolated, StorageDamaged
 from raft.formats.records import decode
 from raft.runtime.defaults import SEGMENT_SIZE_BYTES
-from raft.storage.files import Files, read_all, replace_file
+from raft.storage.files import Files, read_file, replace_file
 from raft.storage.wal.recovery import Recovery
 from raft.storage.wal.writer import LogWriter
 
@@ -125,14 +125,8 @@ def finish(files: Files, directory: str) -> bool:
     path = os.path.join(directory, PENDING_NAME)
     with contextlib.suppress(FileNotFoundError):
         files.unlink(path + ".tmp")
-    try:
-        fd = files.open(path)
-    except FileNotFoundError:
+    if (content := read_file(files, path, MOST_BYTES)) is None:
         return False
-    try:
-        content = read_all(files, fd, MOST_BYTES, 0)
-    finally:
-        files.close(fd)
     # The directory entry may be visible but not yet durable, so fsync before continuing.
     files.sync_directory(directory)
     pending = decode_pending(content, path)

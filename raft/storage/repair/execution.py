@@ -44,7 +44,7 @@ from zlib_ng.zlib_ng import crc32
 from raft.core.outputs import HardState
 from raft.errors import BadConfiguration, StorageDamaged
 from raft.runtime.defaults import SEGMENT_SIZE_BYTES
-from raft.storage.files import Files, read_all, replace_file
+from raft.storage.files import Files, read_file, replace_file
 from raft.storage.remedy import REPLACE_NODE
 from raft.storage.wal.recovery import Recovery
 from raft.storage.wal.writer import MarkSave
@@ -192,14 +192,8 @@ def load(files: Files, directory: str) -> Repair | None:
         OSError: an I/O error occurred.
     """
     path = os.path.join(directory, REPAIR_NAME)
-    try:
-        fd = files.open(path)
-    except FileNotFoundError:
+    if (content := read_file(files, path, MOST_BYTES)) is None:
         return None
-    try:
-        content = read_all(files, fd, MOST_BYTES, 0)
-    finally:
-        files.close(fd)
     return decode_repair(content, path)
 
 
