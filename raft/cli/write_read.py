@@ -8,14 +8,13 @@ from typing import Any
 import click
 
 from raft.blocking import BlockingClient
-from raft.cli.cluster_options import Cluster, cluster_options
+from raft.cli.cluster_options import Cluster, cluster_options, consistency_options
 from raft.cli.coordination import usage_of
 from raft.cli.json_output import from_json
 from raft.cli.kv import Context
 from raft.cli.kv_transfer import has_keys
 from raft.codec import LIMIT_OF_NODES, PLAIN
 from raft.errors import RaftError
-from raft.interfaces import CONSISTENCIES
 from raft.machines.json_places import with_place
 from raft.text_files import decode_text
 
@@ -42,17 +41,7 @@ def write(cluster: Cluster, command: str, **_: bool) -> int:
 
 @click.command()
 @click.argument("query")
-@click.option(
-    "--consistency",
-    type=click.Choice(CONSISTENCIES),
-    help="The read consistency level; linearizable by default.",
-)
-@click.option(
-    "--max-age",
-    type=float,
-    metavar="SECONDS",
-    help="The maximum staleness in seconds, for --consistency bounded.",
-)
+@consistency_options()
 @cluster_options
 def read(
     cluster: Cluster, query: str, consistency: str | None, max_age: float | None, **_: bool
