@@ -18,7 +18,7 @@ from typing import Final
 import msgspec
 from zope.interface import implementer
 
-from raft.machines.sqlite.files import connection, wal_of
+from raft.machines.sqlite.files import reading, wal_of
 from raft.machines.sqlite.tables import columns_of, quoted, row_id_of
 from raft.replica.checksums import ChecksumAbandoned, IChecksumView
 
@@ -48,15 +48,7 @@ class ChecksumView:
         self._most_wal_bytes = self._wal.stat().st_size + max(wal_bytes, path.stat().st_size)
         self._is_interrupted = False
         self._in_use = threading.Lock()
-        self._reader = connection(path, any_thread=True)
-        try:
-            self._reader.execute("BEGIN")
-            # A transaction takes its snapshot at its first read. This read does not parse the
-            # schema.
-            self._reader.execute("PRAGMA user_version").fetchall()
-        except BaseException:
-            self._reader.close()
-            raise
+        self._reader = reading(path)
 
     def checksum(self) -> int:
         """Read the schema and all rows, and return their 64-bit checksum.

@@ -17,7 +17,7 @@ from typing import Final
 from zope.interface import implementer
 
 from raft.errors import BadBackup, CommandError, StateMachineFailed
-from raft.machines.sqlite.files import connection, own_files, sync
+from raft.machines.sqlite.files import own_files, reading, sync
 from raft.machines.sqlite.statements import refusal
 from raft.replica.damage import IDamageCheck
 
@@ -112,14 +112,7 @@ class PageCheck:
         self._taken = threading.Lock()
         """Acquired for ever by the first of `run` and `cancel`, which closes the connection."""
         self._closing = threading.Lock()
-        self._reader = connection(path, any_thread=True)
-        try:
-            self._reader.execute("BEGIN")
-            # A transaction takes its snapshot at its first read.
-            self._reader.execute("PRAGMA user_version").fetchall()
-        except BaseException:
-            self._reader.close()
-            raise
+        self._reader = reading(path)
 
     def run(self) -> None:
         """See `IDamageCheck`."""
