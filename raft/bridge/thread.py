@@ -18,6 +18,7 @@ from collections.abc import Callable
 from types import CoroutineType
 from typing import Any, Final, Generic, TypeVar
 
+from attrs import define
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -189,49 +190,30 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork)
 
 
+@define(eq=False, repr=False)
 class Call(Generic[T]):
-    """One call in the background thread, for which a thread or a task may wait."""
+    """One call in the background thread, for which a thread or a task may wait.
 
-    __slots__ = (
-        "_deferred",
-        "_error",
-        "_function",
-        "_has_result",
-        "_is_done",
-        "_is_release",
-        "_remote",
-        "_result",
-        "_thread",
-        "_undo",
-        "future",
-        "lock",
-    )
+    Creating it does not start it.
+    """
 
-    def __init__(
-        self,
-        thread: ReactorThread,
-        function: Callable[..., Any],
-        undo: Callable[[Any], object] | None = None,
-        is_release: bool = False,
-        remote: Any = None,
-    ) -> None:
-        """Create the call without starting it.
-
-        Args:
-            thread: the thread in which the function is called.
-            function: returns the result, a Deferred or a coroutine.
-            undo: releases a result, such as a lock, that the caller no longer waits for.
-            is_release: whether the call continues without its caller, and delays process exit.
-            remote: a `Remote` whose object `function` gets as its argument.
-        """
-        self._thread, self._function, self._undo = thread, function, undo
-        self._is_release, self._remote = is_release, remote
-        self._is_done = self._has_result = False
-        self._deferred: Deferred[Any] | None = None
-        self._result: Any = None
-        self._error: BaseException | None = None
-        self.future: asyncio.Future[None] | None = None
-        self.lock: threading.Lock | None = None
+    _thread: ReactorThread
+    """The thread in which the function is called."""
+    _function: Callable[..., Any]
+    """Returns the result, a Deferred or a coroutine."""
+    _undo: Callable[[Any], object] | None = None
+    """Releases a result, such as a lock, that the caller no longer waits for."""
+    _is_release: bool = False
+    """Whether the call continues without its caller, and delays process exit."""
+    _remote: Any = None
+    """A `Remote` whose object the function gets as its argument."""
+    _is_done: bool = False
+    _has_result: bool = False
+    _deferred: Deferred[Any] | None = None
+    _result: Any = None
+    _error: BaseException | None = None
+    future: asyncio.Future[None] | None = None
+    lock: threading.Lock | None = None
 
     def wait(self) -> T:
         """Start the call, block until it has finished, and return its result or raise its error.

@@ -132,15 +132,14 @@ class Stream:
             self.acknowledged.append((begin, time.monotonic()))
 
 
+@define(eq=False)
 class Demo:
     """The steps of the demo, from starting the nodes to verifying their data."""
 
-    def __init__(self, reactor: Any, cluster: ProcessCluster, story: Story) -> None:
-        """Prepare the demo for `cluster`, whose nodes have not been started yet."""
-        self.reactor = reactor
-        self.cluster = cluster
-        self.story = story
-        self.ledger = Ledger()
+    reactor: Any
+    cluster: ProcessCluster
+    story: Story
+    ledger: Ledger = Factory(Ledger)
 
     async def run(self) -> None:
         """Run all steps.

@@ -353,36 +353,27 @@ class _Repeated(Protocol):
         self._closes(self.transport)
 
 
+@define(eq=False, repr=False)
 class Proxy:
     """A proxy for one port of a node, which connects to the node for each accepted connection.
 
     Attributes:
         target: the node's id.
+        link: returns the link from one party to another.
         source: the caller's name if it is always the same, or "" to take it from handshakes.
         pairs: the open connections.
         port: the port on loopback, once it listens.
     """
 
-    def __init__(
-        self,
-        reactor: Any,
-        target: str,
-        address: tuple[str, int],
-        link: Callable[[str, str], Link],
-        source: str = "",
-    ) -> None:
-        """Set up a proxy for the node `target`, which listens at `address`, a (host, port) pair.
-
-        `link` returns the link from one party to another.
-        """
-        self.target = target
-        self.source = source
-        self.link = link
-        self.pairs: set[Pair] = set()
-        self.port = 0
-        self._address = address
-        self._reactor = reactor
-        self._listening: Any = None
+    _reactor: Any
+    target: str
+    _address: tuple[str, int]
+    """The host and port at which the node listens."""
+    link: Callable[[str, str], Link]
+    source: str = ""
+    pairs: set[Pair] = Factory(set)
+    port: int = 0
+    _listening: Any = None
 
     def listen(self, host: str = "127.0.0.1", port: int = 0) -> int:
         """Start listening, and return the port number."""
