@@ -99,29 +99,26 @@ TIMERS: Final = declare("timers", "warning", 410, "Timers are failing")
 
 @check
 def _timers(status: Status) -> Iterator[Problem]:
-    if (count := status.failing_timer_count) and not status.timers_held:
-        yield _failing_timers(status, count)
-
-
-def _failing_timers(status: Status, count: int) -> Problem:
+    if not (count := status.failing_timer_count) or status.timers_held:
+        return
     scheduled = (
         "Correct or unschedule each timer of a client that has an error or no next date:",
         "raft coordination timers",
     )
     if status.timer_count is None:
-        return TIMERS.at("", f"{count:,} timer(s) were refused or cannot run.", scheduled)
-    remedy = [("Correct the data, or deploy corrected code. Each is retried by itself.", "")]
-    return TIMERS.at(
-        "",
-        f"The commands of {count:,} timer(s) have failed, were skipped or cannot run. The other "
-        "timers still run.",
-        (
-            "List them with their errors; the nodes' logs give the source line:",
-            "raft timers list --failing",
-        ),
-        *remedy,
-        scheduled,
-    )
+        yield TIMERS.at("", f"{count:,} timer(s) were refused or cannot run.", scheduled)
+    else:
+        yield TIMERS.at(
+            "",
+            f"The commands of {count:,} timer(s) have failed, were skipped or cannot run. The "
+            "other timers still run.",
+            (
+                "List them with their errors; the nodes' logs give the source line:",
+                "raft timers list --failing",
+            ),
+            ("Correct the data, or deploy corrected code. Each is retried by itself.", ""),
+            scheduled,
+        )
 
 
 BACKLOG_SECONDS: Final = 600

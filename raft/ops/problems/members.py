@@ -34,23 +34,18 @@ _START: Final = "start its service or application. If it is not embedded, you ca
 
 @check
 def _gone(status: Status) -> Iterator[Problem]:
-    for member in status.members:
-        if member.is_gone:
-            yield from _of_gone(status, member)
-
-
-def _of_gone(status: Status, member: MemberStatus) -> Iterator[Problem]:
-    id = member.id
-    if member.state == "set-aside":
-        yield diverged(status, id, member.diverged_index or 0, remaining_tolerance(status))
-    elif member.database_damaged:
-        yield damaged_database(id, remaining_tolerance(status))
-    elif member.stale_node:
-        yield must_join(status, id, member, remaining_tolerance(status))
-    elif member.refusal:
-        yield refused(id, member, remaining_tolerance(status))
-    elif status.spare_voters >= 0 or member.failure:
-        yield _unreachable(status, member)
+    for member in (each for each in status.members if each.is_gone):
+        id, others = member.id, remaining_tolerance(status)
+        if member.state == "set-aside":
+            yield diverged(status, id, member.diverged_index or 0, others)
+        elif member.database_damaged:
+            yield damaged_database(id, others)
+        elif member.stale_node:
+            yield must_join(status, id, member, others)
+        elif member.refusal:
+            yield refused(id, member, others)
+        elif status.spare_voters >= 0 or member.failure:
+            yield _unreachable(status, member)
 
 
 UNREACHABLE: Final = declare("unreachable", "warning", 240, "{id} is unreachable")

@@ -36,23 +36,18 @@ MIGRATION: Final = declare(
 
 @check
 def _switch(status: Status) -> Iterator[Problem]:
-    if status.migration_error:
-        yield _failed_migration(status)
+    if error := status.migration_error:
+        yield MIGRATION.at(
+            "",
+            f"The previous version is still in force, and the data is unchanged: {error}.",
+            (
+                "If it has failed, correct it or the data, and try it first on a stopped node:",
+                "raft replay --config NODE.toml --migrate",
+            ),
+            ("Once every node has the correction, try the switch again:", "raft upgrade finalize"),
+        )
     elif "switch" in status.paused:
         yield SWITCH_PAUSED.at("", "The nodes still behave as the previous version.", _AFTER_SKIP)
-
-
-def _failed_migration(status: Status) -> Problem:
-    error = status.migration_error
-    return MIGRATION.at(
-        "",
-        f"The previous version is still in force, and the data is unchanged: {error}.",
-        (
-            "If it has failed, correct it or the data, and try it first on a stopped node:",
-            "raft replay --config NODE.toml --migrate",
-        ),
-        ("Once every node has the correction, try the switch again:", "raft upgrade finalize"),
-    )
 
 
 UNUSABLE_FIELDS: Final = declare(
