@@ -1,5 +1,7 @@
 """A typed codec refuses a misnamed field, and accepts the fields of other releases."""
 
+import sys
+
 import msgspec
 import pytest
 
@@ -43,3 +45,34 @@ def test_such_a_command_in_the_log_is_still_applied():
     replica = Replica(machine := Adder(), CODEC)
     replica.apply(encode(1, 1, 0, Kind.COMMAND, PLAIN.encode({"type": "Order", "rebate": 10})))
     assert machine.total == 1
+
+
+class Parcel(msgspec.Struct, tag=True):
+    items: list[Order | int | None] = msgspec.field(default_factory=lambda: [1, 2])
+    by_name: dict[str, tuple[int, Line]] = {}
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"items": [None, 1, {"type": "Order"}, {"type": "Order", "lines": [{}, {"amount": 2}]}]},
+        {"by_name": {"a": [1, {}], "b": [2, {"amount": 2}]}},
+    ],
+)
+def test_it_is_found_among_other_values(fields):
+    parcels = [{"type": "Parcel"}, {"type": "Parcel", **fields}]
+    with pytest.raises(BadCommand, match="Line has no field 'amount'"):
+        Codec(list[Parcel]).check(PLAIN.encode(parcels))
+
+
+@pytest.mark.parametrize("line", [{"count": 1}, {}, {"count": 1, "added": 2}])
+def test_no_python_code_runs_for_each_record_of_a_large_command(line):
+    lines = [line] * 10_000
+    payload, events = PLAIN.encode({"type": "Order", "lines": lines, "salesDiscount": 0}), []
+    former = sys.getprofile()
+    sys.setprofile(lambda *_: events.append(None))
+    try:
+        CODEC.check(payload)
+    finally:
+        sys.setprofile(former)
+    assert len(events) < 500
