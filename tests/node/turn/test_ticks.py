@@ -132,12 +132,12 @@ def test_every_node_reports_ticks_that_are_refused_until_none_is_due(logged_text
         assert not problems_of(cluster, cluster.leader)
 
 
-def test_a_tick_that_stays_due_is_reported_and_slowed_down(monkeypatch) -> None:
+def test_a_tick_that_stays_due_is_reported_and_not_slowed_down(monkeypatch) -> None:
     monkeypatch.setattr(ticks, "LONGEST_RUN_SECONDS", 0.2)
     with InProcessCluster(NeverDone) as cluster:
         cluster.advance(4)
         machine = cluster.nodes[cluster.leader].replica.machine
         before = machine.total
         cluster.advance(2)
-        assert 0 < machine.total - before <= 2 / ticks.PACE_SECONDS
+        assert machine.total - before > 50
         assert "wants_tick() must return False" in problems_of(cluster, cluster.leader)["ticks"]
