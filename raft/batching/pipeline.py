@@ -275,6 +275,9 @@ def _concerns_one_command(error: RaftError) -> bool:
     """Return whether `error` concerns only its own command, so that later ones can succeed."""
     if isinstance(error, PeerRefused | BadConfiguration):
         return False
+    # A wrong type is a mistake of the program, and a loop that ignores outcomes must not hide it.
+    if isinstance(error, BadCommand) and error._is_inexact:
+        return False
     return isinstance(error, Refused | ResultDropped)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
+from decimal import Decimal
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -260,3 +261,12 @@ def test_wait_gives_the_results_or_raises_after_the_last_command(address: str) -
         with pytest.raises(errors.BulkWriteStopped) as raised:
             client.write_many(commands).wait()
     assert (raised.value.refused, raised.value.outcomes[::2]) == ((1,), [1, True])
+
+
+@each_client
+@in_thread
+def test_a_value_that_would_not_come_back_equal_stops_a_loop_too(kind, three):  # noqa: F811
+    commands = [["set", "a", 1], ["set", "b", Decimal(1)]]
+    with pytest.raises(errors.BulkWriteStopped, match="a Decimal would not come back") as stopped:
+        write_many(kind, three, commands, lambda _: None)
+    assert stopped.value.not_applied == (1,)
