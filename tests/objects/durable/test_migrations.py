@@ -410,41 +410,12 @@ def test_the_active_version_changes_with_the_migration(first):
     assert second.see("self.active_version") == 2
 
 
-LISTS = """
-from typing import Any
-@dataclass
-class Box:
-    tags: list[str]
-class App(Durable):
-    lists: Table[str, dict[str, list[int]]]
-    boxes: Table[int, Box]
-    archive: Table[int, Any]
-"""
-
-
-@pytest.mark.parametrize(
-    ("body", "seen", "expected"),
-    [
-        (
-            "convert_rows(self.lists, lambda it: type(it) is dict and it['a'].append(2) or it)",
-            "self.lists['x']",
-            {"a": [1, 2]},
-        ),
-        (
-            "convert_rows(self.boxes, lambda it: (new := copy.deepcopy(it))['tags'].pop() and new)",
-            "self.boxes[1].tags",
-            ["a"],
-        ),
-        (
-            "self.archive.update((key, dict(row)) for key, row in self.former('boxes'))",
-            "self.archive[1]",
-            {"tags": ["a", "b"]},
-        ),
-    ],
-)
-def test_rows_without_records_and_copies_of_rows_are_ordinary_values(body, seen, expected):
-    first = Release(LISTS).do("self.lists['x'] = {'a': [1]}; self.boxes[1] = Box(['a', 'b'])")
-    assert migrated(first, migrating(LISTS, body)).see(seen) == expected
+def test_a_former_record_is_stored_as_any_value_by_the_advised_step(first):
+    source = "from typing import Any\n" + FIRST + "    archive: Table[int, Any]\n"
+    body = "self.archive[1] = %s(next(self.former('orders'))[1].lines[0])"
+    assert "such as dict(row)" in failure(first, migrating(source, body % ""))
+    second = migrated(first, migrating(source, body % "dict"))
+    assert second.see("self.archive[1]") == {"price": "3", "secret": "hidden"}
 
 
 def test_the_refusal_of_a_further_key_says_how_to_keep_the_former_rows(first):

@@ -1,8 +1,5 @@
 """An older caller's nested record never gets the values of a record that may be another one."""
 
-from contextlib import nullcontext
-from functools import partial
-
 import pytest
 
 from raft.errors import CommandError
@@ -234,20 +231,17 @@ class App(Durable):
 
 
 @pytest.mark.parametrize(
-    ("code", "is_copy"),
+    "code",
     [
-        ("self.carts[1] = Cart()", False),
-        ("self.carts[1].note = ''", False),
-        ("self.carts[1] = Cart(form.note)", True),
-        ("self.carts[1].note = form.note.upper()", True),
-        ("self.carts[1].note, self.carts[2].note = '', form.note", True),
+        "self.carts[1] = Cart(form.note)",
+        # No further run with another value in the argument would show this dependence.
+        "self.carts[1].note = form.note if form.note == 'other' else ''",
     ],
 )
-def test_another_class_may_reset_a_field_of_that_name_unless_it_copies_it(code, is_copy):
+def test_a_lacked_field_resets_no_field_of_that_name_in_another_class(code):
     node = Release(FORMS.replace("# field", "note: str = ''") % code)
-    node.do("self.carts.update({1: Cart('a'), 2: Cart('b')})")
+    node.do("self.carts[1] = Cart('a')")
     old = module_of(FORMS % "pass")
-    save = partial(type("Old", (BlockingProxy, old.App), {})(node).save, old.Form("x"))
-    with pytest.raises(CommandError, match=r"reset Cart\.note") if is_copy else nullcontext():
-        save()
-    assert node.see("[it.note for it in self.carts.values()]") == ["a" if is_copy else "", "b"]
+    with pytest.raises(CommandError, match=r"reset Cart\.note"):
+        type("Old", (BlockingProxy, old.App), {})(node).save(old.Form("x"))
+    assert node.see("self.carts[1].note") == "a"

@@ -7,7 +7,7 @@ import inspect
 import sys
 import textwrap
 from contextlib import suppress
-from enum import EnumType
+from enum import Enum, EnumType
 from functools import lru_cache, partial
 from typing import Final
 
@@ -41,8 +41,10 @@ def _is_literal(node: ast.expr, module: str) -> bool:
     match node:
         case ast.Constant():
             return True
-        case ast.Attribute(ast.Name(owner), _):
-            return issubclass(type(getattr(sys.modules.get(module), owner, None)), EnumType)
+        case ast.Attribute(ast.Name(owner), name):
+            # It is the member of an enum, unless the module has something else of that name.
+            found = getattr(sys.modules.get(module), owner, Enum)
+            return name.isupper() and owner[0].isupper() and issubclass(type(found), EnumType)
         case ast.Call(called, [], keywords) if last_name(called) in ("field", "ib"):
             return any(each.arg == "default" and is_literal(each.value) for each in keywords)
         case ast.Call(called, given, keywords) if last_name(called) in _OF_LITERALS:
