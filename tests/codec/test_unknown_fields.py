@@ -76,3 +76,20 @@ def test_no_python_code_runs_for_each_record_of_a_large_command(line):
     finally:
         sys.setprofile(former)
     assert len(events) < 500
+
+
+class Sorted(msgspec.Struct):
+    by_name: dict[str, Order | Parcel]
+
+    def __post_init__(self):
+        self.by_name = dict(sorted(self.by_name.items()))
+
+
+def test_a_hook_may_reorder_a_dict():
+    given = {"b": {"type": "Order", "lines": []}, "a": {"type": "Parcel", "items": []}}
+    assert list(Codec(Sorted).decode(PLAIN.encode({"by_name": given})).by_name) == ["a", "b"]
+
+
+def test_a_dict_within_a_struct_is_checked_when_it_is_encoded():
+    with pytest.raises(BadCommand, match="Line has no field 'amount'"):
+        CODEC.encode(Order([{"amount": 2}]))
