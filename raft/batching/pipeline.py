@@ -186,6 +186,10 @@ class Pipeline:
             for position, each in enumerate(outcomes, self._settled):
                 if isinstance(each, RaftError) and not _concerns_one_command(each):
                     self._fail(position, each)
+                elif isinstance(each, BadCommand) and each._is_inexact:
+                    # A wrong type is a mistake of the program, which a loop must not hide.
+                    self.stop()
+                    self._failure = self._failure or each
         self._settled += len(outcomes)
         self.ready += outcomes
 
@@ -274,9 +278,6 @@ def _size_of(outcomes: list[Any]) -> int:
 def _concerns_one_command(error: RaftError) -> bool:
     """Return whether `error` concerns only its own command, so that later ones can succeed."""
     if isinstance(error, PeerRefused | BadConfiguration):
-        return False
-    # A wrong type is a mistake of the program, and a loop that ignores outcomes must not hide it.
-    if isinstance(error, BadCommand) and error._is_inexact:
         return False
     return isinstance(error, Refused | ResultDropped)
 

@@ -269,4 +269,5 @@ def test_a_value_that_would_not_come_back_equal_stops_a_loop_too(kind, three):  
     commands = [["set", "a", 1], ["set", "b", Decimal(1)]]
     with pytest.raises(errors.BulkWriteStopped, match="a Decimal would not come back") as stopped:
         write_many(kind, three, commands, lambda _: None)
-    assert stopped.value.not_applied == (1,)
+    # Writing it again would never succeed.
+    assert (stopped.value.not_applied, stopped.value.taken) == ((), 2)
