@@ -114,7 +114,11 @@ def test_an_export_is_imported_as_it_was(client: BlockingClient, kv: Any, tmp_pa
     assert kv("export", "--prefix", "key 109")[1].count("\n") == 11
     assert "exists already" in kv("export", file)[1]
     clear(client)
-    assert json.loads(kv("import", file, "--json")[1]) == {"file": str(file), "keys": 1108}
+    assert json.loads(kv("import", file, "--json")[1]) == {
+        "file": str(file),
+        "keys": 1108,
+        "skipped": 0,
+    }
     assert PLAIN.encode_result(everything(client)) == before
     assert [each.name for each in tmp_path.iterdir()] == ["keys.jsonl"]
 

@@ -346,7 +346,9 @@ def test_a_migration_that_outgrows_the_quota_halts_the_deploy(start):
 
 
 def migrate_within_500_mib(shop, row_count):
-    source = migrating(f"self.prices.update((f'{{n:4000}}', n) for n in range({row_count}))")
+    source = (
+        f"{migrating()}        self.prices.update((f'{{n:4000}}', n) for n in range({row_count}))\n"
+    )
     limits = partial(resource.setrlimit, resource.RLIMIT_DATA, (500 << 20,) * 2)
     shop.deploy(source, shop.nodes[0], limits=limits)
 

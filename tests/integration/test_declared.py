@@ -5,7 +5,7 @@ import os
 import pytest
 import pytest_twisted
 
-from raft.testing.processes import ProcessCluster, twistd
+from raft.testing.processes import ProcessCluster, twistd, with_settings
 from tests.integration.releases import LAST_COMMIT, restarted, unpacked
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(120)]
@@ -64,7 +64,11 @@ async def test_they_go_on_under_the_last_release(cluster, connect, tmp_path, rel
     (node,) = cluster.nodes.values()
     released = [env, f"{path}{os.pathsep}{tmp_path}", *twistd()]
     (tmp_path / "app.py").write_text(SOURCE)
+    # A cluster that this release has begun is in a machine version that the last one lacks.
+    node.config_path.write_text(with_settings(node.config_path.read_text(), {"upgrades": "manual"}))
+    node.program = released
     await cluster.start()
+    await restarted(cluster, node, twistd())
     client = connect(cluster, timeout_seconds=30)
     await client.write(["fill", {"start": 0}])
     await client.write(["begin"])

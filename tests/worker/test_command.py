@@ -43,6 +43,8 @@ def test_a_worker_with_a_hung_job_exits_and_an_admin_purges_its_queue(tmp_path, 
         log = worker.communicate(timeout=60)[1].decode()
         assert (worker.returncode, log.count("Traceback"), log.count("given up")) == (0, 1, 1), log
         assert run(["coordination", "failed", "work", *options("reader")]) == 0
+        assert capsys.readouterr().out.endswith(" SystemExit\n")
+        assert run(["coordination", "failed", "work", *options("admin")]) == 0
         assert "SystemExit: out of paper" in capsys.readouterr().out
         app.put("Charge", 1200)
         assert run(["coordination", "queues", *options("reader")]) == 0

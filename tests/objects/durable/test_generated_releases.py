@@ -103,7 +103,8 @@ class Trial:
                 retired = advised(str(error), "retired") if name == "add_field" else []
                 if not retired:
                     is_back = "default" in name and "is back with another default" in str(error)
-                    if name not in HARMFUL and not (self.has_branched or is_back):
+                    is_ambiguous = "whose members are sent alike" in str(error)
+                    if name not in HARMFUL and not (self.has_branched or is_back or is_ambiguous):
                         raise
                     self.counts["refused"] += 1
                     return
