@@ -164,7 +164,7 @@ def test_closing_the_client_fails_those_that_have_not_started(cluster):
     cluster.run(closed)
 
 
-MIXED = [["set", "a", 1], ["append", "a", 2], ["set", "b", {1}], ["append", "n", 3]]
+MIXED = [["set", "a", 1], ["append", "a", 2], ["set", "b", object()], ["append", "n", 3]]
 
 
 def check_refusals(error: BulkWriteStopped) -> None:
