@@ -300,6 +300,15 @@ class Held(Durable):
     def count_keys(self, keys: list[int], k: int) -> None:
         self.rows[k].cents = len(keys)
 
+    def plain_count_keys(self, keys, k):
+        self.rows[k].cents = len(keys)
+
+    @command
+    def large_argument_of_a_plain_method(self, n: int) -> None:
+        keys = list(range(n))
+        for k in keys:
+            self.plain_count_keys(keys, k)
+
     @command
     def large_argument_of_an_inner_command(self, n: int) -> None:
         keys = list(range(n))

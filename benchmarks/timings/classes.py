@@ -31,6 +31,8 @@ def _call(cluster: Cluster, name: str, size: int) -> None:
 
 def _filled(cluster: Cluster, size: int) -> int:
     _call(cluster, "fill", size)
+    # The node goes on working after such a command, which must not count for the next one.
+    time.sleep(0.5)
     return size
 
 
