@@ -14,7 +14,7 @@ import attrs
 import pytest
 import yaml
 
-from raft import config
+from raft.config import tables as config_tables
 from raft.config.parsing import parse_config
 from raft.node.health.busy_file import VARIABLE
 from raft.ops.http_pages import ROUTES
@@ -93,7 +93,7 @@ def test_the_schema_admits_each_key_of_a_node_that_the_chart_does_not_set():
     refused = {
         key.name
         for name, table in tables["properties"].items()
-        for key in attrs.fields(getattr(config, f"{name.title()}Table"))
+        for key in attrs.fields(getattr(config_tables, f"{name.title()}Table"))
         if key.name not in table.get("properties", ())
         and not any(re.search(pattern, key.name) for pattern in table["patternProperties"])
     }
