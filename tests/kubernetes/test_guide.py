@@ -190,13 +190,25 @@ def test_the_last_release_is_upgraded_and_rolled_back_under_writes(operator, che
     assert "node.machine" in operator.refusal("--set machine=shop:Typo")
     operator.run("helm rollback raft 1 --wait")
     # With this option, Helm takes the defaults of the former chart too.
-    operator.run(f"{BLOCKS['apply']} --reuse-values --set image=registry.example/shop:1")
-    assert operator.tags() == ["1"] * 3
+    upgrade = f"{BLOCKS['apply']} --reuse-values --set image=registry.example/shop:1"
+    # The switch after the last pod ends the time for a rollback.
+    replace_pods_from(operator, 1)
+    operator.run(upgrade)
+    assert operator.tags() == ["released", "1", "1"]
     operator.sees_all_writes()
     operator.run("helm rollback raft 3 --wait")
     assert operator.tags() == ["released"] * 3
     operator.sees_all_writes()
+    replace_pods_from(operator, 0)
+    operator.run(upgrade)
+    assert operator.tags() == ["1"] * 3
+    operator.sees_all_writes()
     assert operator.leader()["cluster_id"] == before
+
+
+def replace_pods_from(operator, number):
+    patch = {"spec": {"updateStrategy": {"rollingUpdate": {"partition": number}}}}
+    operator.run(f"kubectl patch statefulset raft -p '{json.dumps(patch)}'")
 
 
 def install_former(operator, checkouts, tag):
