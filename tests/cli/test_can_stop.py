@@ -3,6 +3,8 @@
 import subprocess
 import sys
 import threading
+import time
+from unittest.mock import Mock
 
 import pytest
 
@@ -84,9 +86,9 @@ def test_the_command_waits_and_says_why(monkeypatch, capsys, tmp_path):
             return rows_of(cluster)
 
         monkeypatch.setattr(can_stop, "gather", gather)
-        monkeypatch.setattr(
-            can_stop.time, "sleep", lambda _: id in cluster.nodes or cluster.restart(id)
-        )
+        # Other threads of this process must keep the real `sleep`.
+        own_time = Mock(wraps=time, sleep=lambda _: id in cluster.nodes or cluster.restart(id))
+        monkeypatch.setattr(can_stop, "time", own_time)
         words = ["member", "can-stop", cluster.leader, "-e", f"unix:{tmp_path}/node"]
         assert main.run(words) == 1
         assert f"do not stop {cluster.leader}: " in capsys.readouterr().err
