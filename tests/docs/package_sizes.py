@@ -21,7 +21,7 @@ JOBS = {
     "node": (
         "Feeds the core with events, and performs its outputs. Its `integrity/` compares the "
         "members' states, and its `upgrades/` decides how far the log may be applied. Like the "
-        "core, these two follow numbered [rules](rules.md)."
+        "core, these two follow numbered [rules](rules.md#further-rules)."
     ),
     "replica": (
         "Applies committed entries to the state machine, and keeps the clients' sessions. It "

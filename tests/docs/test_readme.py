@@ -60,7 +60,7 @@ def test_the_readme_leads_to_every_page() -> None:
 
 def test_every_rule_that_the_code_cites_is_on_the_page_of_rules() -> None:
     page = (ROOT / "docs" / "internals" / "rules.md").read_text("utf-8")
-    stated = set(re.findall(r"^\| ([A-Z]\d+) \|", page, re.MULTILINE))
+    stated = set(", ".join(re.findall(r"(?m)^\| ([A-Z]\d[A-Z\d, ]*) \|", page)).split(", "))
     package = Path(raft.__file__).parent
     cited = {
         rule

@@ -37,12 +37,12 @@ def test_each_problem_is_found_alone_and_its_commands_exist(kind: str) -> None:
             parse(words[1:])
 
 
-def test_the_manual_has_a_cause_and_a_remedy_for_each_problem() -> None:
+def test_the_manual_has_a_remedy_for_each_problem() -> None:
     page = (Path(__file__).parents[2] / "docs/reference/status.md").read_text("utf-8")
     rows = [
         (kind, level, title.replace("`", ""))
         for level, section in re.findall(r"(?s)### Level (\w+)\n(.*?)(?=\n#)", page)
-        for kind, title in re.findall(r"(?m)^\| `(\S+)` \| (.+) \| .+ \| .+ \|$", section)
+        for kind, title in re.findall(r"(?m)^\| `(\S+)` \| (.+) \| .+ \|$", section)
     ]
     assert rows == [
         (each.name, each.level, each.title.format(id="node3")) for each in KINDS.values()
