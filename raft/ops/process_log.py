@@ -24,7 +24,7 @@ from zope.interface import implementer
 
 from raft.errors import BadConfiguration
 from raft.ops.log_file import LogFile
-from raft.runtime.application_log import is_printed
+from raft.runtime.application_log import show_info
 
 _log = Logger()
 
@@ -39,6 +39,7 @@ LEVELS: Final = {
     logging.WARNING: LogLevel.warn,
     logging.INFO: LogLevel.info,
 }
+_PYTHONS_LAST_RESORT: Final = getattr(logging, "_defaultLastResort", logging.lastResort)
 
 
 @implementer(ILogObserver)
@@ -90,16 +91,17 @@ class ProcessLog:
                 remedy=MORE_FILES,
             )
 
-    def start(self) -> None:
-        """Take the records of `logging`, and warn if the log file cannot be rotated.
+    def start(self, module: str) -> None:
+        """Take the unhandled records of `logging`, and warn if the log file cannot be rotated.
 
-        Call this after twistd has changed the user. By then the application is imported, whose
-        `basicConfig` would do nothing once the root logger has a handler.
+        Call this after twistd has changed the user. By then the application is imported.
+        `module` is that of the state machine.
         """
-        root = logging.getLogger()
-        if not root.handlers and root.level == logging.WARNING:
-            root.setLevel(logging.INFO)
-        root.addHandler(_Records(self))
+        # Unlike a handler of the root logger, the last resort gets no record that a handler of the
+        # application takes, and does not turn a later `basicConfig` into a call without effect.
+        if logging.lastResort is _PYTHONS_LAST_RESORT:
+            logging.lastResort = _Records(self)
+            show_info(module)
         if self.file is not None and not self.file.can_rotate:
             _log.warn(
                 "{path} cannot be rotated: user {uid} may not write its directory; allow that, or "
@@ -110,21 +112,15 @@ class ProcessLog:
 
 
 class _Records(logging.Handler):
-    """Writes the records of `logging` to the node's log, unless that gets them in another way."""
+    """Writes the records of `logging` that have no other handler to the node's log."""
 
     def __init__(self, log: ProcessLog) -> None:
         super().__init__()
         self._log = log
 
     def filter(self, record: logging.LogRecord) -> bool:
-        # The node logs its failed calls itself, and Twisted's events arrive directly.
-        if record.name == "raft.calls" or type(record.msg).__module__.startswith("twisted.logger"):
-            return False
-        # twistd redirects the first two into the log.
-        streams: list[object] = [sys.stdout, sys.stderr]
-        if self._log.is_standard_output:
-            streams += sys.__stdout__, sys.__stderr__
-        return not is_printed(record, streams, self)
+        # Twisted's events arrive in the log directly.
+        return not type(record.msg).__module__.startswith("twisted.logger")
 
     def emit(self, record: logging.LogRecord) -> None:
         level = next((it for at, it in LEVELS.items() if record.levelno >= at), LogLevel.debug)

@@ -17,6 +17,23 @@ def logger(name: str) -> logging.Logger:
     return found
 
 
+def show_info(module: str) -> None:
+    """Enable INFO in the package of `module`, unless the application has configured its logging.
+
+    Other packages keep their level, because libraries log secrets at INFO, such as whole URLs.
+    """
+    root, package = logging.getLogger(), logging.getLogger(module.partition(".")[0])
+    below = (
+        each
+        for name, each in list(root.manager.loggerDict.items())
+        if name.partition(".")[0] == package.name and isinstance(each, logging.Logger)
+    )
+    handlers = (handler for each in (root, *below) for handler in each.handlers)
+    has_handler = any(not isinstance(each, logging.NullHandler) for each in handlers)
+    if not has_handler and root.level == logging.WARNING and not package.level:
+        package.setLevel(logging.INFO)
+
+
 def is_printed(record: logging.LogRecord, streams: Collection[object], but: object) -> bool:
     """Return whether a handler other than `but` writes `record` to one of `streams`."""
     source: logging.Logger | None = logging.getLogger(record.name)

@@ -26,9 +26,10 @@ import logging
 import chat
 
 def apply(self, command, context, apply=chat.Room.apply):
-    logging.info("said %s {x}", command[2])
+    logging.getLogger("chat.room").info("said %s {x}", command[2])
+    logging.getLogger("httpx").info("hidden")
     logging.getLogger("shop.stock").warning("low")
-    logging.debug("hidden")
+    logging.getLogger("chat").debug("hidden")
     if command[2] == b"fail":
         raise MemoryError
     return apply(self, command, context)
@@ -108,7 +109,7 @@ def test_a_host_notifies_reloads_logs_and_ends_with_its_node(stack, capsys):
     assert expires_at() > before
     user.sendall(b"ada\nhello\n")
     assert user.recv(100) == b"1 <ada> hello\n"
-    host.logs("[root#info] said b'hello' {x}\n")
+    host.logs("[chat.room#info] said b'hello' {x}\n")
     host.logs("[shop.stock#warn] low\n")
     user.sendall(b"fail\n")
     assert host.process.wait(30) == 1

@@ -614,8 +614,10 @@ logging.getLogger("shop").addHandler(logging.StreamHandler())
 logging.getLogger("library").addHandler(logging.NullHandler())
 
 def work(value):
-    logging.getLogger("shop.mail").info("own handler")
-    logging.getLogger("library").info("default handler")
+    logging.getLogger("shop.mail").warning("own handler")
+    logging.getLogger("library").warning("default handler")
+    logging.getLogger(__name__).info("own package")
+    logging.getLogger("httpx").info("secret")
     ctypes.string_at(0)
 """
 
@@ -624,8 +626,8 @@ def test_each_log_line_and_the_stack_of_a_crash_are_printed_once(program):
     program.start(WORKER + CRASH)
     program.add("thread", "crash")
     assert program.worker.wait(60) < 0
-    texts = "own handler", "default handler", " in in_thread"
-    assert [program.output().count(each) for each in texts] == [1, 1, 1]
+    texts = "own handler", "default handler", "own package", " in in_thread", "secret"
+    assert [program.output().count(each) for each in texts] == [1, 1, 1, 1, 0]
 
 
 HELPER = """

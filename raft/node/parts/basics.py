@@ -35,6 +35,8 @@ class Basics:
     """Whether the node runs the key-value store only because its file names no state machine."""
     machine_files = 2
     """The result of `machine_files` before the state machine was made, or the largest one."""
+    machine_module = "raft"
+    """The module of the application's class, whose package may log at the level INFO."""
     advertised_client_address = ""
     """`advertise.clients` of the node's file, or else the address of its port, if that is known."""
 
