@@ -41,7 +41,7 @@ from raft.errors import (
 )
 from raft.ops.status.member import GONE
 from raft.transport.endpoints import is_same, parse_dial, readable
-from raft.transport.rejections import OTHER_INCARNATION
+from raft.transport.rejections import OTHER_INCARNATION, RejectionKind
 
 if TYPE_CHECKING:
     from raft.client import RaftClient
@@ -188,6 +188,8 @@ def _await_connection(cluster: Cluster, id: str) -> bool:
             if row.get("refusal") or time.monotonic() >= deadline:
                 break
             time.sleep(0.2)
+    if row.get("refusal_kind") == RejectionKind.UNENCRYPTED:
+        raise click.ClickException(f"{id} is listed as a member, but is {row['refusal']}.")
     cause = row.get("refusal") or f"no answer at {readable(row.get('peer_address', ''))}"
     raise click.ClickException(
         f"{id} is listed as a member, but the leader has no connection with it ({cause}). If it "

@@ -98,23 +98,35 @@ class BackupTransfer:
 
         async def step(link: Link, seconds: float) -> tuple[Link, dict[str, Any]] | RaftError:
             await self.search.require_answer(link, seconds)
-            if not (self.plain or self.keys.writing_id):
-                status = (await self.search.small(link, "Status", seconds))["status"]
-                # The node's own keys are no default, since they may be lost with its host.
-                if as_mapping(status).get("encryption_key"):
-                    return BadConfiguration(NEEDS_KEYS)
+            if await self._lacks_keys(link, seconds):
+                return BadConfiguration(NEEDS_KEYS)
             try:
-                return await self._begin(link, max(remaining(), 0.001))
+                link, answer = await self._begin(link, max(remaining(), 0.001))
             except StorageFull as error:
                 if link.address in full:
                     return error
                 full.add(link.address)
                 raise
+            # A node that has just started may have met the other members only by now.
+            if await self._lacks_keys(link, max(remaining(), END_SECONDS)):
+                with suppress(RaftError):
+                    await self._request(link, "EndBackup", END_SECONDS, name=answer["name"])
+                return BadConfiguration(NEEDS_KEYS)
+            return link, answer
 
         begun = await self.search.ask(step, remaining)
         if isinstance(begun, RaftError):
             raise begun
         return begun
+
+    async def _lacks_keys(self, link: Link, seconds: float) -> bool:
+        """Return whether the backup would be plain text, unasked, although a member encrypts."""
+        if self.plain or self.keys.writing_id:
+            return False
+        # The node's own keys are no default, since they may be lost with its host.
+        status: Any = as_mapping((await self.search.small(link, "Status", seconds))["status"])
+        members = status.get("members") or ()
+        return bool(status.get("encryption_key")) or any(each.get("encrypts") for each in members)
 
     async def _begin(self, link: Link, seconds: float) -> tuple[Link, dict[str, Any]]:
         answer = await timed(link, "BeginBackup", seconds)

@@ -8,11 +8,13 @@ import pytest
 import pytest_twisted
 from twisted.internet.defer import Deferred
 
-from raft import Keyring
-from raft.errors import BadConfiguration
+from raft import Keyring, RaftClient
+from raft.errors import BadConfiguration, ConfigurationAbandoned
 from raft.machines.sqlite import SQLiteDatabase
 from raft.storage.directory import rewriting
-from tests.node.running import Nodes
+from raft.storage.files import RealFiles
+from raft.transport.ports import address_of
+from tests.node.running import Nodes, until
 
 pytestmark = pytest.mark.integration
 KEYS = Keyring((bytes(range(32)),))
@@ -64,3 +66,56 @@ async def test_a_socket_that_all_users_reach_needs_a_mode(plain, port):
         node = plain.start("b", **{port: f"unix:{path}:mode=660"}, **more)
         assert os.stat(path).st_mode & 0o777 == 0o660
         await node.stopService()
+
+
+def has_secret(directory):
+    return any(b"4111" in each.read_bytes() for each in directory.iterdir() if each.is_file())
+
+
+@pytest.mark.slow
+@pytest_twisted.ensureDeferred
+async def test_a_node_without_keys_joins_an_encrypting_cluster_only_on_request(plain):
+    (first,) = await plain.found("a", keys=KEYS)
+    await first.write(["set", "card", "4111"])
+    with pytest.raises(ConfigurationAbandoned, match="b would store it as plain text"):
+        await first.add(plain.member(plain.start("b")))
+    await first.add_learner(plain.member(plain.start("c")))
+    await until(lambda: "refused" in [each["kind"] for each in first.status()["problems"]])
+    assert not has_secret(plain.path / "b")
+    assert not has_secret(plain.path / "c")
+    await first.add(plain.member(plain.start("d", keys=Keyring(encrypts=False))))
+    assert ("unencrypted", "d") in [(it["kind"], it["node"]) for it in first.status()["problems"]]
+
+
+@pytest.mark.slow
+@pytest_twisted.ensureDeferred
+async def test_a_plain_member_stays_and_writes_no_plain_backup(plain):
+    first, second = await plain.found("ab")
+    addresses = plain.fixed(first)
+    await first.stopService()
+    await plain.start("a", keys=KEYS, **addresses).when_ready()
+    await second.when_ready()
+    path, client = plain.path / "backup", RaftClient([address_of(second.client_port)])
+    try:
+        for caller in (second, client):
+            with pytest.raises(BadConfiguration, match="the cluster encrypts its data"):
+                await caller.backup(str(path))
+        assert not path.exists()
+        assert not (await client.backup(str(path), plain=True)).key_id
+    finally:
+        await client.close()
+
+
+@pytest_twisted.ensureDeferred
+async def test_the_status_has_the_keys_that_the_files_need(plain):
+    (node,) = await plain.found("a", keys=KEYS)
+    await node.take_snapshot()
+    addresses, both = plain.fixed(node), Keyring((bytes(32), *KEYS.keys))
+    await node.stopService()
+    node = plain.start("a", keys=both, **addresses)
+    for _ in range(2):
+        assert node.status()["needed_keys"] == sorted([both.writing_id, KEYS.writing_id])
+    incarnation = int(node.identity.incarnation, 16)
+    await node.stopService()
+    rewriting.rewrite(RealFiles(both), str(plain.path / "a"), incarnation)
+    assert plain.start("a", keys=both, **addresses).status()["needed_keys"] == [both.writing_id]

@@ -22,6 +22,7 @@ from raft.node.context import NodeContext
 from raft.node.integrity.divergence import DivergenceWatch
 from raft.node.reports import BUSY_REPORT_SECONDS, NodeReport, Reports
 from raft.node.upgrades.machine_versions import another_machine
+from raft.transport.rejections import RejectionKind
 
 _DIVERGED: Final = (
     "it got other results from the log than the cluster, so it runs another state machine or "
@@ -91,6 +92,9 @@ class Newcomers:
         """Return why newcomer `id` will not apply the log, or ""."""
         report = self.reports.newest.get(id, NodeReport())
         handshake, own = self.reports.network.handshake_of(id), self.context.identity.machine
+        refusal = self.reports.network.refusal_of(id)
+        if refusal is not None and refusal.rejection.kind is RejectionKind.UNENCRYPTED:
+            return refusal.rejection.text
         # A class without a name may get one in a new release, so its digest decides if it can.
         if (
             handshake

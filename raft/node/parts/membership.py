@@ -8,6 +8,7 @@ from functools import partial
 from raft.errors import (
     StorageFull,
 )
+from raft.node.encryption import ClusterEncryption
 from raft.node.integrity.divergence import DivergenceWatch
 from raft.node.members.bootstrap import BootstrapWatch
 from raft.node.members.changes import Changes
@@ -45,6 +46,7 @@ class Membership:
 
         said = {each.id: each.peer_address for each in context.settings.first_members}
         self.connections = Connections(context, network, said)
+        self.encryption = ClusterEncryption(context, network, shared.directory)
         noted = shared.peer_starts
         self.members = KnownMembers(
             context,
@@ -53,7 +55,11 @@ class Membership:
             self.clones,
             KnownStarts(context, noted, dict(noted), self._note_peers),
             self.connections,
-            (versions.rejection_reason, divergence.rejection_reason),
+            (
+                versions.rejection_reason,
+                divergence.rejection_reason,
+                self.encryption.rejection_reason,
+            ),
             take_cluster_id,
         )
         self.changes = Changes(

@@ -84,6 +84,8 @@ def refused(id: str, member: MemberStatus, others: str) -> Problem:
     """Return the problem of node `id`, given the refusal of the connection to `member`."""
     if "is denied by the access file" in member.refusal:
         remedy = "Remove that name from `denied` in the access files, or replace the node.", ""
+    elif member.refusal_kind == RejectionKind.UNENCRYPTED:
+        remedy = "Make a key, name it in its [encryption], and restart it:", "raft keys new FILE"
     elif member.refusal_kind == RejectionKind.TLS:
         say = (
             "Compare the nodes' certificates and CAs, and install valid ones; no restart is needed:"

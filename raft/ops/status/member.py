@@ -54,7 +54,10 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     refusal: Annotated[str, _MEMBER("Why the last connection with it was refused, or empty.")] = ""
     refusal_kind: Annotated[
         str,
-        _MEMBER("The kind of that refusal: stale-directory, left-behind, recovered, tls or other."),
+        _MEMBER(
+            "The kind of that refusal: stale-directory, left-behind, recovered, tls, unencrypted "
+            "or other."
+        ),
     ] = ""
     stale_node: Annotated[
         str, _MEMBER("The node that must join again because of that refusal, or empty.")
@@ -65,6 +68,9 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     ] = None
     engine: Annotated[
         str | None, _MEMBER("Its version of SQLite, if that is the state machine.")
+    ] = None
+    encrypts: Annotated[
+        bool | None, _MEMBER("Whether it encrypts its new files; null if that is not known.")
     ] = None
     match_index: Annotated[
         int | None, _MEMBER("Only on a leader: how far the member's log is known to match.")
