@@ -68,6 +68,7 @@ RESPONSES: Final = {
             "machine?": "text",
             "client_address?": "text",
             "incarnations?": "text",
+            "encryption?": "text",
         }
     ),
     "Write": Response({"results": "large_bytes", "index?": "integer"}, changes=True, is_batch=True),
