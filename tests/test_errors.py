@@ -14,6 +14,7 @@ import pytest
 from raft import errors
 from raft.formats.records import BadRecord
 from raft.testing import MachineFault
+from raft.transport.client.retry_rules import outcome
 from tests.replica import odd_outcomes as odd
 from tests.transport.every_error import EVERY_ERROR
 
@@ -103,3 +104,9 @@ def test_a_cause_that_is_passed_on_is_stated_once() -> None:
 @pytest.mark.parametrize("name", ["node1", "data/wal", "tcp:db:8001", "db.example.com:8001"])
 def test_a_name_gets_no_capital(name: str) -> None:
     assert str(errors.NotAppended(f"{name} is down")) == f"{name} is down."
+
+
+@pytest.mark.parametrize("error", [errors.SessionExpired(), errors.Superseded()], ids=repr)
+def test_an_unknown_outcome_does_not_quote_the_outcome_of_the_retry(error: Any) -> None:
+    assert "was not applied" in str(error)
+    assert "was not applied" not in str(outcome(error, in_doubt=True))
