@@ -458,7 +458,7 @@ async def test_each_value_has_the_type_of_its_option(sql: Typed, monkeypatch: An
     await sql("""CREATE TABLE doc (j); INSERT INTO doc VALUES ('{"n": 5}'), ('{"n": 6}')""")
     delete = "DELETE FROM doc WHERE NOT (j->>'n' = ?)"
     code, _, said = await sql(delete, "5")
-    assert (code, "put --text or --number before" in said) == (2, True)
+    assert (code, "--value if it is JSON" in said) == (2, True)
     for word in "", "null", "1,000", "nan", "1e999", "1" * 20:
         assert (await sql(delete, "--number", word))[0] in (1, 2)
     assert json.loads((await sql(delete, "--number", "5"))[1])["rowcount"] == 1
