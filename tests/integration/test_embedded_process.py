@@ -38,6 +38,19 @@ chat.Room.apply = apply
 """
 
 
+PAUSING = """
+from twisted.protocols.basic import LineOnlyReceiver
+
+def dataReceived(self, data, receive=LineOnlyReceiver.dataReceived):
+    if data != b"pause":
+        return receive(self, data)
+    self.transport.pauseProducing()
+    self.transport.write(b"paused")
+
+LineOnlyReceiver.dataReceived = dataReceived
+"""
+
+
 def until(condition):
     deadline = time.monotonic() + 30
     while not condition():
@@ -125,13 +138,16 @@ def test_a_host_serves_only_between_its_readiness_and_its_removal(stack):
     first = Host(stack, "node1")
     first.notifies("STATUS=Not ready")
     assert not os.path.exists(f"{first.sockets}/chat")
-    second = Host(stack, "node2")
+    Path("pausing.tac").write_text((CHAT / "chat.tac").read_text() + PAUSING)
+    second = Host(stack, "node2", tac="pausing.tac")
     first.notifies("READY=1")
     second.notifies("READY=1")
-    user = second.connect()
+    user, paused = second.connect(), second.connect()
+    paused.sendall(b"pause")
+    assert paused.recv(100) == b"paused"
     remove = ["member", "remove", "node2", "--yes", "-c", "node1.toml"]
     subprocess.run([TWISTD.with_name("raft"), *remove], check=True, timeout=60)
-    assert user.recv(100) == b""
+    assert (user.recv(100), paused.recv(100)) == (b"", b"")
     assert not os.path.exists(f"{second.sockets}/chat")
     assert second.process.poll() is None
     first.connect()
