@@ -30,8 +30,8 @@ def can_stop(cluster: Cluster, as_json: bool, id: str, wait_seconds: float | Non
     """Exit with 0 only if the node ID can be stopped now.
 
     That is so if enough of the other voters for a majority answer this command, are ready and have
-    caught up, and the members are not being changed. It reserves nothing, so stop only one node at
-    a time.
+    caught up, and the members are not being changed. It fails if the node knows that it could not
+    start again, as with a bad certificate. It reserves nothing, so stop only one node at a time.
     """
     deadline, has_said = time.monotonic() + (wait_seconds or 0), False
     with interruptible():
@@ -79,10 +79,25 @@ def reason_to_keep(rows: Sequence[Row], id: str, index: int = 0) -> str:
             "or accept that it does not serve meanwhile"
         )
     answers = {row.id: row for row in rows}
+    if (own := answers.get(id)) and own.status and (cause := _start_obstacle(own.status)):
+        return f"it may be unable to start again, because {cause}; `raft status` has the remedy"
     faults = [it for at in others if (it := _fault(members[at], answers.get(at), led, index))]
     if len(others) - len(faults) >= needed:
         return ""
     return f"a majority needs {needed} of the other voters, but {'; '.join(faults)}"
+
+
+def _start_obstacle(status: Mapping[str, Any]) -> str:
+    """Return what a running node knows that would keep it from starting with its data, or ""."""
+    tls = status.get("tls") or {}
+    own: Any = next((it for it in status["members"] if it["id"] == status["id"]), {})
+    if tls.get("reload_error"):
+        return f"it cannot load its files for TLS ({tls['reload_error'].rstrip('.')})"
+    if tls.get("expires_seconds", 1) <= 0:
+        return "its certificate has expired"
+    if status.get("directory_lost") or own.get("directory_lost"):
+        return "its data directory was deleted or moved"
+    return "its log is damaged" if own.get("log_damaged") else ""
 
 
 def _fault(member: Mapping[str, Any], row: Row | None, led: Mapping[str, Any], index: int) -> str:

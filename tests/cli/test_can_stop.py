@@ -156,3 +156,23 @@ def test_only_a_finished_replacement_counts_as_done():
         assert not _has_replaced(status, "gone", new | {"id": "n4"})
         assert not _has_replaced(status, "gone", new | {"peer_address": "127.0.0.1:7009"})
         assert not _has_replaced(status | {"problems": [{"node": "n2"}]}, "n2", new)
+
+
+@pytest.mark.parametrize(
+    ("tls", "own", "cause"),
+    [
+        ({"reload_error": "node.pem has no key."}, {}, "node.pem has no key"),
+        ({"expires_seconds": -5}, {}, "certificate has expired"),
+        (None, {"directory_lost": True}, "deleted or moved"),
+        (None, {"log_damaged": True}, "log is damaged"),
+    ],
+)
+def test_a_node_that_could_not_start_again_must_keep_running(tls, own, cause):
+    with InProcessCluster(Adder) as cluster:
+        cluster.advance(3)
+        rows, id = rows_of(cluster), follower_of(cluster)
+        (status,) = (row.status for row in rows if row.id == id)
+        status["tls"] = tls
+        next(each for each in status["members"] if each["id"] == id).update(own)
+        assert cause in can_stop.reason_to_keep(rows, id)
+        assert not can_stop.reason_to_keep(rows, cluster.leader)
