@@ -2,12 +2,15 @@
 
 import asyncio
 from datetime import timedelta
+from itertools import count
 
 import pytest
+from twisted.internet.defer import ensureDeferred, succeed
 
 from raft.aio import AsyncCoordination
 from raft.coordination import HistoryGone, pages
-from raft.errors import CommandError
+from raft.coordination.access import typed
+from raft.errors import CommandError, LimitReached
 
 
 def test_a_scan_has_all_keys_or_its_limit(cluster, monkeypatch):
@@ -70,3 +73,57 @@ def test_a_watch_starts_after_a_key_that_is_older_than_the_history(cluster):
         next(c.watch("k", after=missed))
     c.schedule("t", at=cluster.date + timedelta(seconds=5), operation=["set", "k", 2])
     assert next(c.watch("k", after=seen)).items == [("k", 2)]
+
+
+def scanned_beside(cluster, writes, prefix="k/", after=None, history=1000):
+    """Scan twelve keys, and call `writes` after each query. Return the rows, and all moments."""
+    c = cluster.blocking_coordination()
+    client = cluster.client()
+    cluster.run(client.write(["limits", {"history": history}]))
+    c.commit([], [["set", f"k/m{n:02}", n] for n in range(12)] + [["set", "k/a", None]])
+    moments, steps = [], count()
+
+    def read(*query):
+        try:
+            return succeed(cluster.run(client.read(list(query))))
+        except CommandError as error:
+            raise typed(error) from None
+        finally:
+            moments.append(cluster.run(client.read(["scan", prefix, 1000, after])))
+            writes(c, next(steps))
+
+    ended = []
+    ensureDeferred(pages.scan_at_one_moment(read, prefix, after)).addBoth(ended.append)
+    return ended[0], moments
+
+
+def move(c, step):
+    old, new = ("k/a", "k/z")[:: -1 if step % 2 else 1]
+    c.commit([], [["delete", old], ["set", new, None], ["set", f"k/m{step % 12:02}", -step]])
+
+
+def flood(c, _):
+    for number in range(3):
+        c.set(f"other/{number}", 0)
+
+
+@pytest.mark.parametrize(
+    ("writes", "options"),
+    [
+        (move, {}),
+        (move, {"prefix": "k"}),
+        (move, {"prefix": "k/m", "after": "k/m03"}),
+        (move, {"history": 5}),
+        (flood, {"history": 2}),
+    ],
+)
+def test_a_scan_of_several_pages_shows_one_moment(cluster, monkeypatch, writes, options):
+    monkeypatch.setattr(pages, "PAGE_ROWS", 4)
+    rows, moments = scanned_beside(cluster, writes, **options)
+    assert rows in moments
+
+
+def test_a_scan_fails_if_no_moment_can_be_known(cluster, monkeypatch):
+    monkeypatch.setattr(pages, "PAGE_ROWS", 4)
+    failure, _ = scanned_beside(cluster, lambda *it: (move(*it), flood(*it)), history=2)
+    assert failure.check(LimitReached)

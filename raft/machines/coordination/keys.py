@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any, Final
 
 from raft.errors import CommandError
@@ -81,12 +82,18 @@ def scan(
     The rows are sorted by key, and start after the key `after`. With `expiry`, each row also has
     the seconds left of its ttl, and its lease, or None for each.
     """
-    last = None if after is None else checks.name(after, 0)
-    rows = state.keys.rows.starting(checks.name(prefix, 0), last)
+    rows = starting(state, prefix, after)
     found = ([key, row.value, row.revision] for key, row in rows)
     if expiry is True:
         found = ([key, row.value, row.revision, *_expiry(state, row)] for key, row in rows)
     return values.page(limit, found, 1)
+
+
+def starting(state: Tables, prefix: str, after: str | None) -> Iterator[tuple[str, KeyRow]]:
+    """Return the keys that begin with `prefix` and follow `after`, in order, with their rows."""
+    last = None if after is None else checks.name(after, 0)
+    rows: Iterator[Any] = state.keys.rows.starting(checks.name(prefix, 0), last)
+    return rows
 
 
 def _expiry(state: Tables, row: KeyRow) -> tuple[float | None, int | None]:

@@ -56,14 +56,19 @@ def set_limits(state: Tables, limits: object) -> dict[str, int]:
     return dict(state.head.limits)
 
 
-def usage(state: Tables) -> dict[str, object]:
-    """Return a dict of the `revision`, the timers' `date`, what is `used`, and the `limits`."""
+def usage(state: Tables, prefix: str | None = None, after: str | None = None) -> dict[str, object]:
+    """Return a dict of the `revision`, the timers' `date`, what is `used`, and the `limits`.
+
+    With `prefix`, `matching` counts the keys of all pages of a `scan`, which visits each of them.
+    """
     head = state.head
     kept = {
         "history": head.end_change - head.first_change,
         "history_bytes": state.history.size_bytes,
     }
-    counts = {"used": state.used | kept, "limits": dict(head.limits)}
+    counts: dict[str, object] = {"used": state.used | kept, "limits": dict(head.limits)}
+    if prefix is not None:
+        counts["matching"] = sum(1 for _ in keys.starting(state, prefix, after))
     return {"revision": head.revision, "date": head.date, **counts}
 
 
