@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final, TypeVar
 
-from raft.batching.iterators import AsyncBulkWrite, UnstartedWrites, Wait
+from raft.batching.iterators import AsyncBulkWrite, BulkWriteGuard, Wait
 from raft.batching.pipeline import Pipeline, require_session
 from raft.bridge.remote import ClientOptions, RemoteClient
 from raft.bridge.thread import Call
@@ -20,12 +20,12 @@ REMEDY: Final = "await it, or iterate over it with `async for`"
 
 
 class BulkClient(RemoteClient):
-    """A `RemoteClient` whose next call fails after the result of a `write_many` was dropped."""
+    """A `RemoteClient` whose next call fails after the failure of a `write_many` went unnoticed."""
 
     def __init__(self, endpoints: str | Iterable[str], options: ClientOptions) -> None:
         """See `RemoteClient`."""
         super().__init__(endpoints, options)
-        self.unstarted = UnstartedWrites(REMEDY)
+        self.bulk_guard = BulkWriteGuard(REMEDY)
 
     def call(
         self,
@@ -33,8 +33,8 @@ class BulkClient(RemoteClient):
         undo: Callable[[R], object] | None = None,
     ) -> Call[R]:
         """See `Remote`."""
-        if self.unstarted.dropped:
-            self.unstarted.check()
+        if self.bulk_guard.suspects:
+            self.bulk_guard.check()
         return Call(self.thread(), method, undo, False, self)
 
 
@@ -42,7 +42,7 @@ def write_many(
     remote: BulkClient, commands: Iterable[object], timeout: float | None
 ) -> AsyncBulkWrite:
     """Return the bulk write. The iterable and the codec run in the caller's thread."""
-    remote.unstarted.check()
+    remote.bulk_guard.check_before_another()
     require_session(remote.has_sessions)
     seconds = remote.timeout_seconds if timeout is None else checked_timeout(timeout)
 

@@ -83,7 +83,7 @@ class DeferredBulkWrite(BulkWrite, Deferred[list[Any]]):
         if not self._is_iterated:
             self._take_over()
         if self._ready or await self._advance_iteration():
-            return self._ready.popleft()
+            return self._next_outcome()
         raise StopAsyncIteration
 
     def _take_over(self) -> None:

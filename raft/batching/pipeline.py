@@ -77,6 +77,7 @@ class Pipeline:
         depth: the number of chunks that may be in flight.
         taken: the number of commands that were taken from the iterable.
         ready: the outcomes that the caller has not consumed yet, oldest first.
+        is_acknowledged: whether the caller knows that not all commands may have been written.
     """
 
     _commands: Iterable[object]
@@ -87,6 +88,7 @@ class Pipeline:
     depth: int = 2
     taken: int = field(default=0, init=False)
     ready: deque[Any] = field(factory=deque, init=False)
+    is_acknowledged: bool = field(default=False, init=False)
     _rest: Iterator[object] | None = field(
         default=Factory(lambda self: iter(self._commands), takes_self=True), init=False
     )
@@ -119,6 +121,11 @@ class Pipeline:
     def has_failed(self) -> bool:
         """Whether an error has stopped it that concerns more than its own command."""
         return self._failure is not None
+
+    @property
+    def has_unseen_stop(self) -> bool:
+        """Whether only the error of `finish` is left, and the caller may know nothing of it."""
+        return self.has_failed and not (self.ready or self._in_flight or self.is_acknowledged)
 
     def stop(self) -> None:
         """Stop taking commands."""
@@ -196,6 +203,7 @@ class Pipeline:
     def interrupted(self) -> None:
         """Give the chunks in flight an unknown outcome, because their answers will not be read."""
         self.stop()
+        self.is_acknowledged = True
         while self._in_flight:
             error = OutcomeUnknown("the call was interrupted")
             self.settle([error] * len(self._in_flight[0].payloads))
@@ -220,19 +228,22 @@ class Pipeline:
 
         Call it after the last outcome. A second call raises nothing.
         """
-        failure, raised = self._failure, self._raised
+        error = self.stop_error() if self.has_failed else self._raised
         self._failure = self._raised = None
-        if failure is not None:
-            stopped = BulkWriteStopped(
-                f"of {self.taken} commands taken, {len(self._unknown)} have an unknown outcome and "
-                f"{len(self._not_applied)} were not applied; {cause_of(failure)}"
-            )
-            stopped.taken = self.taken
-            stopped.unknown, stopped.not_applied = tuple(self._unknown), tuple(self._not_applied)
-            stopped.__cause__, stopped.__context__ = failure, raised
-            raise stopped
-        if raised is not None:
-            raise raised
+        if error is not None:
+            raise error
+
+    def stop_error(self, preface: str = "") -> BulkWriteStopped:
+        """Return the error that describes a `write_many` that has failed."""
+        stopped = BulkWriteStopped(
+            f"{preface}of {self.taken} commands taken, {len(self._unknown)} have an unknown "
+            f"outcome and {len(self._not_applied)} were not applied; "
+            f"{cause_of(self._failure or RaftError())}"
+        )
+        stopped.taken = self.taken
+        stopped.unknown, stopped.not_applied = tuple(self._unknown), tuple(self._not_applied)
+        stopped.__cause__, stopped.__context__ = self._failure, self._raised
+        return stopped
 
     def results(self, outcomes: list[Any], stopped: BulkWriteStopped | None = None) -> list[Any]:
         """Return the last `outcomes` if all are results; else raise `BulkWriteStopped` with them.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from decimal import Decimal
 from itertools import count
 from typing import Any
 
@@ -12,7 +13,7 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredList, gathe
 from twisted.internet.task import Clock, LoopingCall
 
 from raft.batching.pipeline import FLIGHT_COMMANDS
-from raft.errors import BulkWriteStopped
+from raft.errors import BulkWriteStopped, Refused
 from raft.machines.kv import KeyValueStore
 from raft.testing import InProcessCluster
 
@@ -185,3 +186,39 @@ def test_a_loop_gets_refusals_as_outcomes_however_late_it_begins(cluster, writer
     cluster.advance(seconds)
     kinds = [type(each).__name__ for each in cluster.run(iterated(many, []))]
     assert kinds == ["NoneType", "CommandError", "BadCommand", "int"]
+
+
+def until_the_last_outcome(cluster, writer):
+    """Return a bulk write that has stopped at its only command, whose outcome a loop has taken."""
+    many = writer.write_many([Decimal(1)])
+    assert len(cluster.run(iterated(many, [], most=1))) == 1
+    return many
+
+
+def write_one(writer):
+    return getattr(writer, "write_once", writer.write)(["append", "n", 1])
+
+
+def test_a_stop_that_no_loop_has_seen_fails_the_next_call_once(cluster, writer):
+    until_the_last_outcome(cluster, writer)
+    with pytest.raises(BulkWriteStopped, match=r"test_deferred_bulk\.py, line") as stopped:
+        cluster.run(write_one(writer))
+    assert (stopped.value.taken, stored(cluster)) == (1, [])
+    until_the_last_outcome(cluster, writer)
+    with pytest.raises(Refused, match="an earlier write_many"):
+        writer.write_many(appends([1]))
+    assert cluster.run(write_one(writer)) == 1
+
+
+def test_a_stop_that_was_seen_or_accepted_fails_no_call(cluster, writer):
+    with pytest.raises(BulkWriteStopped):
+        cluster.run(iterated(until_the_last_outcome(cluster, writer), []))
+    until_the_last_outcome(cluster, writer).stop()
+    assert cluster.run(write_one(writer)) == 1
+
+
+def test_a_stop_that_no_loop_has_seen_fails_the_close(cluster):
+    until_the_last_outcome(cluster, client := cluster.client())
+    with pytest.raises(BulkWriteStopped):
+        cluster.run(client.close())
+    assert client.is_closed

@@ -271,3 +271,27 @@ def test_a_value_that_would_not_come_back_equal_stops_a_loop_too(kind, three):  
         write_many(kind, three, commands, lambda _: None)
     # Writing it again would never succeed.
     assert (stopped.value.not_applied, stopped.value.taken) == ((), 2)
+
+
+def test_zip_does_not_hide_an_outage_from_a_blocking_client(tmp_path) -> None:
+    client, rows = BlockingClient(f"unix:{tmp_path}/none", timeout_seconds=0.01), ["a"]
+    for call in (lambda: client.read(GET), client.close):
+        pairs = zip(rows, client.write_many(["set", row, 1] for row in rows), strict=False)
+        assert [type(outcome) for _, outcome in pairs] == [errors.Timeout]
+        with pytest.raises(errors.BulkWriteStopped) as stopped:
+            call()
+        assert stopped.value.not_applied == (0,)
+
+
+@pytest.mark.parametrize("kind", [AsyncClient, AsyncNode])
+def test_asyncio_reports_a_stop_that_no_loop_has_seen(kind, three, tmp_path) -> None:  # noqa: F811
+    async def use(writer: Any) -> None:
+        async with writer:
+            await anext(writer.write_many([Decimal(1)]))
+            with pytest.raises(errors.BulkWriteStopped):
+                await writer.read(GET)
+            await anext(writer.write_many([Decimal(1)]))
+
+    alone = ProcessCluster(tmp_path, 1).node("node1").config_path
+    with pytest.raises(errors.BulkWriteStopped):
+        asyncio.run(use(kind(alone if kind is AsyncNode else three.addresses)))

@@ -16,11 +16,12 @@ from itertools import count
 from typing import Any, Final, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, fail, maybeDeferred
+from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from raft.batching.batches import BatchDeadlines, RequestBatch
 from raft.batching.deferred_bulk import BulkWrites, DeferredBulkWrite, as_of_now
-from raft.batching.iterators import AsyncBulkWrite, Wait
+from raft.batching.iterators import AsyncBulkWrite, BulkWriteGuard, Wait
 from raft.batching.pipeline import Pipeline
 from raft.batching.request_queues import Hooks, RequestQueue
 from raft.batching.session_writes import SessionWriteQueue
@@ -46,6 +47,8 @@ OPEN_SECONDS: Final = 3.0
 """The timeout of one attempt to open a session."""
 
 T = TypeVar("T")
+
+_log = Logger()
 
 WriteBatch = Callable[[list[bytes], SessionCall, float], Deferred[list[Outcome]]]
 """Writes encoded commands with a timeout in seconds, here or through the leader."""
@@ -83,6 +86,7 @@ class WriteOnce:
         self._link = _LeaderLink(lambda *arguments: self.attempt(write_batch, *arguments))
         self._numbers = count()
         self._bulk_writes = BulkWrites(context.reactor)
+        self.bulk_guard = BulkWriteGuard()
         self._deadlines = BatchDeadlines(context.reactor, context.clock, self._queue.expire)
         self._next_flush: Any = None
         self._backoff: Deferred[None] | None = None
@@ -94,6 +98,8 @@ class WriteOnce:
     def write(self, command: object, seconds: float) -> Deferred[Any]:
         """See `RaftService.write_once`."""
         try:
+            if self.bulk_guard.suspects:
+                self.bulk_guard.check()
             payload = self.codec.encode(command)
         except RaftError as error:
             return fail(error)
@@ -105,6 +111,7 @@ class WriteOnce:
 
     def write_many(self, commands: Iterable[object], seconds: float) -> DeferredBulkWrite:
         """See `RaftService.write_many`."""
+        self.bulk_guard.check_before_another()
         pipeline = Pipeline(as_of_now(commands), self.codec.encode, self.context.clock, seconds)
         return self._bulk_writes.add(pipeline, partial(self.write_chunk, seconds=seconds))
 
@@ -147,6 +154,11 @@ class WriteOnce:
         """Fail all unanswered writes, and cancel all timers."""
         self._queue.close(self.serving.refusal())
         self._bulk_writes.close()
+        try:
+            self.bulk_guard.close()
+        except RaftError as error:
+            # The stop of a service has no caller who could handle it.
+            _log.error("{error}", error=error)
         self.flush()
         self._deadlines.stop()
         if self._backoff is not None:
