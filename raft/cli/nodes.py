@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 from typing import Any
 
@@ -62,13 +63,18 @@ def _why_not_taken(client: BlockingClient, id: str) -> str:
 
 @click.command()
 @click.argument("ids", nargs=-1, metavar="[ID]...")
+@click.option(
+    "--free-log", is_flag=True, help="Also delete the log from which `raft replay` could go back."
+)
 @wait_option(600.0, "Seconds to wait for each node.")
 @cluster_options
-def snapshot(cluster: Cluster, as_json: bool, ids: Sequence[str], wait_seconds: float) -> None:
+def snapshot(
+    cluster: Cluster, as_json: bool, ids: Sequence[str], free_log: bool, wait_seconds: float
+) -> None:
     """Take a snapshot on each node ID, or on all nodes, one at a time.
 
-    A snapshot shortens a node's log and speeds up its next start. To keep a copy of the state, use
-    `raft backup`.
+    A snapshot speeds up a node's next start. It shortens the log too, but the newest entries stay
+    unless you give --free-log. To keep a copy of the state, use `raft backup`.
     """
     found = gather(cluster)
     # The leader lists all members, so an endpoint without an id belongs to a former member.
@@ -84,11 +90,13 @@ def snapshot(cluster: Cluster, as_json: bool, ids: Sequence[str], wait_seconds: 
         server = id if by_id else rows[id].address
         try:
             with (
-                cluster.connect() as client,
+                cluster.connect(sessions=free_log) as client,
                 waiting(f"the snapshot of {id}", wait_seconds),
                 progress(f"Snapshot of {printable(id)}"),
             ):
                 index = None if error else client.take_snapshot(server, wait_seconds)
+                if free_log and index is not None:
+                    index = _free_log(client, server, index, wait_seconds)
         except RaftError as failure:
             error = cause_of(failure)
         nodes.append({"id": id, "snapshot_index": index, "error": error})
@@ -97,6 +105,21 @@ def snapshot(cluster: Cluster, as_json: bool, ids: Sequence[str], wait_seconds: 
     print_result(as_json, "", nodes=nodes)
     if failed := [f"{each['id']}: {each['error']}" for each in nodes if each["error"]]:
         raise click.ClickException(f"the snapshot failed on {'; '.join(failed)}")
+
+
+def _free_log(client: BlockingClient, server: str, index: int, seconds: float) -> int:
+    """Take a second snapshot just behind the one up to `index`, and return its last index.
+
+    A node keeps its log from its previous snapshot on, in case the newest one gets damaged.
+    """
+    # This appends an entry that no state machine sees.
+    client.open_session()
+    deadline = time.monotonic() + seconds
+    while (freed := client._free_log(server, seconds)) <= index:
+        if time.monotonic() > deadline:
+            raise Timeout(False, "it applies no new entries, so it keeps a part of its log")
+        time.sleep(0.2)
+    return freed
 
 
 @click.command()

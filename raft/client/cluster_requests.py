@@ -79,10 +79,12 @@ class ClusterRequests:
 
         return await self.search.ask(step, remaining)
 
-    async def take_snapshot(self, remaining: Remaining, server: str) -> int:
-        """Take a snapshot on `server`; return its last index."""
+    async def take_snapshot(
+        self, remaining: Remaining, server: str, name: str = "TakeSnapshot"
+    ) -> int:
+        """Take a snapshot on `server` with the request `name`; return its last index."""
         try:
-            return int((await self._ask_member(server, "TakeSnapshot", remaining))["index"])
+            return int((await self._ask_member(server, name, remaining))["index"])
         except OutcomeUnknown as error:
             raise NotAppended(cause_of(error)) from None
 

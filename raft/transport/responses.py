@@ -112,6 +112,7 @@ RESPONSES: Final = {
     "Skip": Response({"index": "integer"}, changes=True),
     "FinalizeUpgrade": Response({"switched": "integer"}, changes=True),
     "TakeSnapshot": Response({"index": "integer"}),
+    "FreeLog": Response({"index": "integer"}),
 }
 
 

@@ -51,6 +51,24 @@ def raft(
     return run
 
 
+def test_the_log_is_freed_only_on_request(make_cluster: Any, raft: Any) -> None:
+    cluster = make_cluster(settings={"election_timeout": 2.0})
+    cluster.start_processes()
+    at = "-e", ",".join(cluster.addresses), "-t", 60
+
+    def log_bytes() -> list[int]:
+        files = [node.data_directory.rglob("*") for node in cluster.nodes.values()]
+        return [sum(it.stat().st_size for it in each if it.is_file()) for each in files]
+
+    with BlockingClient(cluster.addresses, timeout_seconds=60) as client:
+        client.write_many([["set", "k", bytes(1 << 20)]] * 56).wait()
+        raft("snapshot", *at)
+        assert min(log_bytes()) > 56 << 20
+        raft("snapshot", "--free-log", *at)
+        until(lambda: max(log_bytes()) < 52 << 20)
+        assert client.read(["count"]) == 1
+
+
 def test_a_context_with_tls_serves_every_command(
     make_cluster: Any, raft: Any, tmp_path: Path
 ) -> None:

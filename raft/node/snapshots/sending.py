@@ -148,14 +148,22 @@ class SendingSnapshots:
     """The number of failed transfers to each peer since its last successful one."""
 
     @property
-    def is_busy(self) -> bool:
-        """Whether a snapshot is being sent to any peer."""
-        return bool(self._transfers)
-
-    @property
     def indexes(self) -> list[int]:
         """The last index of each snapshot that is being sent."""
         return [transfer.index for transfer in self._transfers.values()]
+
+    @property
+    def promising(self) -> list[int]:
+        """The `indexes` of the transfers for whose sake the leader keeps more of its log.
+
+        A receiver with a full disk stores nothing, or loses its part again and again. A transfer
+        that succeeds after a failure may be of no use, but then the next one counts again.
+        """
+        return [
+            each.index
+            for each in self._transfers.values()
+            if each.acknowledged_bytes and not each.falls and each.peer not in self._failures
+        ]
 
     def begin(self, start: out.StartSnapshot) -> None:
         """Send the newest snapshot to a peer whose next entry is compacted away.

@@ -210,3 +210,36 @@ def test_a_snapshot_that_fails_is_counted_and_told_and_tried_again() -> None:
     assert node.snapshots.last_error == ""
     assert isinstance(node.machine, Journal)
     assert not node.failures
+
+
+def test_a_follower_that_cannot_store_a_snapshot_postpones_none() -> None:
+    world, wire, _nodes = cluster(3, snapshot_entries=10, trailing_entries=0, trailing_bytes=2000)
+    leader = leader_of(wire)
+    behind = others(wire, leader)[0]
+    wire.isolate(behind.id)
+    for number in range(30):
+        leader.write(["add", "x" * 200 + str(number)])
+        world.run(0.02)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(behind.context.storage.__class__, "create_snapshot", create_or_fail(behind))
+        wire.heal()
+        world.run(1.0)
+        assert leader.snapshots.sending.indexes
+        for number in range(50):
+            leader.write(["add", number])
+            world.run(0.02)
+        assert leader.applied - leader.context.server.log.first_index < 20
+    world.run(45.0)
+    assert behind.machine.applied == leader.machine.applied
+
+
+def create_or_fail(node: Any) -> Any:
+    """Return a `create_snapshot` that finds the disk of `node` full."""
+    create = type(node.context.storage).create_snapshot
+
+    def create_snapshot(storage: Any, meta: Any) -> Any:
+        if storage is node.context.storage:
+            raise StorageFull("no room at all")
+        return create(storage, meta)
+
+    return create_snapshot

@@ -148,7 +148,7 @@ def test_pieces_with_other_borders_go_on_where_the_receiver_stands() -> None:
     wire.isolate(behind.id)
     # It is given up; the next one is begun as a restarted leader would.
     sending = leader.snapshots.sending
-    world.run(60.0, lambda: not sending.is_busy)
+    world.run(60.0, lambda: not sending.indexes)
     sending.rate_limiter.bytes_per_second, sending.sent_bytes = 2_100_000, 0
     chunks.lose = lambda count: False
     wire.heal()
@@ -249,11 +249,11 @@ def test_a_transfer_ends_with_the_term_too() -> None:
     chunks.lose = lambda count: True
     wire.heal()
     sending, term = leader.snapshots.sending, leader.context.server.current_term
-    world.run(1.0, lambda: sending.is_busy)
+    world.run(1.0, lambda: sending.indexes)
     sending.role_changed(out.RoleChanged(out.Role.LEADER, term, leader.id))
-    assert sending.is_busy
+    assert sending.indexes
     sending.role_changed(out.RoleChanged(out.Role.LEADER, term + 1, leader.id))
-    assert not sending.is_busy
+    assert not sending.indexes
     assert not behind.failures
 
 
@@ -378,7 +378,7 @@ def test_after_a_wait_the_snapshot_is_sent_that_is_the_newest_then() -> None:
     sending = leader.snapshots.sending
     sending._failures[behind.id] = 5
     wire.heal()
-    world.run(2.0, lambda: sending.is_busy)
+    world.run(2.0, lambda: sending.indexes)
     (first,) = sending.indexes
     for _ in range(2):
         leader.write(["add", "more"])
@@ -558,7 +558,7 @@ def test_a_rate_bounds_all_transfers_together_and_none_times_out() -> None:
     world.run(0.1)
     term = leader.context.server.current_term
     wire.heal()
-    world.run(1.0, lambda: leader.snapshots.sending.is_busy)
+    world.run(1.0, lambda: leader.snapshots.sending.indexes)
     begun, sent = world.seconds(), leader.snapshots.sending.sent_bytes
     world.run(60.0)
     moved = leader.snapshots.sending.sent_bytes - sent
