@@ -61,6 +61,14 @@ SELECT zeroblob(2000000)
 WITH one AS (SELECT 1) UPDATE t SET a = 1 WHERE id IN one
 """.strip().splitlines()
 
+_NUMBERS = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 70)"
+PRODUCTS = [
+    f"CREATE TABLE refused AS {_NUMBERS} SELECT zeroblob(1000000) FROM n",
+    f"CREATE TABLE IF NOT EXISTS small AS {_NUMBERS} SELECT raft_random() AS a FROM n",
+    "INSERT INTO small SELECT raft_random() FROM small ORDER BY a LIMIT 2 RETURNING a",
+    "SELECT max(a) FROM small",
+]
+
 FAMILY = [
     "CREATE TABLE IF NOT EXISTS parent (id INTEGER PRIMARY KEY)",
     "CREATE TABLE IF NOT EXISTS child (id REFERENCES parent ON DELETE CASCADE)",
@@ -100,6 +108,7 @@ def main(path: str) -> None:
             commands: list[Any] = [["execute", sql] for sql in STATEMENTS]
             commands += [["many", [[sql] for sql in each]] for each in TRANSACTIONS]
             commands.append(["refused", "by the leader"])
+            commands += [["execute", sql] for sql in PRODUCTS if version >= 6]
             for command in commands:
                 append(records.Kind.COMMAND, msgspec.msgpack.encode(command))
         made = {"entries": entries, "digest": replica.digest}

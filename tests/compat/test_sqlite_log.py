@@ -13,7 +13,7 @@ from raft.replica import Replica
 
 
 @pytest.mark.parametrize(
-    "name", ["f571513", "version-3", "3c1410d", "version-4", "423dd164", "version-5"]
+    "name", ["f571513", "version-3", "3c1410d", "version-4", "423dd164", "version-5", "version-6"]
 )
 def test_a_log_has_the_same_outcomes_and_digest(tmp_path: Path, name: str) -> None:
     made = msgspec.msgpack.decode(

@@ -8,6 +8,7 @@ import pytest
 
 from raft.blocking import BlockingClient
 from raft.errors import CommandError
+from raft.machines.sqlite.versions import NEWEST
 from raft.testing.processes import ProcessCluster
 from tests.contract.callers import until
 from tests.machines.other_sqlite import other_library, output_of
@@ -61,8 +62,8 @@ class Shop:
                 patch.setenv(name, value)
             node.start()
 
-    def wait_for_version_5(self):
-        assert until(lambda: self.client.leader_status().get("machine_version") == 5, 60)
+    def wait_for_newest_version(self):
+        assert until(lambda: self.client.leader_status().get("machine_version") == NEWEST, 60)
 
     def check_indexes(self):
         for lookup in LOOKUPS:
@@ -88,7 +89,7 @@ def shop_of(path, *libraries):
             shop = Shop(cluster, client)
             for id, variables in zip(cluster.nodes, libraries, strict=True):
                 shop.restart(id, variables)
-            shop.wait_for_version_5()
+            shop.wait_for_newest_version()
             yield shop
     finally:
         cluster.destroy()

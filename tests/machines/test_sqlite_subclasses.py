@@ -287,8 +287,14 @@ def test_the_tools_begin_with_that_version_too() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("kind", "version"), [(SQLiteDatabase, 5), (Unversioned, 5), (Inheriting, 1), (Assigning, 1)]
+    ("kind", "version"), [(SQLiteDatabase, 6), (Unversioned, 6), (Inheriting, 1), (Assigning, 1)]
 )
 def test_a_simulation_has_old_versions_only_if_they_are_the_users(kind: Any, version: int) -> None:
     with SimCluster(kind) as cluster:
         assert cluster.version == version
+
+
+def test_a_first_own_version_cannot_take_version_6_back(tmp_path: Path) -> None:
+    applied(Unversioned(tmp_path), 6, TABLE)
+    with pytest.raises(StateMachineFailed, match=r"builtin_versions = \{5: 5, 6: 6\}"):
+        applied(Steps(tmp_path))

@@ -26,7 +26,15 @@ from raft.machines.sqlite.rules import (
     reserved,
 )
 from raft.machines.sqlite.tables import Execute, quoted, row_id_of
-from raft.machines.sqlite.tokens import called, deferrals, generating, tokens, unquoted, verb_of
+from raft.machines.sqlite.tokens import (
+    called,
+    deferrals,
+    folded,
+    generating,
+    tokens,
+    unquoted,
+    verb_of,
+)
 
 COMMAND_STEPS: Final = 250_000_000
 """The most steps of SQLite's virtual machine for one command, which take a few seconds."""
@@ -120,6 +128,7 @@ TEXT_CHECKS: Final = {
     3: (refuse_deferral, refuse_explanation),
     4: (refuse_deferral, refuse_explanation, refuse_reserved),
     5: (refuse_deferral, refuse_explanation, refuse_reserved, refuse_vacuum),
+    6: (refuse_deferral, refuse_explanation, refuse_reserved, refuse_vacuum),
 }
 """The checks of a statement's text, in their order, for each version that inspects statements."""
 
@@ -146,6 +155,7 @@ class Inspected:
         indexed: the tables in which it may add entries to indexes or generate columns.
         inserted: the tables that it inserts into.
         changed: the tables that it deletes from or updates, each with None or the column.
+        read: the tables and views that it reads.
         denial: why the authorizer has refused it, if there is more to say than SQLite does.
     """
 
@@ -156,6 +166,7 @@ class Inspected:
     indexed: set[str] = Factory(set)
     inserted: set[str] = Factory(set)
     changed: set[tuple[str, str | None]] = Factory(set)
+    read: set[str] = Factory(set)
     denial: str = ""
     _is_dropping: bool = False
     _is_altering: bool = False
@@ -178,7 +189,9 @@ class Inspected:
             self.denial = self.denial or denial
             return sqlite3.SQLITE_DENY
         table = (first or "").lower()
-        if action == sqlite3.SQLITE_INSERT:
+        if action == sqlite3.SQLITE_READ:
+            self.read.add(folded(first or ""))
+        elif action == sqlite3.SQLITE_INSERT:
             self.inserted.add(first or "")
         elif action in (sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE):
             self.changed.add((first or "", second))

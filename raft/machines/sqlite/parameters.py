@@ -69,6 +69,11 @@ def _placeholders(sql: str) -> _Placeholders:
     return _parse_short(sql) if len(sql) <= LONG_TEXT else _parse(sql)
 
 
+def placeholders_in(sql: str) -> list[str]:
+    """Return the placeholders of `sql` as they are written, in their order."""
+    return [name for each in _PLACEHOLDER.finditer(sql) if (name := each["placeholder"])]
+
+
 def portable(sql: str, parameters: Parameters) -> Statement:
     """Return `sql` and `parameters` in a form that every version of Python binds alike.
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable
+from collections.abc import Generator, Iterable
+from contextlib import closing
 from itertools import dropwhile
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -169,6 +170,33 @@ def run_portably(
         if cause is None or error.reason != "bad-command":
             raise
         raise _refusal_by_python(cause, sql, parameters) from cause
+
+
+def raw_rows(
+    connection: sqlite3.Connection, sql: str, parameters: Parameters
+) -> Generator[Row, None, None]:
+    """Yield the rows of a query, with each text as bytes, until it ends or is refused.
+
+    The query stands for a statement that runs next, and that reports the refusal itself.
+
+    Raises:
+        CommandError: the query takes too many steps.
+        StateMachineFailed: SQLite failed on this host.
+    """
+    connection.text_factory = bytes
+    try:
+        with closing(connection.execute(*portable(sql, parameters))) as cursor:
+            yield from cursor
+    except sqlite3.Error as error:
+        found = refusal(error)
+        if not isinstance(found, CommandError) or found.reason == "too-long":
+            raise found from error
+    except (CommandError, sqlite3.Warning, ValueError, TypeError, OverflowError):
+        return
+    finally:
+        connection.text_factory = str
+        if len(sql) > LONG_TEXT:
+            forget_statements(connection)
 
 
 def _refusal_by_python(error: BaseException, sql: str, parameters: Parameters) -> Exception:

@@ -51,6 +51,16 @@ def tokens(sql: str) -> Iterator[str]:
     return (folded(each[0]) for each in _matches(sql))
 
 
+def outer_tokens(sql: str) -> Iterator[tuple[str, int, int]]:
+    """Yield the tokens that are not within parentheses, each with its start and end in `sql`."""
+    depth = 0
+    for each in _matches(sql):
+        depth -= each[0] == ")"
+        if depth <= 0:
+            yield folded(each[0]), *each.span()
+        depth += each[0] == "("
+
+
 def deferrals(sql: str) -> list[tuple[int, int]]:
     """Return the `(start, end)` offsets in `sql` of DEFERRED in each INITIALLY DEFERRED."""
     if not _INITIALLY.search(sql):

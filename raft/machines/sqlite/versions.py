@@ -13,10 +13,10 @@ from typing import Any, Final
 from raft.errors import StateMachineFailed
 
 LAST_SHARED: Final = 4
-NEWEST: Final = 5
+NEWEST: Final = 6
 
-VERSION_KEY: Final = b"builtin"
-"""The key of a note with an active version that has had the results of version 5."""
+VERSION_KEYS: Final = {5: b"builtin", 6: b"builtin6"}
+"""For each built-in version, the key of a note with an active version that has had its results."""
 
 
 class DefaultVersion:
@@ -42,7 +42,7 @@ def steps_of(machine: Any) -> Mapping[int, int]:
     # An own `apply` may rely on any result of version 4, such as the writes before its exception.
     if has_own_version(machine) or machine._needs_preview:
         return dict(machine.builtin_versions)
-    return {NEWEST: NEWEST}
+    return {version: version for version in VERSION_KEYS}
 
 
 def builtin_version(active: int, steps: Mapping[int, int]) -> int:
@@ -58,11 +58,16 @@ def refuse_other_results(
     own: Callable[..., Iterable[Any]], steps: Mapping[int, int], name: str
 ) -> None:
     """Raise `StateMachineFailed` if the class `name` would apply the database's log differently."""
-    for (note,) in own("SELECT value FROM _raft_notes WHERE key = ?", [VERSION_KEY]):
-        if builtin_version(active := int(note), steps) < NEWEST:
-            raise StateMachineFailed(
-                f"{name} has its own apply or version, and so would give the results of "
-                f"SQLiteDatabase's version {LAST_SHARED}, but this database has had those of "
-                f"version {NEWEST}; set builtin_versions = {{{active}: {NEWEST}}} in the class, "
-                f"and number its own changes from {active + 1}"
-            )
+    had = {
+        int(note): version
+        for version, key in VERSION_KEYS.items()
+        for (note,) in own("SELECT value FROM _raft_notes WHERE key = ?", [key])
+    }
+    if any(builtin_version(active, steps) < version for active, version in had.items()):
+        last = max(had)
+        raise StateMachineFailed(
+            f"{name} has its own apply or version, and so would give the results of "
+            f"SQLiteDatabase's version {builtin_version(last, steps)}, but this database has had "
+            f"those of version {had[last]}; set builtin_versions = {had} in the class, and number "
+            f"its own changes from {last + 1}"
+        )
