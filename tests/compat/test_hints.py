@@ -85,3 +85,14 @@ def test_a_recorded_dispute_lasts_until_a_majority_agrees():
         cluster.install("n1")
         assert cluster.nodes["n1"].components.integrity.dispute_end.is_recorded
         cluster.until(lambda: not hint.exists())
+
+
+def test_the_version_of_sqlite_is_recorded_with_its_two_indexes():
+    with Deployment(SQLiteDatabase, nodes=1) as cluster:
+        cluster.write(["execute", "CREATE TABLE t (a)"])
+        path = cluster.directory("n1") / "engine"
+        assert path.read_text() == f"{SQLiteDatabase.engine} 0 0\n"
+        path.write_text(f"{SQLiteDatabase.engine} 3 2\n")
+        cluster.install("n1")
+        engines = cluster.nodes["n1"].components.engines
+        assert (engines.foreign_end, engines.copy_end) == (3, 2)

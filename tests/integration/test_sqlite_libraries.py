@@ -2,6 +2,9 @@
 
 import signal
 import sqlite3
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 
 import pytest
@@ -133,3 +136,39 @@ def test_the_functions_of_the_other_library(other, tmp_path):
     words += ["tests/machines/test_sqlite_functions.py", "tests/compat/test_sqlite_log.py"]
     found = output_of(f"import pytest; raise SystemExit(pytest.main({words!r}))", other)
     assert "skipped" not in found
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("megabytes", [0, 200])
+def test_a_rolling_upgrade_under_writes_keeps_the_rows_equal(other, tmp_path, megabytes):
+    """With `-s`, it prints the longest write, which the guide to SQLite quotes."""
+    insert = ["execute", "INSERT INTO t (text) VALUES (quote(0.1 + 0.2)) RETURNING *"]
+    rows, seconds, is_done = [], [], threading.Event()
+
+    def write():
+        while not is_done.wait(0.02):
+            began = time.monotonic()
+            rows.extend(shop.client.write(insert)["rows"])
+            seconds.append(time.monotonic() - began)
+
+    with shop_of(tmp_path, {}, {}, {}) as shop, ThreadPoolExecutor() as pool:
+        shop.client.write(["execute", "CREATE TABLE t (id INTEGER PRIMARY KEY, text)"])
+        shop.client.write(["execute", "CREATE TABLE ballast (content)"])
+        for _ in range(megabytes):
+            shop.client.write(["execute", "INSERT INTO ballast VALUES (zeroblob(1000000))"])
+        writing = pool.submit(write)
+        try:
+            for id in shop.cluster.nodes:
+                shop.raft({}, "member", "can-stop", id, "--wait", 60)
+                shop.restart(id, other)
+                time.sleep(5)
+            assert until(lambda: not shop.client.leader_status()["problems"], 60)
+        finally:
+            is_done.set()
+        writing.result()
+        print(f"the longest of {len(rows)} writes took {max(seconds):.1f} s")
+        assert len({text for _, text in rows}) == 2
+        for address in shop.cluster.addresses:
+            with BlockingClient(address, timeout_seconds=60) as client:
+                found = client.read(["query", "SELECT * FROM t"], consistency="linearizable")
+                assert found["rows"] == rows

@@ -109,6 +109,13 @@ class Newcomers:
             return f"it has stopped: {report.failure}"
         if self.context.settings.hold:
             return "the leader runs with --hold, so nothing can be applied; restart it without"
+        engine = self.reports.network.identity.engine
+        if handshake and handshake.engine != engine and report.condition.engine_paused:
+            return (
+                f"it has {handshake.engine}, and must not run the commands of {engine}; install "
+                "that version, or stop the programs that write and run `raft snapshot` before the "
+                "join, or set node.allow_other_sqlite"
+            )
         if report.condition.machine_held:
             return "it runs with --hold and applies nothing; restart it without"
         return ""

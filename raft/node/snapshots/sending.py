@@ -162,8 +162,12 @@ class SendingSnapshots:
         return [
             each.index
             for each in self._transfers.values()
-            if each.acknowledged_bytes and not each.falls and each.peer not in self._failures
+            if each.acknowledged_bytes and not each.falls and not self.has_failed(each.peer)
         ]
+
+    def has_failed(self, peer: str) -> bool:
+        """Return whether the last transfer to `peer` has failed."""
+        return peer in self._failures
 
     def begin(self, start: out.StartSnapshot) -> None:
         """Send the newest snapshot to a peer whose next entry is compacted away.

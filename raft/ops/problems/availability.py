@@ -23,6 +23,13 @@ _OUTAGE_REMEDIES: Final = {
     "client-port": (CLIENT_PORT_REMEDY, ""),
     "slow": ("Check the disks and the load of those hosts, and the nodes' logs:", "iostat -x 1"),
     "expired": RENEWAL,
+    "engine": (
+        (
+            "Wait for the switch, or start the node that is named. If that node is lost, restart "
+            "the leader with allow_other_sqlite = true under [node]."
+        ),
+        "",
+    ),
     "held": ("When `raft skip` is done, start the nodes without --hold.", ""),
 }
 """The remedy for each kind of outage that is not caused by the members."""

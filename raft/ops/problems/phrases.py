@@ -14,8 +14,7 @@ from raft.transport.endpoints import readable
 LOST_MAJORITY: Final = '"When most nodes are permanently lost" in the manual'
 LOST_HOSTS: Final = 'the steps for lost hosts under "Back up and restore" in the manual'
 FINISH_SQLITE: Final = (
-    "Stop the programs that write, and finish the upgrade of SQLite by the steps of "
-    '"Replicate a SQLite database" in the manual.'
+    'Finish the upgrade of SQLite by the steps of "Replicate a SQLite database" in the manual.'
 )
 NEW_NODE: Final = "a new node (raft init --join) to replace it:"
 CLIENT_PORT_REMEDY: Final = (

@@ -117,8 +117,31 @@ def _different_engines(status: Status) -> Iterator[Problem]:
         named = ", ".join(f"{id} has {engine}" for id, engine in found.items())
         yield ENGINES.at(
             "",
-            f"{named}. The same statement may store different values.",
+            f"{named}. A node that differs from the leader pauses at the next write.",
             (FINISH_SQLITE, ""),
+        )
+
+
+ENGINE_PAUSED: Final = declare(
+    "engine-paused", "warning", 435, "{id} is paused because of its version of SQLite"
+)
+
+
+@check_running
+def _paused_engine(status: Status, member: MemberStatus) -> Iterator[Problem]:
+    if member.engine_paused:
+        consent = (
+            "To accept that it may store other rows, restart it with allow_other_sqlite = true "
+            "under [node]."
+        )
+        is_alike = member.engine == engines(status).get(status.leader or "")
+        wait = "Wait until it has received the leader's snapshot."
+        yield ENGINE_PAUSED.at(
+            member.id,
+            "It stores the log, but runs no command and answers no query, because its rows could "
+            "differ from those of the other nodes.",
+            (wait if is_alike else f"{FINISH_SQLITE} Or give it its former version again.", ""),
+            (consent, ""),
         )
 
 

@@ -147,6 +147,9 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     storage_full: Annotated[bool, _REPORTED("As in its own status.")] = False
     directory_lost: Annotated[bool, _REPORTED("As in its own status.")] = False
     machine_held: Annotated[bool, _REPORTED("As in its own status.")] = False
+    engine_paused: Annotated[
+        bool, _REPORTED("Whether it applies nothing because of its version of SQLite.")
+    ] = False
     database_damaged: Annotated[bool, _REPORTED("As in its own status.")] = False
 
     migration: Annotated[str, _DURABLE("rehearsing, rehearsed, running, or empty.")] = ""
