@@ -19,7 +19,7 @@ from raft.cli.cluster_options import Cluster, cluster_options_with, interruptibl
 from raft.cli.json_output import moment, print_result
 from raft.cli.key_options import key_options
 from raft.cli.progress import progress
-from raft.cli.tables import printable
+from raft.cli.tables import describe_cluster, printable
 from raft.cli.waiting import waiting
 from raft.client import RaftClient
 from raft.errors import BadConfiguration, OutcomeUnknown, RaftError, Timeout, WouldReplace
@@ -94,16 +94,33 @@ def backup(
     return 0
 
 
+def _check_source(found: Backup, source: str) -> None:
+    """Refuse a backup that is not of the cluster that --from-cluster names."""
+    if source not in filter(None, (found.meta.cluster, found.meta.cluster_id)):
+        raise click.ClickException(
+            f"{found.path} is a backup of the cluster {_source_of(found)}, not of {source}; "
+            "nothing was done"
+        )
+
+
+def _source_of(found: Backup) -> str:
+    return printable(found.meta.cluster or found.meta.cluster_id)
+
+
 def _refuse_if_foreign(cluster: Cluster, found: Backup, wait_seconds: float) -> None:
     """Refuse to replace data with another cluster's backup, since the address may be a mistake."""
     with waiting("a node", wait_seconds, cluster), cluster.connect() as client:
         status = client.status(timeout=wait_seconds)
-    # A recovery appends to the id.
+        if not status.get("cluster_id"):
+            status = client.leader_status(timeout=wait_seconds)
+    # Names may be equal by accident, so the ids decide. A recovery appends to the id.
     if len({str(it).partition("+")[0] for it in (status["cluster_id"], found.meta.cluster_id)}) > 1:
-        name = status.get("cluster") or status["cluster_id"]
+        theirs = describe_cluster(found.meta.cluster, found.meta.cluster_id)
+        ours = describe_cluster(str(status.get("cluster") or ""), str(status["cluster_id"]))
         raise click.ClickException(
-            f"{found.path} is a backup of another cluster; to replace the data of the cluster "
-            f"{name} with it, give --cluster {name}"
+            f"{found.path} is a backup of another cluster: it is of {theirs}, and this is {ours}. "
+            "Check the file and the address. If you do mean to replace this cluster's data with "
+            f"it, give --from-cluster {_source_of(found)}"
         )
 
 
@@ -138,6 +155,12 @@ def _verified_file(file: str, keys: Keyring) -> Iterator[tuple[str, Backup]]:
 @consent.consent_options
 @click.option("--replace", is_flag=True, help="Overwrite the cluster's existing state.")
 @click.option(
+    "--from-cluster",
+    "source",
+    metavar="NAME",
+    help="With --replace, accept a backup of the other cluster that has this name or id.",
+)
+@click.option(
     "--hold-timers",
     is_flag=True,
     help="Run no timer, schedule, pass or job of a Durable class until `raft timers release`.",
@@ -151,6 +174,7 @@ def restore(
     as_json: bool,
     wait_seconds: float,
     replace: bool,
+    source: str | None,
     hold_timers: bool,
     check: bool,
     yes: bool,
@@ -160,16 +184,18 @@ def restore(
     """Replace the state of a running cluster with the backup FILE.
 
     If the cluster already has data, --replace is required, and for another cluster's backup also
-    --cluster. The restore is atomic: either all nodes replace their state at the same log index, or
-    none does.
+    --from-cluster. Without --replace, the restore fails if a client writes meanwhile. The restore
+    is atomic: either all nodes replace their state at the same log index, or none does.
 
     FILE may be a pipe, or - for standard input. It is then copied to a temporary file first.
     """
     if check:
         return _verify(file, keys, as_json)
     with _verified_file(file, keys) as (path, found):
+        if source is not None:
+            _check_source(found, source)
         if replace:
-            if name is None:
+            if source is None:
                 _refuse_if_foreign(cluster, found, wait_seconds)
             consent.ask(cluster, yes, name, f"replace its entire state with {found.path}?", file)
         elif name is not None:
@@ -244,9 +270,9 @@ def describe_backup(found: Backup) -> str:
         # Its version is that of txraft's format, which a reader would take for the class's own.
         machine = "a replicated class"
     message = (
-        f"cluster {meta.cluster_id or 'without an id'} up to entry {meta.index} of term "
-        f"{meta.term}, {machine}, {found.size_bytes} bytes, taken {moment(meta.taken_at)} from "
-        f"{meta.server_id}"
+        f"cluster {describe_cluster(meta.cluster, meta.cluster_id)} up to entry {meta.index} of "
+        f"term {meta.term}, {machine}, {found.size_bytes} bytes, taken {moment(meta.taken_at)} "
+        f"from {meta.server_id}"
     )
     if found.key_id:
         message += f", encrypted with the key {found.key_id}"
@@ -257,5 +283,5 @@ def describe_backup(found: Backup) -> str:
 def facts(found: Backup) -> dict[str, object]:
     """Return the description of a backup as fields for JSON output."""
     keys = ("cluster_id", "index", "term", "machine", "machine_version", "taken_at", "server_id")
-    meta = {key: getattr(found.meta, key) for key in keys}
+    meta = {key: getattr(found.meta, key) for key in ("cluster", *keys)}
     return {"file": found.path, "size_bytes": found.size_bytes, "key_id": found.key_id, **meta}

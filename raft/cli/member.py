@@ -464,10 +464,7 @@ def join(
             "admin's certificate, such as admin.pem. Or run `raft member add` on a member's host "
             "or pod, with that member's --config"
         )
-    if not (is_typed("endpoints") or is_typed("context")):
-        # Only the file was given on the command line, so the cluster from the environment or the
-        # current context must match it.
-        evolve(cluster, expected=Expected(path, node.node.cluster)).verified()
+    evolve(cluster, expected=Expected(path, node.node.cluster)).verified()
     if old:
         consent.ask(cluster, yes, name, f"replace {old} with {node.node.id}?")
     elif name is not None:

@@ -36,3 +36,8 @@ def print_table(
     say(line(heads), bold=True)
     for at, row in enumerate(rows):
         say(line(row), colours[at] if colours else None)
+
+
+def describe_cluster(name: str, id: str) -> str:
+    """Return a cluster's name and id for a message. Either may be unknown, and is then empty."""
+    return printable(f"{name} (id {id})" if name and id else name or id or "without an id")

@@ -60,8 +60,9 @@ $further""")
 
 FIRST_MEMBERS = """\
 # The first members of the cluster, which must be the same in every node's file. They are used only
-# to bootstrap the cluster; afterwards `raft member` changes the members. Remove these lines once
-# the cluster is running, so that nodes which lose their data cannot bootstrap it again.
+# to bootstrap the cluster; afterwards `raft member` changes the members. A node records the
+# bootstrap beside this file, and then refuses to start without its data. If it cannot write there,
+# or if that directory does not last, remove these lines once the cluster is running.
 """
 
 JOINS = """\

@@ -28,6 +28,7 @@ Meta has these keys; a reader ignores others:
     machine_version  its version
     server_id        the node that provided the backup
     taken_at         by that node's clock, in seconds since 1970
+    cluster          the cluster's name; missing if it is not known
 """
 
 from __future__ import annotations
@@ -73,6 +74,7 @@ class BackupMeta(msgspec.Struct, frozen=True):
         machine_version: the state machine's version.
         server_id: the id of the node that provided the backup.
         taken_at: when it was taken, by that node's wall clock, in seconds since 1970.
+        cluster: the name of the cluster; empty if it is not known.
     """
 
     cluster_id: str
@@ -83,6 +85,7 @@ class BackupMeta(msgspec.Struct, frozen=True):
     machine_version: _Number
     server_id: str = ""
     taken_at: _Number = 0
+    cluster: str = ""
 
 
 _decode_meta = msgspec.msgpack.Decoder(BackupMeta).decode
@@ -90,7 +93,10 @@ _decode_meta = msgspec.msgpack.Decoder(BackupMeta).decode
 
 def encode_meta(meta: BackupMeta) -> bytes:
     """Encode `meta` for a backup's header."""
-    return msgspec.msgpack.encode(meta)
+    fields = msgspec.structs.asdict(meta)
+    if not meta.cluster:
+        del fields["cluster"]
+    return msgspec.msgpack.encode(fields)
 
 
 def decode_meta(content: bytes) -> BackupMeta:

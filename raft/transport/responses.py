@@ -69,6 +69,7 @@ RESPONSES: Final = {
             "client_address?": "text",
             "incarnations?": "text",
             "encryption?": "text",
+            "cluster?": "text",
         }
     ),
     "Write": Response({"results": "large_bytes", "index?": "integer"}, changes=True, is_batch=True),

@@ -123,12 +123,12 @@ def test_a_node_that_joins_founds_nothing(
     assert config.advertise.peers == "tcp:127.0.0.1:7004"
     assert config.advertise.clients == "tcp:127.0.0.1:8004"
     assert config.warnings == ()
-    own = ("--join", "5", "--host", "10.0.0.5", "--allow-plaintext")
+    own = ("--join", "5", "--cluster", "demo", "--host", "10.0.0.5", "--allow-plaintext")
     assert init(tmp_path / "own", *own) == 0
     text = (tmp_path / "own" / "node5.toml").read_text()
     assert 'peers = "tcp:7001"' in text
     assert "allow_plaintext = true" in text
-    two = ("--join", "6", "--host", "10.0.0.5", "--host", "10.0.0.6", "--allow-plaintext")
+    two = (*own, "--host", "10.0.0.6")
     assert init(tmp_path / "two", *two) == 2
     assert "give --host once" in capsys.readouterr().err
 
@@ -499,3 +499,20 @@ def test_a_value_that_looks_like_an_option_is_told_of_the_dashes(
     assert "after all options and --" in capsys.readouterr().err
     assert cli.run(["kv", "count", "--nonsense"]) == 2
     assert "after all options" not in capsys.readouterr().err
+
+
+def test_the_cluster_is_named_after_its_directory(tmp_path: Path) -> None:
+    names = []
+    for directory in ("orders", ".orders", "_orders", "生产", "测试", "x" * 80):
+        assert cli.run(["init", str(tmp_path / directory), "--nodes", "1"]) == 0
+        names.append(read_config(tmp_path / directory / "node1.toml").node.cluster)
+    assert names[0] == "orders"
+    assert len(set(names)) == len(names)
+
+
+def test_the_name_for_a_joining_node_is_not_guessed(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert cli.run(["init", str(tmp_path), "--join", "2"]) == 2
+    assert "give --cluster" in capsys.readouterr().err
+    assert not list(tmp_path.glob("*.toml"))

@@ -74,7 +74,8 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> Asked:
 
 
 @pytest.fixture
-def file(tmp_path: Path) -> Path:
+def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setattr(Cluster, "verified", lambda self: self)
     path = tmp_path / "d.toml"
     path.write_text(FILE)
     path.chmod(0o644)

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from raft.errors import StateMachineFailed
+from raft.formats.backup_file import verify
 from raft.machines.kv import KeyValueStore
 from raft.machines.sqlite import SQLiteDatabase
 from raft.node.snapshots.emptied import refuse_emptied
@@ -96,3 +97,15 @@ def test_the_version_of_sqlite_is_recorded_with_its_two_indexes():
         cluster.install("n1")
         engines = cluster.nodes["n1"].components.engines
         assert (engines.foreign_end, engines.copy_end) == (3, 2)
+
+
+def test_the_name_of_the_cluster_is_read():
+    with Deployment(Adder, nodes=1, cluster_name="sales") as cluster:
+        (cluster.directory("n1") / "cluster-name").write_bytes(b"orders\n")
+        cluster.install("n1")
+        assert cluster.nodes["n1"].status()["former_cluster"] == "orders"
+
+
+def test_a_backup_has_the_name_of_its_cluster():
+    found = verify(str(Path(__file__).with_name("named-1.backup")))
+    assert (found.meta.cluster, found.meta.server_id) == ("orders", "node1")

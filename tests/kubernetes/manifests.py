@@ -17,8 +17,9 @@ HEAD = """\
 """
 RESIZING = """\
 #
-# Remove "--bootstrap" after the first apply, so that no later one replaces lost data with an empty
-# cluster.
+# No apply makes a cluster, so that none replaces lost data with an empty one. When the first pods
+# run, do that once:
+#     kubectl exec raft-0 -- python /etc/raft/cluster.py grow 3 --bootstrap
 #
 # To resize, change both `replicas` and the number after "grow". Before you lower them to N, run:
 #     kubectl exec raft-0 -- python /etc/raft/cluster.py shrink N

@@ -334,6 +334,11 @@ def test_a_tool_that_sees_only_installs_makes_no_cluster_and_repeats_the_job(too
     assert (is_hook, job["ttlSecondsAfterFinished"] == 0) == (tool == "argocd", tool == "kubectl")
 
 
+def test_a_tool_that_cannot_see_the_cluster_makes_none_with_the_default_values():
+    (job,) = (each for name, each in objects().items() if name.startswith("Job/raft-members"))
+    assert job["spec"]["template"]["spec"]["containers"][0]["args"] == ["grow", "3"]
+
+
 def test_argo_cd_keeps_the_backups_and_runs_the_hooks_around_the_common_wave():
     wave = "argocd.argoproj.io/sync-wave"
     common = f"--set-json=commonAnnotations={json.dumps({wave: '5'})}"

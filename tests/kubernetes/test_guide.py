@@ -127,7 +127,9 @@ def test_volumes_outlive_the_release_and_a_backup_outlives_the_volumes(operator)
     operator.apply_without_waiting()
     operator.awaits_bootstrap()
     operator.run("helm uninstall raft --wait")
-    operator.follow("apply", "restore")
+    operator.follow("apply")
+    assert "--from-cluster orders" in operator.attempt(BLOCKS["restore"]).stdout
+    operator.run(f"{BLOCKS['restore'].strip()} --from-cluster orders")
     operator.start_writer()
     operator.sees_all_writes(may_have_failed=True)
     assert operator.leader()["cluster_id"] != id
@@ -263,5 +265,8 @@ def test_two_namespaces_have_different_ids_even_with_the_plain_manifest(operator
     for each in operator, staging:
         each.follow("secret")
         (each.directory / "plain.yaml").write_text(plain_manifest())
-        each.run("kubectl apply -f plain.yaml; kubectl rollout status statefulset/raft")
+        each.run("kubectl apply -f plain.yaml")
+        each.awaits_bootstrap()
+        each.follow("bootstrap")
+        each.run("kubectl rollout status statefulset/raft")
     assert operator.leader()["cluster_id"] != staging.leader()["cluster_id"]

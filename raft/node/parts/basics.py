@@ -35,6 +35,8 @@ class Basics:
     """Whether the node runs the key-value store only because its file names no state machine."""
     machine_files = 2
     """The result of `machine_files` before the state machine was made, or the largest one."""
+    bootstrap_record = ""
+    """The path of the bootstrap record, if the node's file has `[[members]]`."""
     machine_module = "raft"
     """The module of the application's class, whose package may log at the level INFO."""
     advertised_client_address = ""

@@ -12,6 +12,7 @@ from raft.node.encryption import ClusterEncryption
 from raft.node.integrity.divergence import DivergenceWatch
 from raft.node.members.bootstrap import BootstrapWatch
 from raft.node.members.changes import Changes
+from raft.node.members.cluster_records import ClusterRecords
 from raft.node.members.connections import Connections
 from raft.node.members.directory_checks import ClonedDirectories, KnownStarts
 from raft.node.members.known_members import KnownMembers
@@ -38,6 +39,7 @@ class Membership:
         context, network, replication = shared.context, shared.network, shared.replication
         self._context, self._directory = context, shared.directory
         self.founding = BootstrapWatch(context)
+        self.records = ClusterRecords(context, shared.directory, shared.basics.bootstrap_record)
         self.clones = ClonedDirectories(context.clock, network)
         store = partial(shared.directory.write_hint, hints.ADDRESSES)
         self.relocation = Relocation(context, network, store)
@@ -84,6 +86,7 @@ class Membership:
         """Follow a change of the members or of their addresses."""
         self.members.update()
         self.relocation.update()
+        self.records.update()
 
     def stop(self) -> None:
         """Cancel the timer of the bootstrap."""

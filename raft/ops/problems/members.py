@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+from collections import Counter
 from collections.abc import Iterator
 from shlex import quote
 from typing import Final
@@ -17,6 +18,7 @@ from raft.ops.problems.phrases import (
     NEW_NODE,
     address,
     join_command,
+    names,
     remaining_tolerance,
     replace_command,
     start_command,
@@ -214,4 +216,30 @@ def _moved(_: Status, member: MemberStatus) -> Iterator[Problem]:
                 "If it has moved, and is no copy of a host that still runs, register that:",
                 shlex.join(["raft", "member", "move", id, *map(readable, filter(None, addresses))]),
             ),
+        )
+
+
+CLUSTER_NAME: Final = declare("cluster-name", "warning", 265, "{id} has another cluster name")
+
+
+@check
+def _cluster_names(status: Status) -> Iterator[Problem]:
+    given = {each.id: each.cluster for each in status.running if each.cluster}
+    counts = Counter(given.values())
+    usual = max(counts, key=counts.__getitem__, default="")
+    others = names([id for id in given if given[id] == usual]) if given else ""
+    for id in (id for id in given if given[id] != usual):
+        yield CLUSTER_NAME.at(
+            id,
+            f"Its file calls the cluster {given[id]}, but that of {others} calls it {usual}. So "
+            "--cluster and the name in a backup depend on which node answers.",
+            ("Write the same node.cluster into all files, and restart the changed nodes.", ""),
+        )
+    if status.former_cluster and given.get(status.id, usual) == usual:
+        yield CLUSTER_NAME.at(
+            status.id,
+            f"Its file calls the cluster {status.cluster}, but its data was last used under the "
+            f"name {status.former_cluster}.",
+            ("If that is a mistake, correct node.cluster or node.data_directory.", ""),
+            ("If you have renamed the cluster, restart the node once more to end this.", ""),
         )

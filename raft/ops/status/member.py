@@ -69,6 +69,7 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     engine: Annotated[
         str | None, _MEMBER("Its version of SQLite, if that is the state machine.")
     ] = None
+    cluster: Annotated[str | None, _MEMBER("The cluster's name in its file, or null.")] = None
     encrypts: Annotated[
         bool | None, _MEMBER("Whether it encrypts its new files; null if that is not known.")
     ] = None

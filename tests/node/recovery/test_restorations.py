@@ -467,3 +467,31 @@ def test_the_command_checks_before_it_asks_anybody(
     path.write_bytes(path.read_bytes() + b"!")
     assert main.run(("restore", str(path), "--to", "tcp:127.0.0.1:1")) == 1
     assert "extra bytes follow" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("moment", ["between the chunks", "before the end", "in the end's turn"])
+@ensureDeferred
+async def test_without_replace_a_write_stays_and_the_restore_fails(
+    nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, moment: str
+) -> None:
+    path, writes = tmp_path / "backup", []
+    (former,) = await nodes.found("x")
+    await former.write(["set", "old", 1])
+    await former.backup(str(path))
+    (node,) = await nodes.found("a")
+    name = "chunk" if moment == "between the chunks" else "end"
+    original = getattr(Restorations, name)
+
+    async def after_a_write(self: Restorations, *arguments: Any) -> Any:
+        writes.append(node.write(["set", "new", 2]))
+        if moment != "in the end's turn":
+            await until(lambda: writes[-1].called)
+        return await original(self, *arguments)
+
+    monkeypatch.setattr(Restorations, name, after_a_write)
+    with pytest.raises(WouldReplace, match="while the backup was being sent"):
+        await node.restore(str(path))
+    await gatherResults(writes)
+    assert (await node.read(["get", "new"]), await node.read(["get", "old"])) == (2, None)
+    assert node.replica.restorations.current is None
+    await nodes.stop()

@@ -4,10 +4,13 @@
 {{- end }}
 
 {{/* Not empty if this revision may make a new cluster: in an install, and in the repetition of one
-     that has failed. Empty pods alone do not show that, because their data may have been lost. */}}
+     that has failed. Empty pods alone do not show that, because their data may have been lost.
+     Under Argo CD and `helm template`, each deploy looks like an install. There `lookup` returns
+     nothing, and not even an empty list. */}}
 {{- define "txraft.bootstraps" -}}
 {{- $name := include "txraft.name" . }}
-{{- if eq (include "txraft.deployedWith" .) "helm" }}
+{{- $seesCluster := lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}
+{{- if and $seesCluster (eq (include "txraft.deployedWith" .) "helm") }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- if and (dig "metadata" "annotations" "txraft/bootstrap" "" .) (not .status.readyReplicas) }}
 {{- $created := .metadata.creationTimestamp }}
