@@ -155,6 +155,8 @@ def start_once(node: Node, writes: int) -> tuple[float, float]:
     """Start and kill the node; return the seconds until its first read, and its CPU time."""
     key, value = written(writes - 1) if writes else ("key", None)
     shutil.rmtree(node.data_directory)
+    for record in node.data_directory.parent.glob("*.bootstrapped"):
+        record.unlink()
     if writes:
         shutil.copytree(killed_copy(node), node.data_directory)
         # Otherwise the start's first fsync would wait for the copy.

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Any
@@ -36,7 +38,9 @@ from raft.errors import (
     ConfigurationAbandoned,
     ConfigurationInProgress,
     NotFound,
+    OutcomeUnknown,
     RaftError,
+    Superseded,
     Timeout,
 )
 from raft.ops.status.member import GONE
@@ -49,6 +53,7 @@ if TYPE_CHECKING:
 WAIT_SECONDS = 60.0
 CONNECT_SECONDS = 3.0
 POLL_SECONDS = 0.5
+MOST_REPEATS = 5
 
 Change = Callable[["RaftClient", float], Awaitable[None]]
 
@@ -67,20 +72,28 @@ def member() -> None:
 member.add_command(can_stop)
 
 
-def changed(cluster: Cluster, change: Change, wait_seconds: float, newcomer: str = "") -> bool:
+def changed(
+    cluster: Cluster,
+    change: Change,
+    wait_seconds: float,
+    newcomer: str = "",
+    old: str = "",
+    as_learner: bool = False,
+) -> bool:
     """Carry out one membership change; raise an error with advice if it fails.
 
     Without `newcomer` the result is always False.
 
     If `newcomer` is the id of an added node, verify that the leader is connected to it, and return
-    whether it is a learner.
+    whether it is a learner. `old` is the member that it replaces. If the same change is in progress
+    already, wait for that.
     """
-    is_limited = is_typed("wait_seconds")
+    is_limited, deadline = is_typed("wait_seconds"), time.monotonic() + wait_seconds
 
     async def work(client: RaftClient) -> int:
         """Return 1 if the newcomer is still catching up, and 0 if the change is complete."""
         try:
-            await change(client, wait_seconds)
+            await (_repeated(change) if newcomer else change)(client, wait_seconds)
         except Timeout as error:
             if not error.appended:
                 raise
@@ -88,8 +101,13 @@ def changed(cluster: Cluster, change: Change, wait_seconds: float, newcomer: str
                 return 1
             otherwise = f"{error} The change may still be in progress: see raft member list."
             raise click.ClickException(await _describe_joining(client) or otherwise) from error
-        except ConfigurationInProgress as error:
-            if joining := await _describe_joining(client):
+        except (ConfigurationInProgress, BadConfiguration) as error:
+            # A member that is replacing itself is refused as one that has its data.
+            is_busy = isinstance(error, ConfigurationInProgress)
+            may_wait = newcomer and not as_learner and (is_busy or old == newcomer)
+            if may_wait and await _is_under_way(client, newcomer, old):
+                return 1
+            if is_busy and (joining := await _describe_joining(client)):
                 raise click.ClickException(f"nothing was done, because {joining}") from error
             raise
         return 0
@@ -100,7 +118,7 @@ def changed(cluster: Cluster, change: Change, wait_seconds: float, newcomer: str
             with waiting(what, wait_seconds, cluster):
                 is_catching_up = run(cluster, work)
             if is_catching_up:
-                _await_vote(cluster, newcomer, wait_seconds)
+                _await_vote(cluster, newcomer, wait_seconds, deadline if is_limited else math.inf)
     except ConfigurationAbandoned as error:
         # After a colon comes the node's own error.
         if "reachable" in error.reason.partition(":")[0]:
@@ -114,6 +132,32 @@ def changed(cluster: Cluster, change: Change, wait_seconds: float, newcomer: str
     return bool(newcomer) and _await_connection(cluster, newcomer)
 
 
+def _repeated(change: Change) -> Change:
+    """Return `change`, sent again if its leader is lost. Adding a node twice does no harm."""
+
+    async def repeated(client: RaftClient, seconds: float) -> None:
+        deadline = time.monotonic() + seconds
+        for _ in range(MOST_REPEATS):
+            with suppress(OutcomeUnknown, Superseded):
+                return await change(client, seconds)
+            seconds = max(POLL_SECONDS, deadline - time.monotonic())
+        return await change(client, seconds)
+
+    return repeated
+
+
+async def _is_under_way(client: RaftClient, newcomer: str, old: str) -> bool:
+    """Return whether the leader is giving `newcomer` a vote in place of `old`, or has done so."""
+    try:
+        status: Any = await client.leader_status()
+    except RaftError:
+        return False
+    roles = {each["id"]: each["role"] for each in status["members"]}
+    if old == newcomer:
+        return roles.get(newcomer) == "joining"
+    return roles.get(newcomer) in ("joining", "voter") and old not in (status["target"] or roles)
+
+
 async def _joining(client: RaftClient) -> dict[str, Any]:
     """Return the member for which a membership change is waiting; empty if that is not known."""
     try:
@@ -123,17 +167,18 @@ async def _joining(client: RaftClient) -> dict[str, Any]:
     return next((each for each in status["members"] if each["role"] == "joining"), {})
 
 
-def _await_vote(cluster: Cluster, id: str, wait_seconds: float) -> None:
+def _await_vote(cluster: Cluster, id: str, wait_seconds: float, limit: float) -> None:
     """Wait until the joining node `id` votes. The leader ends a join that makes no progress.
 
     Raises:
-        click.ClickException: the join was cancelled, or no leader has shown it for `wait_seconds`.
+        click.ClickException: the join was cancelled, no leader has shown it for `wait_seconds`, or
+            the monotonic clock has reached `limit`.
     """
     message = f"{id} is still catching up. To cancel the change, stop that node."
     click.echo(printable(message), err=True)
     deadline = time.monotonic() + wait_seconds
     with cluster.connect() as client:
-        while time.monotonic() < deadline:
+        while time.monotonic() < min(deadline, limit):
             time.sleep(POLL_SECONDS)
             try:
                 status: Any = client.leader_status()
@@ -250,7 +295,8 @@ def _change(
             newcomer = given["id"] if name not in ("remove", "move", "demote") else ""
             if not newcomer and is_typed("timeout_seconds") and not is_typed("wait_seconds"):
                 wait_seconds = cluster.timeout_seconds
-            changed(cluster, function(**given), wait_seconds, newcomer)
+            old, as_learner = given.get("old", ""), name == "add-learner"
+            changed(cluster, function(**given), wait_seconds, newcomer, old, as_learner)
             text = "{id} has joined again." if given.get("old") == given["id"] else success
             print_result(as_json, text.format(**given), change=name, id=given["id"])
             if name == "move":
@@ -330,7 +376,7 @@ def replace(old: str, id: str, peers: str, clients: str) -> Change:
     removed in the same membership change. If ID is OLD, a member that has lost its data and runs
     with an empty directory is removed, and then added again.
     """
-    return lambda client, seconds: _replace(client, old, fields(id, peers, clients), seconds)
+    return lambda client, seconds: _replace_once(client, old, fields(id, peers, clients), seconds)
 
 
 async def _replace(client: RaftClient, old: str, new: dict[str, object], seconds: float) -> None:
@@ -448,7 +494,8 @@ def join(
     """Add the node that --config describes to a running cluster, through any member.
 
     Start the node first with `twistd raft --config FILE`; it then waits to be added. Its id and
-    addresses are read from that file. The other nodes' files need no change.
+    addresses are read from that file. The other nodes' files need no change. The command waits
+    through a change of the leader, and if you repeat it, it waits for the join that is in progress.
     """
     if learner and old:
         raise click.UsageError("give --learner or --replace, not both")
@@ -479,7 +526,7 @@ def join(
             await client.add(newcomer, seconds)
 
     # The node that replaces a learner is a learner too.
-    is_learner = changed(cluster, change, wait_seconds, node.node.id)
+    is_learner = changed(cluster, change, wait_seconds, node.node.id, old or "", learner)
     role = "learner" if learner or is_learner else "voter"
     print_result(
         as_json, f"{node.node.id} is a {role} of the cluster.", change="join", id=node.node.id

@@ -278,13 +278,13 @@ def test_a_backup_says_why_it_is_still_waiting(tmp_path, capsys, monkeypatch):
 
 @pytest.mark.integration
 @pytest_twisted.ensureDeferred
-async def test_the_backup_of_another_cluster_needs_the_name_of_this_one(node, tmp_path):
+async def test_the_backup_of_another_cluster_needs_the_name_of_that_one(node, tmp_path):
     with closing(InProcessCluster(KeyValueStore, nodes=1)) as other:
         other.run(other.client().backup(str(tmp_path / "other")))
     await node.write(["set", "order", "paid"])
     script = "raft backup ../own; for f in own other; do raft restore ../$f --replace --yes; done"
-    said, name = (await shell(node, script)).stderr, node.status()["cluster_id"]
-    assert str(said).count(f"give --cluster {name}") == 1
+    script = script.replace("--yes", f"--yes --cluster {node.status()['cluster_id']}")
+    (name,) = re.findall(r"give --from-cluster ([\w-]+)", str((await shell(node, script)).stderr))
     assert await node.read(["get", "order"]) == "paid"
-    await shell(node, f"raft restore ../other --replace --cluster {name}")
+    await shell(node, f"raft restore ../other --replace --from-cluster {name}")
     assert await node.read(["get", "order"]) is None

@@ -136,3 +136,14 @@ def test_using_a_context_warns_of_a_variable_that_goes_before_it(
     monkeypatch.setenv("RAFT_ENDPOINTS", "unix:/v")
     assert main.run(["context", "use", "prod"]) == 0
     assert "RAFT_ENDPOINTS is set" in capsys.readouterr().err
+
+
+def test_the_cas_beside_a_given_certificate_go_before_those_of_the_context(tmp_path: Path) -> None:
+    for name in ("prod", "staging"):
+        assert main.run(["certs", "init", str(tmp_path / name), "a", "--cluster", name]) == 0
+    prod, staging = (tmp_path / name / "tls/admin.pem" for name in ("prod", "staging"))
+    assert main.run(["context", "set", "prod", "-e", "unix:/p", "--certificate", str(prod)]) == 0
+    for given, trusted in ((staging, staging), (tmp_path / "alone.pem", prod)):
+        tls = chosen("--certificate", str(given)).tls
+        assert tls is not None
+        assert tls.authorities_file == str(trusted.with_name("authorities.pem"))

@@ -96,7 +96,7 @@ def test_the_advice_on_certificates_and_new_files(raft):
     follow(raft, "certs rollover pki --finish", "`raft certs renew`", "certs renew pki")
     raft("certs rollover pki --finish")
     follow(raft, "certs token peer/n t", "`raft certs issue`", "certs issue pki peer/n")
-    follow(raft, "init pki --join 2 --tls", "--cluster c")
+    follow(raft, "init pki --join 2 --tls", "--cluster", "init pki --join 2 --tls --cluster c")
     follow(raft, "init secured --host a.example", "--tls")
     follow(raft, "init plain --host a.example", "--allow-plaintext")
     follow(raft, "init plain --join 4", "--host", "init plain --join 4 --host b.example")

@@ -14,7 +14,13 @@ import pytest
 
 from raft.cli import main, member
 from raft.cli.cluster_options import Cluster
-from raft.errors import ConfigurationAbandoned, NotFound, Timeout
+from raft.errors import (
+    ConfigurationAbandoned,
+    ConfigurationInProgress,
+    NotFound,
+    OutcomeUnknown,
+    Timeout,
+)
 
 ADDRESSES = ("tcp:127.0.0.1:7004", "tcp:127.0.0.1:8004")
 NEWCOMER = {"id": "d", "peer_address": ADDRESSES[0], "client_address": ADDRESSES[1]}
@@ -293,3 +299,32 @@ def test_a_replacement_can_be_repeated(
     row = NEWCOMER | {"role": "voter", "connected": True}
     asked.answers["leader_status"] = {"members": [row] * is_member, "problems": []}
     assert main.run(("join", "-c", str(file), "--to", "x", "--replace", "a")) == code
+
+
+@pytest.mark.parametrize(
+    ("errors", "words", "target", "code"),
+    [
+        ([OutcomeUnknown()], [], [], 0),
+        ([OutcomeUnknown(), ConfigurationInProgress()], [], ["a", "d"], 0),
+        ([ConfigurationInProgress()], ["--wait", "9"], ["a", "d"], 0),
+        ([ConfigurationInProgress()], ["--replace", "a"], ["d"], 0),
+        ([ConfigurationInProgress()], ["--replace", "a"], ["a", "d"], 1),
+        ([ConfigurationInProgress()], ["--learner"], ["a", "d"], 1),
+    ],
+)
+def test_join_outlasts_its_leader_and_waits_only_for_the_same_change(
+    errors, words, target, code, asked, file, monkeypatch
+):
+    async def change(*_):
+        if left:
+            raise left.pop(0)
+
+    left, row = list(errors), {"id": "d", "role": "joining", "connected": True}
+    vars(asked).update(add=change, add_learner=change, replace=change)
+    asked.answers["leader_status"] = {"members": [row], "target": target}
+    ended = {"members": [row | {"role": "voter"}], "target": []}
+    ended |= {"commit_index": 5, "configuration_index": 5}
+    leader = SimpleNamespace(leader_status=lambda: ended)
+    monkeypatch.setattr(member, "POLL_SECONDS", 0)
+    monkeypatch.setattr(Cluster, "connect", lambda _: nullcontext(leader))
+    assert main.run(["join", "-c", str(file), "--to", "127.0.0.1:8001", *words]) == code

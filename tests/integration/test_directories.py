@@ -54,6 +54,8 @@ async def test_a_wiped_node_is_refused_and_joins_again(
     assert status is not None
     await terminate(cluster, wiped)
     shutil.rmtree(node.data_directory)
+    # As on a host where the node cannot write its bootstrap record.
+    node.config_path.with_name(f"{node.config_path.name}.bootstrapped").unlink()
     start = len(node.log)
     node.start()
     await wait_for_log(cluster, wiped, REJOIN, start)

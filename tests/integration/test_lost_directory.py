@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 import pytest_twisted
@@ -33,6 +34,7 @@ async def test_a_wiped_server_does_not_vote_and_says_what_to_do(
     wiped, witness = (id for id in cluster.nodes if id != leader)
     cluster.kill(wiped)
     shutil.rmtree(cluster.node(wiped).data_directory)
+    Path(f"{cluster.node(wiped).config_path}.bootstrapped").unlink()
     # With the leader gone, only the wiped one's vote could make another.
     cluster.kill(leader)
     written = len(cluster.node(wiped).log)

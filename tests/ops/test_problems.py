@@ -252,3 +252,23 @@ def test_a_low_quota_of_one_member_is_named_and_nothing_is_to_be_deleted():
     for member in status["members"][:2]:
         member["quota_bytes"] = 210_000
     assert problems(status)[0]["remedy"][0]["say"].startswith("Delete")
+
+
+@pytest.mark.parametrize(
+    ("kind", "meanwhile", "command"),
+    [
+        ("unreachable", {"target": ["a", "b", "d"]}, "raft join"),
+        ("refused", {"joint": True}, "raft member"),
+        ("moved", {"target": ["a", "b", "c", "d"]}, "raft member"),
+        ("snapshot", {"receiving_backup": True}, "raft snapshot"),
+    ],
+)
+def test_a_long_operation_postpones_the_commands_that_it_would_refuse(kind, meanwhile, command):
+    assert command in str(problems(status_with(kind)))
+    said = str(problems(status_with(kind) | meanwhile))
+    assert (command in said, "Wait for its end" in said) == (False, True)
+
+
+def test_no_join_is_advised_before_a_move_is_registered() -> None:
+    said = str(problems(status_with("moved") | {"voters": 2}))
+    assert ("raft join" in said, "raft member move" in said) == (False, True)

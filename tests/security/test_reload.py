@@ -118,3 +118,4 @@ async def test_an_emptied_access_file_keeps_the_former_rules(nodes, blank):
         node.tls.reload()
         assert len(node.tls._contexts.access.denied) == denied
         assert ("denied = []" in node.status()["tls"]["reload_error"]) is error
+        assert [each["kind"] for each in node.status()["problems"]] == ["access-file"] * error

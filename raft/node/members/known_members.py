@@ -197,7 +197,8 @@ class KnownMembers:
                 self._forget_returning(configuration)
             self._followed, self._beside = configuration, beside
             self._check_own_incarnation(configuration)
-            self._was_member |= context.id in configuration.ids
+            if (own := configuration.member(context.id)) is not None:
+                self._was_member = self._is_own(own)
             members = {m.id: m.peer_address for m in configuration.members if m.peer_address}
             # A node that this log has removed may be the leader by now, and needs replies.
             self.connections.update(members, beside)
@@ -230,9 +231,13 @@ class KnownMembers:
             or server.configuration.ids & {server.id}
         ):
             return False
-        return self._was_member or any(
-            each.member(self.context.id) for _, each in server.log.configurations
-        )
+        # A node that joins under a former member's id meets that member's removal in the log.
+        named = (each.member(self.context.id) for _, each in reversed(server.log.configurations))
+        last = next(filter(None, named), None)
+        return self._was_member if last is None else self._is_own(last)
+
+    def _is_own(self, member: Member) -> bool:
+        return member.incarnation in ("", self.context.identity.incarnation)
 
     def _log_removal(self) -> None:
         is_removed = self.is_removed

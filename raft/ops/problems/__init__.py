@@ -52,7 +52,7 @@ def problems(facts: Facts) -> list[Problem]:
     if reason := why_outside(status):
         return [reason]
     found = [each for check in CHECKS for each in check(status)]
-    return sorted(feasible(found), key=lambda each: list(KINDS).index(each["kind"]))
+    return sorted(feasible(found, status), key=lambda each: list(KINDS).index(each["kind"]))
 
 
 def verdict(facts: Facts) -> str:

@@ -160,14 +160,33 @@ def _third_voter(status: Status) -> tuple[str, str]:
     return "Start a third node, and let it join:", join_command(status)
 
 
-def feasible(found: list[Problem]) -> list[Problem]:
-    """Return the problems without their membership changes, if those lack a majority."""
-    if all(each["kind"] != "no-majority" for each in found):
-        return found
-    later = "Members cannot change without a majority. Regain it first, and check the status again."
+_CHANGES: Final = ("raft member", "raft join")
 
-    def without_changes(steps: list[dict[str, str]]) -> list[dict[str, str]]:
-        kept = [each for each in steps if not each["run"].startswith(("raft member", "raft join"))]
-        return steps if kept == steps else [*kept, {"say": later, "run": ""}]
 
-    return [{**each, "remedy": without_changes(each["remedy"])} for each in found]
+def feasible(found: list[Problem], status: Status | None = None) -> list[Problem]:
+    """Return the problems without the commands that the cluster would refuse at present."""
+    kinds = {each["kind"] for each in found}
+    if "no-majority" in kinds:
+        say = "Members cannot change without a majority. Regain it first"
+        found = _postponed(found, _CHANGES, say)
+    elif status is not None and (status.target or status.joint):
+        say = "A membership change is in progress, and no other can begin. Wait for its end"
+        found = _postponed(found, _CHANGES, say)
+    elif "moved" in kinds:
+        say = "No node can join while the log lacks a member's address. Register it first"
+        found = _postponed(found, ("raft join",), say)
+    if status is not None and status.receiving_backup:
+        say = "A restore is in progress, so no snapshot or backup can be taken. Wait for its end"
+        found = _postponed(found, ("raft snapshot", "raft backup", "raft restore"), say)
+    return found
+
+
+def _postponed(found: list[Problem], commands: tuple[str, ...], say: str) -> list[Problem]:
+    """Replace the steps that run one of `commands` with a step that says why they must wait."""
+    later = {"say": f"{say}, and check the status again.", "run": ""}
+
+    def without(steps: list[dict[str, str]]) -> list[dict[str, str]]:
+        kept = [each for each in steps if not each["run"].startswith(commands)]
+        return steps if kept == steps else [*kept, later]
+
+    return [{**each, "remedy": without(each["remedy"])} for each in found]

@@ -23,6 +23,7 @@ def expired_certificate(id: str) -> Problem:
 
 EXPIRES: Final = declare("expires", "warning", 560, "The certificate of {id} expires soon")
 RELOAD: Final = declare("reload", "warning", 590, "{id} cannot load its new certificates")
+ACCESS_FILE: Final = declare("access-file", "warning", 585, "{id} cannot load its new access file")
 
 
 @check
@@ -38,7 +39,10 @@ def _own_certificate(status: Status) -> Iterator[Problem]:
             "new connections."
         )
         yield EXPIRES.at(id, left, RENEWAL)
-    if tls["reload_error"]:
+    if tls.get("access_failed"):
+        say = "Correct the file; until then the node keeps its previous rules and certificates."
+        yield ACCESS_FILE.at(id, tls["reload_error"], (say, ""))
+    elif tls["reload_error"]:
         remedy = "Correct the file; until then the node keeps its previous certificates.", ""
         yield RELOAD.at(id, tls["reload_error"], remedy)
 

@@ -70,6 +70,10 @@ NO_CLUSTER: Final = declare("no-cluster", "warning", 220, "{id} belongs to no cl
 
 
 def _no_cluster(status: Status, id: str) -> Problem:
+    if status.leader:
+        effect = f"It is joining, and receives the cluster's state from {status.leader}."
+        wait = "Wait. If the leader cancels the join, `raft join` and the leader's log say why."
+        return NO_CLUSTER.at(id, effect, (wait, ""))
     return NO_CLUSTER.at(
         id,
         "It is waiting to be added to a cluster, and serves no clients.",

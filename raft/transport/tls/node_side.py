@@ -217,7 +217,7 @@ class NodeTls:
 
     def status(self) -> dict[str, object]:
         """Return the value of the key `tls` in the node's status."""
-        now, first = time.time(), self._contexts.first_to_end
+        now, first, access = time.time(), self._contexts.first_to_end, self._files.access
         return {
             "name": self.principal.uri,
             "expires_at": int(first.ends_at),
@@ -229,6 +229,7 @@ class NodeTls:
             },
             "reloads": self._reloads,
             "reload_error": self._error,
+            "access_failed": bool(access) and self._error.startswith(access),
             "allow_plaintext": self.allow_plaintext,
             "plaintext_connections": len(self.plaintext),
             "unauthorized": dict(self.unauthorized),
