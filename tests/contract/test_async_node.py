@@ -205,6 +205,7 @@ def test_remote_proxies_notice_that_the_cluster_has_begun_anew(run, tmp_path):
                         assert (await anext(one)).keys is None
                         assert (await asyncio.to_thread(next, other)).keys is None
                     shutil.rmtree(read_config(path).node.data_directory)
+                    os.unlink(f"{path}.bootstrapped")
 
     run(main)
 

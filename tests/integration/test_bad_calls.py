@@ -290,6 +290,8 @@ def test_reads_go_on_during_a_migration_and_the_state_before_it_can_be_restored(
     assert until(lambda: not backup.exists(), 30)
     node.destroy()
     backup.parent.rename(tmp_path / "migrated")
+    (record,) = tmp_path.glob("nodes/*.bootstrapped")
+    record.unlink()
     shop.deploy(FIRST)
     raft("restore", "-e", node.address, saved, "--replace")
     assert '"gone": "0"' in raft(
