@@ -25,6 +25,31 @@ def _ticks(_: Status, member: MemberStatus) -> Iterator[Problem]:
         yield TICKS.at("", f"{error}.", (remedy, ""))
 
 
+FAILED_COMMAND_SECONDS: Final = 3600
+FAILED_COMMAND: Final = declare(
+    "failed-command", "warning", 275, "A command has raised an exception in the last hour"
+)
+
+
+@check
+def _failed_command(status: Status) -> Iterator[Problem]:
+    age_seconds = status.failed_command_seconds
+    if age_seconds is not None and age_seconds < FAILED_COMMAND_SECONDS:
+        yield FAILED_COMMAND.at(
+            "",
+            f"The latest of {status.failed_command_count:,} is {status.failed_command}. What such "
+            "a command has changed before its exception stays changed, on all nodes.",
+            ("Check the data that the command has touched. `raft log show` lists it.", ""),
+            (
+                (
+                    "Let apply() check a command first, and raise CommandError for a bad one. That "
+                    'change needs a new version; see "Write a state machine" in the manual.'
+                ),
+                "",
+            ),
+        )
+
+
 OBSERVER: Final = declare(
     "observer", "warning", 350, "An observer or the leader's service fails on {id}"
 )
