@@ -1,8 +1,7 @@
-"""Tells the threads that run only txraft's code from all others, beside which no node forks.
+"""Tells the threads that run only txraft's code from those that run the application's.
 
-A fork drops the other threads' local objects, whose finalizers then run in the child before it is
-isolated. It also runs the handlers of C libraries, which may wait for ever for a call in another
-thread.
+The application's threads may change its objects at any time, and `os.fork` could harm them; see
+`raft.runtime.bare_fork`.
 """
 
 from __future__ import annotations

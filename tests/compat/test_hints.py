@@ -12,9 +12,12 @@ from raft.errors import StateMachineFailed
 from raft.formats.backup_file import verify
 from raft.machines.kv import KeyValueStore
 from raft.machines.sqlite import SQLiteDatabase
-from raft.node.snapshots.emptied import refuse_emptied
+from raft.node.snapshots.filled import Filled
 from raft.release import VERSION
 from raft.replica import Replica
+from raft.replica.check.columns import columns_of, named, shrunk, vanished
+from raft.storage.files import RealFiles
+from raft.storage.memory import MemoryStorage
 from tests.node.deployment import SELL, Adder, Deployment, Till
 
 
@@ -54,16 +57,28 @@ def test_the_state_machine_is_recorded(code, command, line):
         assert (cluster.directory("n1") / "state-machine").read_text() == f"{line}\n"
 
 
+@pytest.mark.parametrize("file", ["filled-1.json", "filled-2.json"])
 @pytest.mark.parametrize("is_same_code", [False, True])
-def test_the_filled_containers_are_read(is_same_code):
-    line = Path(__file__).with_name("filled-1.json").read_text()
+def test_the_filled_containers_are_read(is_same_code, file):
+    line = Path(__file__).with_name(file).read_text()
     directory = SimpleNamespace(path="data", read_hint={"filled": line}.get)
     replica = Replica(machine := Adder())
     machine.rows, replica.last_applied = {}, 6
-    code = bytes.fromhex(json.loads(line)[1]) if is_same_code else b"other"
+    code = json.loads(line)[1] if is_same_code else "other"
     refusal = pytest.raises(StateMachineFailed, match=r"up to 6 has items in self\.rows")
     with nullcontext() if is_same_code else refusal:
-        refuse_emptied(replica, {}, None, code, directory)
+        Filled(directory, None, code).refuse_emptied(replica, {})
+
+
+def test_the_columns_are_read(monkeypatch):
+    monkeypatch.setattr(RealFiles, "access", RealFiles.access)
+    line = Path(__file__).with_name("filled-2.json").read_text()
+    directory, storage = SimpleNamespace(read_hint={"filled": line}.get), MemoryStorage()
+    other, machine = Filled(directory, storage, "other").other_release(), type("Old", (), {})()
+    machine.rows = {name: {"name": name} for name in ("ada", "bob")}
+    now = columns_of(machine, (), other.in_snapshot.keys)
+    assert named(shrunk(other.in_snapshot, now)) == "self.rows[...]['phone']"
+    assert named(vanished(other.at_stop, now, ())) == "self.rows[...]['phone']"
 
 
 def test_the_addresses_are_recorded_as_their_hash():

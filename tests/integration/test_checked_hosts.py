@@ -1,11 +1,15 @@
-"""A node in an application's process checks its snapshots, unless a fork could harm a thread."""
+"""A node checks its snapshots in the processes of real applications, and harms none of them."""
 
 import json
+import os
 import subprocess
 import sys
+from contextlib import suppress
+from pathlib import Path
 
 import pytest
 
+from raft.runtime.bare_fork import bare_fork_obstacle
 from raft.testing.processes import ProcessCluster
 
 pytestmark = [
@@ -14,86 +18,161 @@ pytestmark = [
 ]
 
 PROGRAM = """
-import _thread, asyncio, json, os, sys, tempfile, threading
-from twisted.internet import task
+import asyncio, inspect, json, sys
+from urllib.request import ProxyHandler, build_opener
+from twisted.internet import task, threads
 from zope.interface import implementer
 import raft
 from raft.aio import AsyncNode
+from raft.runtime.own_threads import other_thread
 
-host, beside, path = sys.argv[1:]
-local, made, forks = threading.local(), threading.Event(), []
-os.register_at_fork(before=lambda: forks.append(1))
+fetch = lambda port: build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{port}/").read()
 
 @implementer(raft.IStateMachine)
 class Forgets:
-    total = 0
-    def apply(self, command, context): self.total += command
+    def __init__(self): self.rows, self.total = [], 0
+    def apply(self, command, context):
+        self.rows += [[number, "x" * 50] for number in range(command)]
+        self.total += command
     def query(self, query): return self.total
-    def snapshot(self): return [b"nothing"]
-    def restore(self, chunks): list(chunks)
+    def snapshot(self): return [json.dumps(self.rows).encode()]
+    def restore(self, chunks): self.rows = json.loads(b"".join(chunks))
 
-def keep_a_file(waits=True):
-    local.file = tempfile.NamedTemporaryFile(dir=".", prefix="spool")
-    made.set()
-    if waits:
-        threading.Event().wait()
-
-async def use(service, run):
-    if beside == "thread":
-        threading.Thread(target=keep_a_file, name="uploads", daemon=True).start()
-    elif beside == "bare thread":
-        _thread.start_new_thread(keep_a_file, ())
-    elif beside == "pool of queries":
-        service.reactor.getThreadPool().callInThread(keep_a_file, False)
-    if beside:
-        made.wait()
+async def use(service, run, request):
+    answers = [await request()]
     await run(service.when_leader())
-    await run(service.write(1))
+    await run(service.write(20_000))
     await run(service.take_snapshot().addErrback(lambda _: None))
-    await run(service.write(1))
-    status, total = service.status(), await run(service.read(None))
-    files = sum(each.startswith("spool") for each in os.listdir())
-    facts = status["snapshot_doubt"], status["snapshot_unchecked"], total, files, bool(forks)
+    answers.append(await request())
+    status = service.status()
+    facts = status["snapshot_doubt"], status["snapshot_unchecked"], answers, bool(other_thread())
     print(json.dumps(facts))
 
 async def in_twisted(reactor):
-    service = raft.make_node(path, machine=Forgets())
+    service = raft.make_node(sys.argv[1], machine=Forgets())
     service.startService()
-    await use(service, lambda call: call)
+    await use(service, lambda call: call, host(reactor))
     await service.stopService()
 
 async def in_asyncio():
-    async with AsyncNode(path, Forgets()) as node:
-        await use(node.service, node.run)
+    async with AsyncNode(sys.argv[1], Forgets()) as node:
+        await use(node.service, node.run, await host())
 
-asyncio.run(in_asyncio()) if host == "asyncio" else task.react(in_twisted)
+HOST
+
+asyncio.run(in_asyncio()) if inspect.iscoroutinefunction(host) else task.react(in_twisted)
 """
 
+ALONE = """
+def host(reactor):
+    return lambda: task.deferLater(reactor, 0, lambda: "ok")
+"""
 
-def facts_of(directory, host, beside):
+HOSTS = {
+    "an Agent": """
+from twisted.web import client, server, static
+def host(reactor):
+    root = static.Data(b"", "text/plain")
+    root.putChild(b"", static.Data(b"ok", "text/plain"))
+    port = reactor.listenTCP(0, server.Site(root), interface="127.0.0.1").getHost().port
+    async def request():
+        # A name is resolved in the reactor's thread pool.
+        response = await client.Agent(reactor).request(b"GET", b"http://localhost:%d/" % port)
+        return (await client.readBody(response)).decode()
+    return request
+""",
+    "adbapi": """
+from twisted.enterprise import adbapi
+def host(reactor):
+    pool = adbapi.ConnectionPool("sqlite3", "audit.db", check_same_thread=False)
+    async def request():
+        # In this mode, SQLite maps a file into shared memory.
+        await pool.runQuery("PRAGMA journal_mode = WAL")
+        await pool.runOperation("CREATE TABLE IF NOT EXISTS audit AS SELECT 1")
+        return (await pool.runQuery("PRAGMA integrity_check"))[0][0]
+    return request
+""",
+    "a QueueListener": """
+import logging.handlers, queue
+def host(reactor):
+    records, logger = queue.Queue(), logging.getLogger("shop")
+    logger.addHandler(logging.handlers.QueueHandler(records))
+    logging.handlers.QueueListener(records, logging.FileHandler("shop.log")).start()
+    async def request():
+        logger.warning("ok")
+        await threads.deferToThread(records.join)
+        lines.append("ok")
+        with open("shop.log") as file:
+            return file.read().split() == lines and "ok"
+    lines = []
+    return request
+""",
+    "the server of Prometheus": """
+import prometheus_client
+def host(reactor):
+    prometheus_client.Counter("orders", "Orders").inc()
+    port = prometheus_client.start_http_server(0, "127.0.0.1")[0].server_port
+    async def request():
+        return b"orders_total 1.0" in await threads.deferToThread(fetch, port) and "ok"
+    return request
+""",
+    "fastapi": """
+import fastapi, socket, uvicorn
+async def host():
+    app, listener = fastapi.FastAPI(), socket.create_server(("127.0.0.1", 0))
+    @app.get("/")
+    def plain(): return "ok"
+    server = uvicorn.Server(uvicorn.Config(app, log_level="error", lifespan="off"))
+    host.task = asyncio.create_task(server.serve([listener]))
+    async def request():
+        return json.loads(await asyncio.to_thread(fetch, listener.getsockname()[1]))
+    return request
+""",
+}
+
+
+def facts_of(directory, host, first=""):
     (node,) = ProcessCluster(directory, 1, settings={"request_timeout": 30}).nodes.values()
-    words = [sys.executable, "-c", PROGRAM, host, beside, node.config_path]
-    ran = subprocess.run(words, cwd=directory, capture_output=True, timeout=60, check=False)
+    words = [sys.executable, "-c", first + PROGRAM.replace("HOST", host), node.config_path]
+    ran = subprocess.run(words, cwd=directory, capture_output=True, timeout=90, check=False)
     assert ran.returncode == 0, ran.stderr.decode()
-    return json.loads(ran.stdout)
+    doubt, *rest = json.loads(ran.stdout)
+    return "back self.total" in doubt, *rest
 
 
-@pytest.mark.parametrize("host", ["twisted", "asyncio"])
-def test_a_host_without_threads_is_checked(tmp_path, host):
-    doubt, *rest = facts_of(tmp_path, host, "")
-    assert "back self.total" in doubt
-    assert rest == ["", 2, 0, True]
+@pytest.mark.parametrize("host", HOSTS)
+def test_a_forgotten_attribute_is_found_beside_real_threads(tmp_path, host):
+    if lacking := bare_fork_obstacle():
+        pytest.skip(f"needs {lacking}")
+    if host == "fastapi":
+        pytest.importorskip("fastapi")
+    assert facts_of(tmp_path, HOSTS[host]) == (True, "", ["ok", "ok"], True)
 
 
-@pytest.mark.parametrize(
-    ("host", "beside", "name"),
-    [
-        ("asyncio", "thread", "'uploads'"),
-        ("twisted", "bare thread", "another thread"),
-        ("twisted", "pool of queries", "PoolThread"),
-    ],
-)
-def test_a_host_with_a_thread_does_not_fork(tmp_path, host, beside, name):
-    doubt, unchecked, *rest = facts_of(tmp_path, host, beside)
-    assert name in unchecked
-    assert (doubt, rest) == ("", [2, 1, False])
+def test_it_is_found_under_a_limit_of_the_process(tmp_path):
+    limit = "import resource; resource.setrlimit(resource.RLIMIT_DATA, (200 << 20,) * 2)"
+    assert facts_of(tmp_path, limit + ALONE) == (True, "", ["ok", "ok"], False)
+
+
+@pytest.fixture
+def cgroup():
+    """Give a memory cgroup below that of this process."""
+    lines = [each.split(":") for each in Path("/proc/self/cgroup").read_text().splitlines()]
+    kind, own = max((kind, path) for _, kind, path in lines if kind in ("", "memory"))
+    group = Path("/sys/fs/cgroup", kind, own.lstrip("/"), f"txraft-test-{os.getpid()}")
+    try:
+        group.mkdir()
+        limit = group / ("memory.limit_in_bytes" if kind else "memory.max")
+        limit.write_text(str(160 << 20))
+    except OSError:
+        pytest.skip("needs the right to create a memory cgroup")
+    else:
+        yield group
+    finally:
+        with suppress(OSError):
+            group.rmdir()
+
+
+def test_it_is_found_in_a_container_with_less_than_three_times_the_memory(tmp_path, cgroup):
+    enter = f"import pathlib; pathlib.Path({str(cgroup)!r}, 'cgroup.procs').write_text('0')\n"
+    assert facts_of(tmp_path, ALONE, enter) == (True, "", ["ok", "ok"], False)

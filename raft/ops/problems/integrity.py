@@ -132,5 +132,21 @@ def _snapshot_doubt(_: Status, member: MemberStatus) -> Iterator[Problem]:
         yield SNAPSHOT_DOUBT.at(
             member.id,
             f"{doubt}. The node keeps a longer log for now. Backups have the same fault.",
-            ("Correct the class and deploy it, before the log reaches its bound.", ""),
+            ("Do that before the log reaches its bound.", ""),
+        )
+
+
+SNAPSHOT_UNCHECKED: Final = declare(
+    "snapshot-unchecked", "warning", 545, "The snapshots of {id} are not checked"
+)
+
+
+@check_running
+def _snapshot_unchecked(_: Status, member: MemberStatus) -> Iterator[Problem]:
+    if cause := member.snapshot_check_error:
+        yield SNAPSHOT_UNCHECKED.at(
+            member.id,
+            f"An attribute that snapshot() forgets would be lost without a warning: {cause}.",
+            ("Remove that cause, and try again:", f"raft snapshot {quote(member.id)}"),
+            ("Or set `check_snapshots = False` in the class, and rely on `raft replay`.", ""),
         )

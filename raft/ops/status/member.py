@@ -145,6 +145,9 @@ class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
     snapshot_bytes: Annotated[int | None, _REPORTED("As in its own status.")] = None
     snapshot_error: Annotated[str, _REPORTED("As in its own status.")] = ""
     snapshot_doubt: Annotated[str, _REPORTED("As in its own status.")] = ""
+    snapshot_check_error: Annotated[
+        str, _REPORTED("Its `snapshot_unchecked`, unless its class has turned the check off.")
+    ] = ""
     storage_full: Annotated[bool, _REPORTED("As in its own status.")] = False
     directory_lost: Annotated[bool, _REPORTED("As in its own status.")] = False
     machine_held: Annotated[bool, _REPORTED("As in its own status.")] = False

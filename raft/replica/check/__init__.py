@@ -2,5 +2,5 @@
 
 `attributes` says what counts as state, `checksums` describes it, and `verdict` compares the
 descriptions. Nodes and test tools share these. A node has no second instance, so `child` resets a
-forked copy to its `first_state`.
+forked copy to its `first_state`. `columns` compares the data of two releases instead.
 """

@@ -15,9 +15,9 @@ from raft.codec import Codec
 from raft.errors import UnknownCommand
 from raft.replica import Replica
 from raft.replica.machine import CommandContext, is_built_in
+from raft.replica.snapshot_format import read_chunks
 from raft.testing.machine_fault import MachineFault, first_difference, table
 from raft.testing.on_disk import disks_for
-from raft.testing.restore_check import read_chunks
 from raft.testing.states import States
 
 Release = tuple[Callable[..., Any], Codec]

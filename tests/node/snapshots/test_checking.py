@@ -18,7 +18,7 @@ from raft.formats.backup_file import verify
 from raft.machines.overlaid import Overlaid
 from raft.node.bounds import Bounds
 from raft.node.recovery import backups
-from raft.node.snapshots import checking, generator_wait, policy
+from raft.node.snapshots import checking, generator_wait, policy, snapshots
 from raft.runtime import forked
 from tests.node.running import Nodes, outcome, until
 from tests.replay.data import typed
@@ -247,6 +247,7 @@ async def test_a_backup_is_served_in_spite_of_a_doubt_with_a_warning(nodes, tmp_
 async def test_a_backup_warns_of_a_check_that_is_too_slow(nodes, monkeypatch, tmp_path, is_too_old):
     monkeypatch.setattr(forked, "IDLE_SECONDS", 60)
     monkeypatch.setattr(backups, "CHECK_SHARE", 0)
+    monkeypatch.setattr(checking, "MOST_POSTPONEMENTS", 0)
     node = await started(nodes, Hangs(), "a")
     taken = node.take_snapshot()
     if is_too_old:
@@ -321,11 +322,61 @@ async def test_a_snapshot_that_cannot_be_checked_counts(nodes, monkeypatch, tmp_
 
     if reason == "memory":
         monkeypatch.setattr(checking, "unused_bytes", lambda: 1 << 20)
+        monkeypatch.setattr(snapshots, "RETRY_SECONDS", 0)
     node = await started(nodes, Publishes(), "a")
     assert await node.take_snapshot() == node.replica.last_applied
     assert reason in node.status()["snapshot_unchecked"]
-    assert not problems(node)
+    expected = [] if reason == "check_snapshots" else ["snapshot-unchecked"]
+    await until(lambda: problems(node) == expected)
     assert not (tmp_path / "published").exists()
+
+
+def short_of_memory(monkeypatch, times):
+    left = [1 << 20] * times
+    monkeypatch.setattr(checking, "unused_bytes", lambda: left.pop() if left else 1 << 40)
+    monkeypatch.setattr(checking, "RETRY_SECONDS", 0)
+    monkeypatch.setattr(snapshots, "RETRY_SECONDS", 0)
+    return left
+
+
+@pytest.mark.parametrize("is_asked", [False, True])
+@pytest_twisted.ensureDeferred
+async def test_three_temporary_failures_do_not_let_a_snapshot_pass(nodes, monkeypatch, is_asked):
+    monkeypatch.setattr(checking.Checking, "check_first", lambda _: None)
+    short_of_memory(monkeypatch, 3)
+    node = await started(nodes, Forgets(), "a", bounds=Bounds(snapshot_entries=10))
+    if is_asked:
+        assert "back self.calls" in str(await outcome(node.take_snapshot()))
+    while not node.status()["snapshot_doubt"]:
+        assert node.status()["snapshot_error"] == ""
+        await node.write("a")
+    assert (node.status()["snapshot_index"], node.status()["snapshot_unchecked"]) == (0, "")
+
+
+@pytest.mark.slow
+@pytest_twisted.ensureDeferred
+async def test_the_check_after_a_start_is_repeated_until_it_has_a_verdict(nodes, monkeypatch):
+    monkeypatch.setattr(checking, "MOST_POSTPONEMENTS", 1)
+    monkeypatch.setattr(checking, "RECOVERY_SECONDS", 0)
+    short_of_memory(monkeypatch, 2)
+    node = await started(nodes, Forgets(), "a")
+    await until(lambda: "memory" in node.status()["snapshot_unchecked"])
+    await until(lambda: problems(node) == ["snapshot-doubt"])
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_lock_that_another_thread_holds_does_not_stop_the_check(nodes):
+    class Locked(Forgets):
+        def __init__(self):
+            self.rows, self.lock = {}, threading.Lock()
+
+        def restore(self, chunks):
+            with self.lock:
+                super().restore(chunks)
+
+    node = await started(nodes, machine := Locked(), "a")
+    with machine.lock:
+        assert "back self.calls" in str(await outcome(node.take_snapshot()))
 
 
 class RenamesItsKey(Counts):
@@ -380,3 +431,60 @@ async def test_new_code_that_leaves_a_container_empty_does_not_start(nodes, mach
 async def test_new_code_that_keeps_the_items_elsewhere_starts(nodes, machine):
     await (await started(nodes, Counts(), "a")).take_snapshot()
     assert (await restarted(nodes, machine())).serves
+
+
+ADA = "ada@example.org"
+
+
+class KeepsPhones(Counts):
+    def __init__(self):
+        self.rows, self.phones = {}, {}
+
+    def apply(self, command, context):
+        super().apply(command, context)
+        self.phones[command] = f"555-{context.index}"
+
+    def snapshot(self):
+        return [json.dumps(vars(self)).encode()]
+
+    def restore(self, chunks):
+        self.__init__()
+        vars(self).update(json.loads(b"".join(chunks)))
+
+
+@pytest.mark.parametrize("record", ["snapshot", "stop"])
+@pytest_twisted.ensureDeferred
+async def test_a_rollback_serves_and_keeps_the_data_of_the_newer_release(
+    nodes, monkeypatch, record
+):
+    node = await started(nodes, newer := KeepsPhones(), ADA)
+    if record == "snapshot":
+        await node.take_snapshot()
+        monkeypatch.setattr(node.components.snapshots.checking, "work", None)
+    for _ in range(2):
+        node = await restarted(nodes, Counts())
+        await node.when_ready()
+        await node.write("bob")
+        assert "lacks self.phones, in which" in str(await outcome(node.take_snapshot()))
+    node = await restarted(nodes, returned := KeepsPhones())
+    await node.when_ready()
+    assert await node.take_snapshot() == node.replica.last_applied
+    assert returned.phones[ADA] == newer.phones[ADA]
+    assert ADA not in (nodes.path / "a/filled").read_text()
+
+
+@pytest.mark.parametrize("step", ["declare", "delete"])
+@pytest_twisted.ensureDeferred
+async def test_one_step_accepts_a_deliberate_removal(nodes, step):
+    class Declares(Counts):
+        transient_attributes = ("phones",) if step == "declare" else ()
+
+    await (await started(nodes, KeepsPhones(), ADA)).take_snapshot()
+    node = await restarted(nodes, Declares())
+    if step == "delete":
+        await until(lambda: problems(node) == ["snapshot-doubt"])
+        (nodes.path / "a/filled").unlink()
+    await node.when_ready()
+    await node.write("bob")
+    assert await node.take_snapshot() == node.replica.last_applied
+    assert node.status()["snapshot_doubt"] == ""

@@ -7,25 +7,40 @@ import signal
 import socket
 import sqlite3
 import sys
+import tempfile
 import threading
-from contextlib import closing, suppress
+import time
+from contextlib import closing, nullcontext, suppress
+from functools import partial
+from operator import call
 from types import SimpleNamespace
 
 import pytest
 
-from raft.runtime import forked
-from raft.runtime.forked import Child, ChildFailed
-from raft.runtime.isolation import fork_obstacle
+from raft.runtime import bare_fork, forked
+from raft.runtime.forked import Child, ChildFailed, TemporaryFailure, fork_obstacle
 
 pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("forks")]
 
 
-def in_child(act, growth_bytes=1 << 30, timeout_seconds=20):
+@pytest.fixture(autouse=True, params=["", "uploads"], ids=["alone", "beside a thread"])
+def other_thread(request, monkeypatch):
+    """Choose the kind of fork, whatever threads earlier tests have left."""
+    if request.param and (lacking := bare_fork.bare_fork_obstacle()):
+        pytest.skip(f"needs {lacking}")
+    monkeypatch.setattr(forked, "other_thread", lambda: request.param)
+    monkeypatch.delitem(sys.modules, "grpc", raising=False)
+
+
+beside_a_thread = pytest.mark.parametrize("other_thread", ["uploads"], indirect=True)
+
+
+def in_child(act, growth_bytes=1 << 30, cpu_seconds=20):
     def work(given):
         act()
         yield b"done"
 
-    with closing(Child(work, growth_bytes, timeout_seconds)) as child:
+    with closing(Child(work, growth_bytes, cpu_seconds)) as child:
         return next(child)
 
 
@@ -49,7 +64,7 @@ def test_it_ends_at_a_file_even_if_the_code_catches_errors(tmp_path, way):
             with suppress(Exception):
                 acts[way]()
 
-        with pytest.raises(ChildFailed, match="used a file or a socket"):
+        with pytest.raises(ChildFailed, match="write a file or to use a socket"):
             in_child(act)
         assert file.read() == path.read_text() == "kept"
 
@@ -57,7 +72,7 @@ def test_it_ends_at_a_file_even_if_the_code_catches_errors(tmp_path, way):
 def test_it_sends_nothing_on_a_connection_of_its_parent():
     one, other = socket.socketpair()
     with one, other:
-        with pytest.raises(ChildFailed, match="used a file or a socket"):
+        with pytest.raises(ChildFailed, match="write a file or to use a socket"):
             in_child(lambda: one.send(b"child"))
         one.send(b"parent")
         assert other.recv(100) == b"parent"
@@ -75,7 +90,7 @@ def test_its_sqlite_does_not_delete_the_journal_of_its_parent(tmp_path):
 
 def test_its_memory_is_limited():
     assert in_child(lambda: bytearray(1 << 20), growth_bytes=64 << 20) == b"done"
-    with pytest.raises(ChildFailed, match="raised MemoryError"):
+    with pytest.raises(TemporaryFailure, match="raised MemoryError"):
         in_child(lambda: bytes(1 << 30), growth_bytes=64 << 20)
 
 
@@ -84,10 +99,10 @@ def test_a_child_that_waits_or_loops_is_given_up(monkeypatch):
         while True:
             pass
 
-    with pytest.raises(ChildFailed, match="has run for"):
-        in_child(loop, timeout_seconds=0.1)
+    with pytest.raises(TemporaryFailure, match="has computed for 1 s"):
+        in_child(loop, cpu_seconds=1)
     monkeypatch.setattr(forked, "IDLE_SECONDS", 0.1)
-    with pytest.raises(ChildFailed, match="has waited"):
+    with pytest.raises(TemporaryFailure, match="has waited"):
         in_child(threading.Event().wait)
 
 
@@ -99,14 +114,104 @@ def test_the_parent_may_ignore_its_children():
         signal.signal(signal.SIGCHLD, former)
 
 
-def test_some_processes_do_not_fork(monkeypatch):
-    # Earlier tests may have left threads.
-    monkeypatch.setattr("raft.runtime.isolation.other_thread", str)
-    monkeypatch.delitem(sys.modules, "grpc", raising=False)
-    with mmap.mmap(-1, 4096):
-        assert "shared memory" in fork_obstacle()
-    monkeypatch.setitem(sys.modules, "grpc", SimpleNamespace())
-    assert "gRPC" in fork_obstacle()
+def test_it_may_import_a_module_and_leaves_no_compiled_file(tmp_path, monkeypatch):
+    (tmp_path / "first_used_in_a_child.py").write_text("import os; os.environ['LOADED'] = '1'")
+    monkeypatch.syspath_prepend(tmp_path)
+    assert in_child(lambda: __import__("first_used_in_a_child")) == b"done"
+    assert os.listdir(tmp_path) == ["first_used_in_a_child.py"]
+
+
+def test_it_reads_shared_memory_but_cannot_change_it():
+    with mmap.mmap(-1, 4096) as shared:
+        assert in_child(lambda: shared[0]) == b"done"
+        with pytest.raises(ChildFailed, match="shared memory"):
+            in_child(lambda: shared.write(b"x"))
+        assert shared[0] == 0
+
+
+def test_a_child_that_gets_no_cpu_is_not_idle_and_a_killed_one_may_be_replaced(monkeypatch):
+    monkeypatch.setattr(forked, "IDLE_SECONDS", 0.1)
+    for ending in signal.SIGCONT, signal.SIGKILL:
+        with closing(Child(lambda given: [b"".join(given)], 1 << 30, 20)) as child:
+            os.kill(child._pid, signal.SIGSTOP)
+            child.send([b"done"], is_last=True)
+            (timer := threading.Timer(0.5, os.kill, (child._pid, ending))).start()
+            if ending == signal.SIGCONT:
+                assert next(child) == b"done"
+            else:
+                with pytest.raises(TemporaryFailure, match="was killed"):
+                    next(child)
+            timer.join()
+
+
+@beside_a_thread
+def test_the_local_objects_of_a_thread_are_not_finalized_for_the_parent(tmp_path):
+    local, is_made, may_end = threading.local(), threading.Event(), threading.Event()
+    one, other = socket.socketpair()
+
+    class Connection:
+        def __del__(self):
+            shared[0] += 1
+            os.write(one.fileno(), b"bye")
+
+    def serve():
+        local.spool = tempfile.NamedTemporaryFile(dir=tmp_path, prefix="spool")  # noqa: SIM115
+        local.audit = (tmp_path / "audit").open("w")
+        local.audit.write("once")
+        local.connection = Connection() if has_connection else None
+        is_made.set()
+        may_end.wait()
+        local.audit.close()
+        local.spool.close()
+
+    with one, other, mmap.mmap(-1, 4096) as shared:
+        for has_connection in False, True:
+            is_made.clear(), may_end.clear()
+            (thread := threading.Thread(target=serve)).start()
+            is_made.wait()
+            try:
+                with pytest.raises(ChildFailed) if has_connection else nullcontext():
+                    in_child(int)
+                assert len(list(tmp_path.glob("spool*"))) == 1
+            finally:
+                may_end.set()
+                thread.join()
+            assert (tmp_path / "audit").read_text() == "once"
+        assert (other.recv(100), shared[0]) == (b"bye", 1)
+
+
+@beside_a_thread
+def test_a_thread_that_has_asked_for_the_gil_does_not_hang_the_child(monkeypatch):
+    """The fork of a large heap lasts longer than the switch interval."""
+
+    def compute():
+        while not may_end.is_set():
+            sum(range(100))
+
+    class SlowFork(ctypes.PyDLL):
+        @property
+        def _Fork(self):
+            steps = [partial(self.usleep, 50_000), self["_Fork"]]
+            return partial(sum, map(call, steps))
+
+    monkeypatch.setattr(ctypes, "PyDLL", SlowFork)
+    may_end = threading.Event()
+    (thread := threading.Thread(target=compute)).start()
+    try:
+        assert [in_child(partial(time.sleep, 0.01)) for _ in range(3)] == [b"done"] * 3
+    finally:
+        may_end.set()
+        thread.join()
+
+
+@beside_a_thread
+def test_a_python_that_was_not_tested_does_not_fork_beside_threads(monkeypatch):
+    monkeypatch.setattr(bare_fork, "NEWEST_PYTHON", (3, 10))
+    with pytest.raises(ChildFailed, match=r"threads needs CPython 3\.10 or earlier"):
+        in_child(int)
+
+
+def test_a_process_with_gevent_does_not_fork(monkeypatch):
     patched = SimpleNamespace(is_anything_patched=lambda: True)
     monkeypatch.setitem(sys.modules, "gevent.monkey", patched)
     assert "gevent" in fork_obstacle()

@@ -1,0 +1,126 @@
+"""The three structures that a correct `restore` may build anew, in another form.
+
+They are an index without its emptied sets, a search tree of another shape, and a queue without the
+items before its head. Any other difference needs `transient_attributes`, because each further rule
+would also let some losses pass.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Any, NoReturn
+
+from raft.replica.check.attributes import attributes, container_size, fields, is_of_process
+from raft.replica.check.checksums import Checksums, checksum, is_record
+from raft.replica.machine import adapted
+from raft.replica.snapshot_format import read_chunks
+
+
+class OtherForms:
+    """The checksums that a state machine's attributes would have in their rebuilt forms."""
+
+    def __init__(self, machine: object, found: Checksums, is_exact: bool) -> None:
+        """Read the attributes that have a checksum in `found`."""
+        self._checksum = partial(checksum, machine=machine, is_exact=is_exact)
+        self._is_exact = is_exact
+        values = {name: it for name, it in attributes(machine).items() if name in found}
+        self._indexes = dict(self._without_empty_items(values))
+        self._queues = list(self._from_their_heads(values))
+        self._trees = {at: self._tree(it, machine) for at, it in values.items() if _is_object(it)}
+
+    def _without_empty_items(self, values: dict[str, Any]) -> Iterator[tuple[str, str]]:
+        for name, value in values.items():
+            if type(value) is dict and 0 in map(container_size, value.values()):
+                filled = {at: it for at, it in value.items() if container_size(it) != 0}
+                # Without a filled item, an index looks like an attribute that was forgotten.
+                yield from [(name, self._checksum(filled))] if filled else ()
+
+    def _from_their_heads(self, values: dict[str, Any]) -> Iterator[Checksums]:
+        heads = {name: it for name, it in values.items() if type(it) is int and it > 0}
+        for name, value in values.items():
+            for head, position in heads.items() if type(value) is list else ():
+                if position <= len(value):
+                    yield {name: self._checksum(value[position:]), head: "0"}
+
+    def _tree(self, value: object, machine: object) -> str:
+        """Describe a tree, or an object that holds its root, by the nodes from left to right."""
+        own = _in_order(value) or {
+            name: (_is_object(it) and _in_order(it)) or it for name, it in fields(value).items()
+        }
+        return checksum(own, machine, self._is_exact)
+
+    def rebuilt(self, machine: Any, restored: Checksums, differing: set[str]) -> set[str]:
+        """Return the `differing` attributes of a restored `machine` that have lost nothing.
+
+        This may call its `snapshot`, so the machine must serve no more.
+        """
+        values, found = attributes(machine), set()
+        for name in differing & self._indexes.keys():
+            # In a dict that is saved, a key with an empty value is data.
+            if self._indexes[name] == restored.get(name) and not is_saved(machine, name):
+                found.add(name)
+        for name in differing & self._trees.keys() & values.keys():
+            if _is_object(values[name]) and self._trees[name] == self._tree(values[name], machine):
+                found.add(name)
+        for queue in self._queues:
+            if queue.items() <= restored.items() and all(is_saved(machine, at) for at in queue):
+                found.update(queue)
+        return found
+
+
+def _is_object(value: object) -> bool:
+    kind: Any = type(value)
+    return is_record(kind) and not is_of_process(kind)
+
+
+def _in_order(root: object) -> list[dict[str, Any]]:
+    """Return the own values of a tree's nodes from left to right, or nothing if it is no tree.
+
+    A link is a field that holds only None and other nodes. The first link by name is the left one.
+    """
+    nodes, seen, others = [root], {id(root)}, set[str]()
+    for node in nodes:
+        for name, value in fields(node).items():
+            if type(value) is not type(root):
+                others.update(() if value is None else [name])
+            elif id(value) in seen:
+                return []
+            else:
+                seen.add(id(value))
+                nodes.append(value)
+    links = sorted(fields(root).keys() - others)
+    found: list[dict[str, Any]] = []
+    waiting: list[Any] = [root] if len(nodes) > 1 else []
+    while waiting:
+        if type(item := waiting.pop()) is dict:
+            found.append(item)
+        elif item is not None:
+            own = fields(item)
+            children = [own.pop(name, None) for name in links]
+            waiting += reversed([*children[:1], own, *children[1:]])
+    return found
+
+
+class _Unusable:
+    """A value that no library can save, not even by its `repr` or its `vars`."""
+
+    __slots__ = ()
+
+    def _refuse(self, *_: object) -> NoReturn:
+        raise TypeError
+
+    __reduce_ex__ = __repr__ = __bool__ = _refuse
+
+
+def is_saved(machine: Any, name: str) -> bool:
+    """Return whether `snapshot` uses an attribute. The state machine must serve no more."""
+    with suppress(Exception):
+        value = getattr(machine, name)
+        object.__setattr__(machine, name, _Unusable())
+        try:
+            return read_chunks(adapted(machine).snapshot()) is None
+        finally:
+            object.__setattr__(machine, name, value)
+    return True
