@@ -57,7 +57,9 @@ def raft_cluster(request: pytest.FixtureRequest) -> Iterator[InProcessCluster]:
                 request.node.user_properties.append((_RESIZED, formatEvent(event)))
 
     mark = request.node.get_closest_marker("raft_cluster") or pytest.mark.raft_cluster.mark
-    with InProcessCluster(*mark.args, **mark.kwargs) as cluster:
+    # The report of a failed test then has the text and the line of an exception in a command.
+    settings: dict[str, Any] = {"log_tracebacks": True, **mark.kwargs}
+    with InProcessCluster(*mark.args, **settings) as cluster:
         globalLogPublisher.addObserver(observer := cast("Any", collect))
         stop = pass_time_during_waits(cluster.advance)
         yield cluster

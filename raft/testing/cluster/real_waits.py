@@ -24,3 +24,16 @@ def pass_time_during_waits(advance: Callable[[float], None]) -> Callable[[], Non
 
     calls = [reactor.callLater(STEP_SECONDS, step)]
     return lambda: calls[0].cancel() if calls[0].active() else None
+
+
+def waiting_threads() -> str:
+    """Return a likely cause of a timeout if the real reactor has a thread pool, or else ""."""
+    reactor: Any = sys.modules.get("twisted.internet.reactor")
+    if getattr(reactor, "threadpool", None) is None:
+        return ""
+    return (
+        ". If the code waits for deferToThread: that needs the real reactor, which does not run "
+        "while the cluster advances simulated time. Await the code in a test of pytest-twisted "
+        "with the fixture raft_cluster, or let it call deferToThreadPool(reactor, "
+        "reactor.getThreadPool(), ...) with the reactor of its client"
+    )

@@ -8,7 +8,8 @@ Each line is one JSON object, and its `type` says which:
                up to it are known to be committed; key: see below
     entry      one for each entry, without gaps. index; term; checksum: the one in its record;
                error: the code, if it was refused; result: the result, or the error's facts
-    state      the state after the entry `index`: `state` has `method` and `parts`
+    state      the state after the entry `index`: `state` has `method` and `parts`. The last one of
+               a hand-written state machine also has `columns`; see `raft/replica/check/columns.py`
     end        the last line. sha256: of all lines before it, without their line ends
 
 `result` is left out if it is null. If JSON cannot hold it exactly, `packed` has its MessagePack in
@@ -40,6 +41,7 @@ from raft.errors import BadConfiguration
 from raft.formats.encryption import FileCipher
 from raft.formats.partial_files import open_partial, publish
 from raft.replica import Result
+from raft.replica.check.columns import Columns
 from raft.replica.outcomes import NOTHING
 from raft.security.keys import Keyring
 from raft.tools.replay.states import StateHash
@@ -100,11 +102,12 @@ class Entry(msgspec.Struct, tag="entry", omit_defaults=True):
         return self.error, self.packed or _pack(self.result)
 
 
-class State(msgspec.Struct, tag="state", frozen=True):
+class State(msgspec.Struct, tag="state", frozen=True, omit_defaults=True):
     """A line of a recording with the hash of the state after the entry `index`."""
 
     index: _Number
     state: StateHash
+    columns: Columns | None = None
 
 
 class _End(msgspec.Struct, tag="end", frozen=True):
