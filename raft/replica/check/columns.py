@@ -175,10 +175,14 @@ def named(columns: Iterable[str]) -> str:
 
 
 def words_of(machine: object) -> set[str]:
-    """Return the names and the string literals in the packages of a state machine's classes."""
+    """Return the names and the string literals in the modules of a state machine's classes.
+
+    Those of the functions that they import count too, and of the classes from the same package.
+    """
     classes = own_classes(machine)
-    packages = {kind.__module__.partition(".")[0] for kind in classes} - {"builtins"}
-    modules = (it for at, it in sys.modules.copy().items() if at.partition(".")[0] in packages)
+    packages = {kind.__module__.partition(".")[0] for kind in classes} - sys.stdlib_module_names
+    names = (it.__module__ for it in classes if it.__module__.partition(".")[0] in packages)
+    modules = map(sys.modules.get, names)
     # The values of a module's variables may be secrets, so only its code counts.
     waiting: list[Any] = [*classes, *(it for each in modules for it in own_fields(each).values())]
     seen, literals = set(), []
