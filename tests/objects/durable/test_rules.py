@@ -126,6 +126,49 @@ def test_another_member_of_an_enum_is_an_edited_default():
         deployed(source + "A", source + "B")
 
 
+PRICES = """
+CENTS = 1000
+LIST = {"standard": CENTS}
+@dataclass(frozen=True)
+class Price:
+    cents: int
+@dataclass(frozen=True)
+class Stamp:
+    cents: int
+    id: UUID = dataclasses.field(default_factory=uuid4)
+class App(Durable):
+    prices: """
+
+
+@pytest.mark.parametrize(
+    "field",
+    [
+        "dict[str, int] = {'standard': CENTS}",
+        "dict[str, int] = LIST",
+        "dict[str, int] = dict(standard=1000)",
+        "list[Price] = [Price(CENTS)]",
+        "int = CENTS",
+    ],
+)
+def test_an_edited_default_of_constants_and_records_is_refused(field):
+    with pytest.raises(BadConfiguration, match="make it the constant PRICES"):
+        deployed(PRICES + field, (PRICES + field).replace("1000", "1200"))
+
+
+@pytest.mark.parametrize("field", ["list[int] = [*range(1000, 1300)]", "Stamp = Stamp(1)"])
+def test_a_computed_default_that_differs_is_logged(field, caplog):
+    report_once.cache_clear()
+    deployed(PRICES + field, (PRICES + field).replace("1000", "1200"))
+    assert "prices is stored with its former default" in caplog.text
+
+
+def test_a_new_field_of_a_record_is_no_edit_of_a_default(caplog):
+    report_once.cache_clear()
+    first = PRICES + "Price = Price(1)"
+    deployed(first, first.replace("cents: int\n", "cents: int\n    tax: int = 0\n", 1))
+    assert "former default" not in caplog.text
+
+
 class Forbidden(Refusal): ...
 
 

@@ -1,7 +1,8 @@
 """Keeps the stored fields that this release lacks, or fails the command that would drop them.
 
 A record that was read gets its own back, wherever it is stored. A new record gets those of the one
-that it replaces under the same key, field or dict key. If a command replaces all items of a list,
+that it replaces under the same key or dict key. A record in a field of another record has no key,
+so it must equal its predecessor, or the command fails. If a command replaces all items of a list,
 each gets those of an equal former one. If it has read records of a class with newer fields, that
 needs an equal list whose former items are stored nowhere else. Elsewhere, a copy cannot be told
 from a new record for certain. So a command fails if it stores a new record, and
@@ -26,9 +27,18 @@ from typing import Any, NamedTuple
 
 from raft.objects.durable.values.marks import EXTRAS, without_marks
 from raft.objects.durable.values.models import nodes_in
-from raft.objects.durable.values.nodes import Dumping, Loading, Node, pack, report_once, unpack
+from raft.objects.durable.values.nodes import (
+    READING,
+    Dumping,
+    Loading,
+    Node,
+    pack,
+    report_once,
+    unpack,
+)
 from raft.objects.durable.values.records import Record
 from raft.objects.durable.values.shapes import Misfit
+from raft.objects.durable.values.unions import Union
 
 
 class Origin(NamedTuple):
@@ -85,16 +95,17 @@ class UnknownFields:
         self._equalled: dict[int, Origin] = {}
         """The records of each list that was read and replaced by an equal one, by their maps."""
         self._stored_origins: set[int] = set()
+        self._heirs: set[int] = set()
+        """The `id` of each map whose newer fields a new record has inherited."""
+        self._unlike: set[int] = set()
+        """Those among them whose new record is in a field, and may be an unrelated record."""
         self._displaced: object = None
         self._uncarried: set[int] = set()
 
     def note(self, node: Record, record: Any, plain: dict[str, Any]) -> None:
         """Remember a record that was read from `plain`."""
         fields = _foreign_in(node, plain)
-        newer = (it for it in node.newer if it in fields)
-        name = next(
-            (it for it in newer if not _is_default(fields[it], node.foreign[it].default)), ""
-        )
+        name = _newer_in(node, fields)
         origin = self.origins[id(record)] = Origin(node, record, fields, name, plain)
         self.recent.append(origin)
         self._read_classes.add(node.cls)
@@ -139,7 +150,7 @@ class UnknownFields:
         self._stored, self._new = set(), []
         self._replaced = []
         self._equalled = {}
-        self._stored_origins = set()
+        self._stored_origins, self._heirs, self._unlike = set(), set(), set()
 
     def begin_row(self, field: Any, content: object, old: Any) -> None:
         """Begin to encode a row that had the bytes `content`, and that replaces the plain `old`."""
@@ -148,6 +159,8 @@ class UnknownFields:
 
     def complete(self, node: Record, record: Any, plain: dict[str, Any], old: Any) -> None:
         """Add unknown fields to the `plain` form of `record`, which replaces the map `old`."""
+        if old and self._heirs:
+            self._compare_nested(node, record, old)
         if (origin := self.origins.get(id(record))) is not None:
             # Another place may have another class in the newer release.
             source, fields = origin.node, origin.fields
@@ -160,8 +173,22 @@ class UnknownFields:
             if old:
                 plain |= _foreign_in(node, old)
                 self._stored.add(id(old))
+                if _newer_in(node, old):
+                    self._heirs.add(id(old))
             elif (carried := node.carried_by(record)) is not None:
                 plain |= {at: each for at, each in carried.fields.items() if at in node.newer}
+
+    def _compare_nested(self, node: Record, record: Any, old: dict[str, Any]) -> None:
+        """Note the fields of `record` whose new records differ from those that they replace."""
+        for name, at, inner, _ in node.slots:
+            if heirs := self._heirs.intersection(map(id, _keyless_maps(inner, old.get(at)))):
+                value = record[name] if isinstance(record, dict) else getattr(record, name)
+                with suppress(Misfit):
+                    if _known_part(inner, value) == _known_part(
+                        inner, inner.load(old[at], READING)
+                    ):
+                        continue
+                self._unlike |= heirs
 
     def source_of(self, record: object) -> dict[str, Any] | None:
         """See `FieldKeeper`."""
@@ -247,6 +274,9 @@ class UnknownFields:
 
     def check(self) -> None:
         """Raise `Misfit`, with the field's name as its path, if a newer field would be dropped."""
+        for new in self._new if self._unlike else ():
+            if id(new.old) in self._unlike:
+                raise _lost(new.node, _newer_in(new.node, new.old), "drop or misplace", new.place)
         precious = [each for each in self.origins.values() if each.newer] if self._new else []
         precious += self._replaced
         dropped = {it.node.cls: it for it in precious if id(it.plain) not in self._stored}
@@ -259,13 +289,35 @@ class UnknownFields:
                 # It may be the same item, or a new one after the former was archived.
                 lost = self._equalled.get(id(new.old))
             if lost is not None:
-                name = f"{lost.node.cls.__name__}.{lost.node.foreign[lost.newer].names[-1]}"
-                raise Misfit(
-                    f"this command would drop {name}, which a newer release has stored",
-                    "run that release, or let the command change the stored record in place. If "
-                    f"the field is not needed again, write retired=['{name}'] in the class "
-                    "statement",
-                ).within(new.place)
+                raise _lost(lost.node, lost.newer, "drop", new.place)
+
+
+def _lost(node: Record, stored_name: str, verb: str, place: str) -> Misfit:
+    name = f"{node.cls.__name__}.{node.foreign[stored_name].names[-1]}"
+    return Misfit(
+        f"this command would {verb} {name}, which a newer release has stored",
+        "run that release, or let the command change the stored record in place. If the field is "
+        f"not needed again, write retired=['{name}'] in the class statement",
+    ).within(place)
+
+
+def _newer_in(node: Record, plain: dict[str, Any]) -> str:
+    """Return the name of a newer release's field that does not have its default, or ""."""
+    newer = (it for it in node.newer if it in plain)
+    return next((it for it in newer if not _is_default(plain[it], node.foreign[it].default)), "")
+
+
+def _keyless_maps(node: Node | None, plain: Any) -> Iterator[Any]:
+    """Yield the maps of the records in a stored value, except for those in lists and dicts."""
+    if isinstance(node, Union):
+        node, plain = node.member_of(plain)
+    if isinstance(node, Record) and type(plain) is dict:
+        yield plain
+        for each in node.slots:
+            yield from _keyless_maps(each.node, plain.get(each.stored_name))
+    elif node is not None and node.kind == "tuple" and type(plain) is list:
+        for item, part in zip(node.items, plain, strict=False):
+            yield from _keyless_maps(item, part)
 
 
 def _known_part(node: Node, value: object) -> bytes:
