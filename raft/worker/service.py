@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import sys
 import traceback
+from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
@@ -15,6 +16,7 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredList, succe
 from twisted.python.failure import Failure
 
 from raft.aio import AsyncItem
+from raft.blocking import BlockingItem
 from raft.client import RaftClient
 from raft.coordination import Coordination, Item
 from raft.coordination.deferreds import Signal, unheard
@@ -35,11 +37,13 @@ LONG_JOB_MINUTES: Final = 10
 
 
 class Settings(NamedTuple):
-    """The arguments of `Worker`."""
+    """The arguments of `Worker`, and what `raft worker` adds."""
 
     concurrency: int
     stop_seconds: float
     lease_seconds: float
+    note_threads: Callable[[int, int], None] = lambda _lease, _count: None
+    """Gets the lease's id and the number of jobs in threads, as each job begins and ends."""
 
 
 class WorkerService(Service):
@@ -79,6 +83,7 @@ class _Run:
             " s; if busy handlers delay that, raise Worker(lease_seconds=) or lower its concurrency"
         )
         self._reactor = client.reactor
+        self._note_threads, self._thread_count = settings.note_threads, 0
         self._is_stopping = self._has_given_up = self._has_stopped = False
         self._stopped = Signal()
         self._warned_at = -math.inf
@@ -151,7 +156,11 @@ class _Run:
             handler: Any = await context.run(Deferred.fromCoroutine, preparing)
             report = self._report_from_asyncio if handler.item_class is AsyncItem else self._report
             attempt = Attempt(handler, item, self._executor.session, report)
-            await self._executor.run(attempt, context)
+            self._count_threads(count := int(handler.item_class is BlockingItem))
+            try:
+                await self._executor.run(attempt, context)
+            finally:
+                self._count_threads(-count)
             if not attempt.has_succeeded and attempt.error is None:
                 raise CancelledError("the job's task was cancelled before its handler began")
             return attempt.error
@@ -161,6 +170,10 @@ class _Run:
         finally:
             if (reminder := self._reminders.pop(item)).active():
                 reminder.cancel()
+
+    def _count_threads(self, change: int) -> None:
+        self._thread_count += change
+        self._note_threads(self._coordination._shared.id, self._thread_count)
 
     def _remind(self, item: Item, minutes: int) -> None:
         if minutes:
