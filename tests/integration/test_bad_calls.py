@@ -273,7 +273,9 @@ def test_reads_go_on_during_a_migration_and_the_state_before_it_can_be_restored(
     shop.cluster.terminate()
     assert until(lambda: not node.running, 30)
     (tmp_path / "app.py").write_text(migrating())
-    assert "prices shrinks from 2 to 1" in raft("replay", "--config", node.config_path, "--migrate")
+    shown = raft("replay", "--config", node.config_path, "--migrate")
+    assert "prices shrinks from 2 to 1" in shown
+    assert "Gone from prices, for example:\n  prices[" in shown
     shop.deploy(migrating("wait_for('go')"))
     assert "reads go on" in shop.problem(node, "migrating")
     with pytest.raises(RaftError):

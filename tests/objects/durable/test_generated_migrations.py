@@ -5,8 +5,9 @@ The model:
 1. A table is a dict, and `self.former` has its rows from before that migration.
 2. `convert_rows` makes one row of each former row. Straight after `clear()`, it fills the table
    again. `row | {...}` is that former row with those changes, wherever it is stored.
-3. If the type has changed, the rows that the migration never stores are dropped. The table must
-   not look empty before the call of `self.former`, or deny a row that `convert_rows` brings in.
+3. No row is lost by omission. If the type has changed, the migration stores each former row, or
+   clears the table. The table must not look empty before the call of `self.former`, or deny a row
+   that `convert_rows` brings in.
 4. A field that the migration never names keeps its value, whatever a constructor does.
 5. No reference is broken at the end, and retired data is gone.
 """
@@ -46,13 +47,14 @@ class Model:
         strangers: the former keys under which another former row was then stored.
         is_mixed: whether such a row has got the changes of that key, and was not replaced since.
         denied: the waiting rows for which a step has looked.
+        is_lossy: whether an earlier migration has left waiting rows behind.
         is_deceived: whether the result depends on such a look.
     """
 
     def __init__(self, world, sees_waiting, goes_by_key):
         self.world, self.sees_waiting, self.goes_by_key = world, sees_waiting, goes_by_key
         self.archive, self.seen, self.link = {}, [], 3
-        self.has_asked = self.is_deceived = self.is_mixed = False
+        self.has_asked = self.is_lossy = self.is_deceived = self.is_mixed = False
         self.begin(world.first_rows())
         self.has_other_keys = "key" in world.edits
         if RETYPING.intersection(world.edits):
@@ -66,6 +68,7 @@ class Model:
 
     def next_migration(self):
         if self.has_asked or not self.waiting:
+            self.is_lossy |= bool(self.waiting)
             self.begin(self.fields())
 
     def fields(self):
@@ -162,7 +165,7 @@ class Model:
             self.denied.discard(key)
             if origin != key:
                 self.strangers.add(origin)
-            elif self.has_other_keys:
+            if self.has_other_keys:
                 self.waiting.pop(key, None)
 
     def reverse(self):
@@ -171,7 +174,7 @@ class Model:
 
     def result(self):
         is_broken = "reference" in self.world.edits and self.link not in (None, *self.rows)
-        if is_broken or self.is_mixed or (self.waiting and not self.has_asked):
+        if is_broken or self.is_mixed or self.waiting or self.is_lossy:
             raise MustFail
         return self.fields(), self.archive, self.seen
 
@@ -378,8 +381,8 @@ def test_the_recipes_of_the_guide_run_with_each_kind_of_row(row, edits):
     recipes = *RECIPES, *JOINING_RECIPES, *REBUILDING_RECIPES, *[["new keys"]] * (not edits)
     for steps in (each for each in recipes if is_sensible(world, each)):
         refusal = outcome(world, steps)
-        if row in ("pydantic", "salted", "aliased") and steps in REBUILDING_RECIPES:
-            assert "may change stored values" in refusal
+        if row in ("salted", "aliased") and steps in REBUILDING_RECIPES:
+            assert re.search("may change stored values|would reset pin", refusal)
         elif "in list" in row and (
             steps in RECIPES or (world.has_dicts and steps in REBUILDING_RECIPES)
         ):

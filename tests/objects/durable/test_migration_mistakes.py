@@ -60,7 +60,7 @@ def test_convert_rows_keeps_each_key(first):
         (CONVERT.format("Item(row['price'])"), "expected int", "items[(1, 'a')]"),
         ("convert_rows('items', dict)", "TypeError", ""),
         ("list(self.items); list(self.former('items'))", "it is empty until", ""),
-        ("list(self.former('items', typed=True))", "has stored no row", ""),
+        ("list(self.former('items'))", "has stored no row", ""),
     ],
 )
 def test_a_mistake_is_refused_with_its_row(first, body, text, row):

@@ -109,12 +109,12 @@ def test_former_rows_have_the_names_and_defaults_of_the_former_release(first):
         second,
         migrating(
             source.replace("Table[int, Order]", "Table[str, int]"),
-            "self.total = repr([(r, r.lines[0]['price']) for _, r in self.former('orders')])"
-            "; self.orders.clear()",
+            "self.total = repr([(dict(r.lines[0]), r.lines[0]['price'], r.lines[1]) "
+            "for _, r in self.former('orders')]); self.orders.clear()",
         ),
     )
     line = {"cost": "3", "secret": "hidden", "n": 5}
-    assert third.see("eval(self.total)") == [({"lines": [line, "0001-01-01"]}, "3")]
+    assert third.see("self.total") == f"[({line}, '3', datetime.date(1, 1, 1))]"
 
 
 @pytest.mark.parametrize(

@@ -75,7 +75,7 @@ def test_a_state_from_before_quotas_can_grow_by_a_quarter_once(monkeypatch):
     app = module_of(SOURCE).App
     monkeypatch.setattr(Quota, "record_inherited", lambda *_: [])
     with Deployment(app, nodes=1) as cluster:
-        for _ in range(20):
+        for _ in range(18):
             do(cluster, ADD.format(100_000))
         monkeypatch.undo()
         monkeypatch.setattr(

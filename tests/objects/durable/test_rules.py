@@ -298,6 +298,11 @@ def test_a_former_member_is_only_that_of_its_name(base, operator, deleted):
     source = first.source.replace("state: State", "state: tuple[str, bool]").replace(deleted, "")
     changes = f"{{'state': (row.state.name, row.state {operator} State.PAID)}}"
     second = first.then(migrating(source, f"convert_rows(self.orders, lambda row: {changes})"))
+    if operator == "is" and deleted and base != "StrEnum":
+        # PAID has another number now, so no member of this code can stand for the former one.
+        with pytest.raises(MigrationFailed, match="compare members with =="):
+            second.migrate()
+        return
     second.migrate()
     found = dict(second.see("[each.state for each in self.orders.values()]"))
     assert found == {"NEW": False, "OLD": False, "PAID": True}
@@ -587,15 +592,13 @@ def test_a_change_of_a_helper_that_may_be_innocent_is_only_logged(cause, caplog,
     assert ["App.orders.ids.last is not stored" in each for each in caplog.messages] == [True]
 
 
-def test_a_former_key_is_a_member_or_is_refused():
+def test_a_former_key_is_a_member():
     source = (STATES % "Enum").replace("[int, Order]", "[tuple[State, int], int]")
     first = Release(source).do("self.orders.update({(it, 1): 0 for it in State})")
-    body = "for key, _ in self.former('orders'%s): self.orders[key] = int(key[0] == State.PAID)"
-    with pytest.raises(
-        MigrationFailed, match=r"give typed=True for .*; each State.* equals no str"
-    ):
-        first.then(migrating(source, body % "")).migrate()
-    (second := first.then(migrating(source, body % ", typed=True"))).migrate()
+    body = (
+        "for at, _ in self.former('orders', typed=True): self.orders[at] = +(at[0] == State.PAID)"
+    )
+    (second := first.then(migrating(source, body))).migrate()
     assert second.see("list(self.orders.values())") == [0, 0, 1]
 
 

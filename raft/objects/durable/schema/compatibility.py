@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
+from itertools import starmap
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -123,6 +124,24 @@ def _reused_numbers(old: Shape, new: Shape, path: str) -> Iterator[str]:
                 f"add the line `{gone[value]} = {name}` at the end of {new} for one release. "
                 f"Otherwise keep {gone[value]}, and give {name} another value"
             )
+
+
+def has_moved_members(old: Shape, new: Shape) -> bool:
+    """Return whether `new` would read a value of `old` as another member of an enum or a key."""
+    for before in old.alternatives:
+        if (after := successor(before, new)) is None:
+            continue
+        if any(after.members.get(name, it) != it for name, it in before.members.items()):
+            return True
+        fields = [
+            (it.shape, after.fields[at].shape)
+            for at, it in before.fields.items()
+            if at in after.fields
+        ]
+        inner = starmap(has_moved_members, [*zip(before.items, after.items, strict=False), *fields])
+        if any(inner) or (before.kind != "tuple" and any(_reused_numbers(before, after, ""))):
+            return True
+    return False
 
 
 def _key_types(shape: Shape) -> object:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from msgspec.structs import replace
 
 from raft.objects.durable.schema.compatibility import Comparison, successor
+from raft.objects.durable.schema.styles import assumed_style
 from raft.objects.durable.values.shapes import Part, Shape
 
 
@@ -44,7 +45,8 @@ class PresentNames:
         inner = own.items if own and len(own.items) == len(recorded.items) else None
         items = map(self.put_into, recorded.items, inner or [None] * len(recorded.items))
         fields = {at: self._part(at, it, recorded, own) for at, it in recorded.fields.items()}
-        return replace(recorded, items=tuple(items), fields=fields)
+        style = assumed_style(recorded, own)
+        return replace(recorded, items=tuple(items), fields=fields, style=style)
 
     def _part(self, name: str, part: Part, record: Shape, own: Shape | None) -> Part:
         if own is None or (found := own.fields.get(name)) is None:

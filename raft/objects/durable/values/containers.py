@@ -10,7 +10,15 @@ from typing import Any, Final
 
 import msgspec
 
-from raft.objects.durable.values.nodes import Dumping, Loading, Node, is_wrapper, pack
+from raft.objects.durable.values.nodes import (
+    Dumping,
+    Loading,
+    Node,
+    StandIn,
+    is_wrapper,
+    pack,
+    plain_of_stand_in,
+)
 from raft.objects.durable.values.shapes import Misfit
 
 ARRAYS: Final = (list, tuple)
@@ -30,6 +38,8 @@ class Items(Node):
     def dump(self, value: Any, how: Dumping, old: Any) -> Any:
         """See `Node`."""
         if type(value) is not self.cls:
+            if issubclass(type(value), StandIn) and not issubclass(type(value), tuple):
+                return plain_of_stand_in(self, value, how)
             if not issubclass(type(value), self.classes):
                 raise self.misfit(value)
             how.is_doubtful = True
@@ -169,6 +179,8 @@ class Dict(Node):
     def dump(self, value: Any, how: Dumping, old: Any) -> Any:
         """See `Node`."""
         if type(value) is not self.cls:
+            if issubclass(type(value), StandIn) and not issubclass(type(value), dict):
+                return plain_of_stand_in(self, value, how)
             if not isinstance(value, Mapping):
                 raise self.misfit(value)
             how.is_doubtful = True

@@ -38,6 +38,7 @@ from uuid import UUID
 
 import msgspec
 
+from raft.objects.durable.values.nodes import StandIn
 from raft.objects.durable.values.shapes import Misfit, Shape
 
 INTS: Final = range(-(1 << 63), 1 << 64)
@@ -166,6 +167,8 @@ def encoder(shape: Shape) -> Callable[[Any], bytes]:
     accepted, encode = _KINDS[kinds.pop()]
 
     def of_scalar(key: Any) -> bytes:
+        if issubclass(type(key), StandIn):
+            key = key._raft_key(shape)
         if not isinstance(key, accepted):
             if isinstance(key, Enum):
                 key = shape.members.get(key.name, key.value) if shape.kind == "enum" else key.value

@@ -26,6 +26,8 @@ _SCALARS: Final[dict[str, type]] = {
 _CONSTRAINTS: Final = frozenset(
     {"BaseMetadata", "GroupedMetadata", "AfterValidator", "UuidVersion"}
 )
+_CHANGING_OPTIONS: Final = """custom_init post_init to_lower to_upper strip_whitespace str_to_lower
+    str_to_upper str_strip_whitespace""".split()
 _ANY: Final = {"type": "any"}
 _set: Final = object.__setattr__
 
@@ -207,6 +209,33 @@ class Model:
         return sys.modules["pydantic_core"].SchemaValidator(both, schema.get("config"))
 
 
+def changes_values(cls: Any) -> bool:
+    """Return whether the constructor of a model or dataclass may change valid values."""
+    return _changes_values(cls.__pydantic_core_schema__)
+
+
+def _changes_values(schema: Any) -> bool:
+    if type(schema) is not dict:
+        return type(schema) in (list, tuple) and any(map(_changes_values, schema))
+    if type(kind := schema.get("type")) is not str and "title" not in schema:
+        # Its keys are the names of fields.
+        return any(map(_changes_values, schema.values()))
+    if kind == "json" or any(map(schema.get, _CHANGING_OPTIONS)):
+        return True
+    if schema.get("extra_fields_behavior") == "allow":
+        return True
+    if callable(function := schema.get("function")):
+        # pydantic builds paths and URLs with functions of its own, which leave those as they are.
+        module = getattr(getattr(function, "func", function), "__module__", None) or ""
+        return not module.startswith("pydantic") or _is_decoder(function)
+    skipped = "default", "metadata", "serialization"
+    return any(_changes_values(each) for at, each in schema.items() if at not in skipped)
+
+
+def _is_decoder(function: object) -> bool:
+    return type(getattr(function, "__self__", None)).__name__ in ("EncodedBytes", "EncodedStr")
+
+
 def _without_parsers(schema: Any) -> Any:
     """Return a core schema that checks values which are already parsed."""
     if type(schema) in (list, tuple):
@@ -217,8 +246,7 @@ def _without_parsers(schema: Any) -> Any:
         return {name: _without_parsers(each) for name, each in schema.items()}
     if kind in ("function-before", "json"):
         return _without_parsers(schema.get("schema", _ANY))
-    owner = getattr(schema.get("function", {}).get("function"), "__self__", None)
-    is_decoder = type(owner).__name__ in ("EncodedBytes", "EncodedStr")
+    is_decoder = _is_decoder(schema.get("function", {}).get("function"))
     # The records within a model are checked by themselves.
     if is_decoder or kind in ("function-plain", "function-wrap", "model", "dataclass"):
         return _ANY

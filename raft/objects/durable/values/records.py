@@ -28,8 +28,10 @@ from raft.objects.durable.values.nodes import (
     Dumping,
     Loading,
     Node,
+    StandIn,
     is_wrapper,
     pack,
+    plain_of_stand_in,
     unpack,
 )
 from raft.objects.durable.values.pydantic_support import BOOKKEEPING, loaded_fields
@@ -134,6 +136,8 @@ class Record(Node):
     def dump(self, value: Any, how: Dumping, old: Any) -> Any:
         """See `Node`."""
         if type(value) is not self.classes[0]:
+            if issubclass(type(value), StandIn):
+                return plain_of_stand_in(self, value, how)
             value, how.is_doubtful = self._converted(value), True
         if self._is_doubtful or how.is_argument:
             how.is_doubtful = True
@@ -265,7 +269,7 @@ class Record(Node):
                 # A command has given this timer a record with the fields of a newer release.
                 self._carry_unknown(made, plain)
             return made
-        made = self._rebuilt(values, plain, how)
+        made = self.rebuilt(values, plain, how)
         if how.carries and (count or len(plain) < len(self.slots)):
             self._carry_unknown(made, plain)
         if self.foreign and how.unknown is not None:
@@ -276,7 +280,7 @@ class Record(Node):
         """Return an argument with the values that its caller has loaded, but left out."""
         return plain
 
-    def _rebuilt(self, values: dict[str, Any], plain: dict[str, Any], how: Loading) -> Any:
+    def rebuilt(self, values: dict[str, Any], plain: dict[str, Any], how: Loading) -> Any:
         """Make a stored record, of whose `values` `plain` is the source."""
         return self.described.restore(values)
 

@@ -14,7 +14,10 @@ The row of `$types` is a MessagePack map. Here and within it, a key with an empt
                commands' signatures; under "$before:" and a name, those that the field had before a
                restore, if the backup lacked any of them; under "$replaced", the fields of records
                that migrations have replaced, as "Class.field"; under "$migrations", "VERSION NAME"
-               for each that has run; under "$defaults:" and a name, those of its written defaults
+               for each that has run; under "$defaults:" and a name, those of its written defaults,
+               or only the first one if it is computed
+    exact      that name -> its shape, with styles, in the last release that has led while no
+               migration was due; under "$timer:" and a command's name, its arguments as a record
 
 A *part* describes a field of the class or of a record:
 
@@ -43,6 +46,16 @@ A *shape* describes a type:
     recursive  whether this union contains itself
     back       where a record or union occurs within itself, 1 + the number of records around its
                definition; such a shape has no items or fields
+    style      only in `exact`: its style
+
+A *style* describes the Python class of a type's values:
+
+    base        the name of a collection's class; dict, tuple, class, struct or model for a record;
+                an enum's base class, or "by name"; the module of a class that is stored as text
+    name        the name of a record's or enum's class
+    fields      the names of a record's fields, in their order
+    is_ordered  whether a record supports `<`
+    is_custom   whether the class has operators of its own
 """
 
 from __future__ import annotations
@@ -88,6 +101,16 @@ class Misfit(Exception):
         return self.at("")
 
 
+class Style(Struct, frozen=True, omit_defaults=True):
+    """The Python class of a type's values; see the format above."""
+
+    base: str
+    name: str = ""
+    fields: tuple[str, ...] = ()
+    is_ordered: bool = False
+    is_custom: bool = False
+
+
 class Shape(Struct, frozen=True, omit_defaults=True):
     """One annotation; see the format above."""
 
@@ -103,6 +126,7 @@ class Shape(Struct, frozen=True, omit_defaults=True):
     recursive: bool = False
     back: int = 0
     extras: bool = False
+    style: Style | None = None
 
     def __str__(self) -> str:
         if self.classes:
@@ -201,6 +225,7 @@ class Recorded(Struct, omit_defaults=True):
 
     fields: dict[str, Part] = {}
     accepted: dict[str, list[str]] = {}
+    exact: dict[str, Shape] = {}
 
 
 class Release:

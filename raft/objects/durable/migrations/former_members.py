@@ -1,0 +1,257 @@
+"""The members of enums within former rows.
+
+A member arrives as this code's member if that behaves as the former one did. Otherwise the former
+enum is rebuilt from its recorded names and values, and a `FormerMember` stands for its member. In
+a comparison, a member of any enum means the former member of its name, as the same source did in
+the previous release.
+"""
+
+from __future__ import annotations
+
+import enum
+import operator
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cached_property, reduce
+from typing import Any, Final
+
+from raft.errors import CommandError
+from raft.objects.durable.migrations.former_values import refuse
+from raft.objects.durable.migrations.present_code import PresentCode
+from raft.objects.durable.schema.styles import ENUM_BASES, choice_of, style_of
+from raft.objects.durable.values.nodes import READING, Dumping, Node, StandIn
+from raft.objects.durable.values.scalars import Choice
+from raft.objects.durable.values.shapes import Misfit, Shape
+
+_DATA_TYPES: Final = (str, int, float)
+_USE_PARTS: Final = "use its `name`, or its stored `value`"
+
+
+class FormerEnum:
+    """One recorded enum, as a migration sees it.
+
+    Attributes:
+        own: this code's enum of that name, or None.
+        is_known: whether the recorded facts say how its members have behaved.
+    """
+
+    def __init__(self, shape: Shape, code: PresentCode) -> None:
+        self.shape, self._code, style = shape, code, shape.style
+        self.name = style.name if style else str(shape)
+        self.own: Any = code.enums.get(shape.name) or code.enums.get(self.name)
+        self._choice = choice_of(self.own) if self.own else None
+        own_style = style_of(self._choice) if self._choice else None
+        self._style = style = style or own_style
+        self.base = style.base if style else "Flag" if shape.kind == "flag" else "Enum"
+        self.is_known = style is not None and not style.is_custom and self.base != "by name"
+        self._has_own_style = style is not None and style == own_style
+        self._choices: dict[str, Choice] = {}
+        self._members: dict[tuple[type, Any], Any] = {}
+
+    @cached_property
+    def _kept(self) -> set[str]:
+        """The names of the members for which this code's members can stand."""
+        if self._choice is None or not self._has_own_style:
+            return set()
+        former, own = self.shape.members, self._choice.head().members
+        # After a renumbering, even a member that has kept its value has another place in the order.
+        if any(own.get(name, each) != each for name, each in former.items()):
+            return set()
+        copies = (it for it in self._code.named_enums if it is not self.own)
+        if own != former and any(choice_of(it).head().members == former for it in copies):
+            return set()
+        return {name for name in former if name in own and self.own[name].name in former}
+
+    @cached_property
+    def cls(self) -> Any:
+        """The former enum, without its methods."""
+        base = ENUM_BASES.get(self.base, enum.Enum)
+        mixin = base if base in _DATA_TYPES else None
+        make: Any = enum.Enum if mixin else base
+        options = {"boundary": enum.KEEP} if self.shape.kind == "flag" else {}
+        return make(self.name, self.shape.members, type=mixin, **options)
+
+    def choice_for(self, make: Any, shape: Shape) -> Choice:
+        """Return a converter for the enum of a key."""
+        if shape.name not in self._choices:
+            self._choices[shape.name] = choice_of(make(str(shape), shape.members))
+        return self._choices[shape.name]
+
+    def member(self, plain: Any) -> Any:
+        """Return what a migration gets for a stored value."""
+        if (key := (type(plain), plain)) not in self._members:
+            self._members[key] = self._new_member(plain)
+        return self._members[key]
+
+    def _new_member(self, plain: Any) -> Any:
+        former, is_flag = self.shape.members, self.shape.kind == "flag"
+        names = [name for name, each in former.items() if each == plain]
+        if is_flag and self._kept and self.own.__members__.keys() == former.keys():
+            return self.own(plain)
+        if not is_flag and names and names[0] in self._kept:
+            return self.own[names[0]]
+        if not (names or is_flag):
+            # Another release has stored it, such as this one with `keep_serving`.
+            with suppress(Misfit):
+                return self._choice.load(plain, READING) if self._choice else plain
+            return plain
+        found = FormerMember(self, self.cls(plain))
+        if (function := self._code.identity_test) and self.counterparts(found):
+            refuse(
+                f"{function}() compares with `is`, which is false for a former member of "
+                f"{self.name}, because that enum has changed; compare members with == or !="
+            )
+        return found
+
+    def counterparts(self, member: FormerMember) -> list[Any]:
+        """Return the members of the migration's enums that may be meant to equal `member`."""
+        found = []
+        for cls in {*self._code.named_enums, self.own} - {None}:
+            for each in {*cls.__members__.values(), *self._same_flags(cls, member)}:
+                try:
+                    found += [each] if member == each else []
+                except CommandError:
+                    found.append(each)
+        return found
+
+    def _same_flags(self, cls: Any, member: FormerMember) -> list[Any]:
+        with suppress(KeyError, TypeError):
+            if self.shape.kind == "flag" and issubclass(cls, enum.Flag):
+                return [reduce(operator.or_, (cls[it.name] for it in member._raft_real), cls(0))]
+        return []
+
+    def meant_by(self, other: Any) -> Any:
+        """Return the rebuilt member that a member of any enum means, or None."""
+        former, names = self.cls.__members__, type(other).__members__
+        for name in former:
+            if names.get(name) is other:
+                return former[name]
+        if isinstance(other, enum.Flag) and self.shape.kind == "flag":
+            parts = [former.get(each.name) for each in other]
+            return None if None in parts else reduce(operator.or_, parts, self.cls(0))
+        # A text that stays is the same member under a new name. A number may have been reused.
+        renamed = (it for name, it in former.items() if name not in names)
+        return next(
+            (it for it in renamed if type(it.value) is str and it.value == other.value), None
+        )
+
+
+class FormerMember(StandIn):
+    """A member of an enum that this code has changed or lacks."""
+
+    __slots__ = ("_raft_enum", "_raft_hash", "_raft_real")
+
+    def __init__(self, former: FormerEnum, real: Any) -> None:
+        self._raft_enum, self._raft_real = former, real
+        self._raft_hash: int | None = None
+
+    def _raft_plain(self, node: Node) -> Any:
+        real = self._raft_real
+        for each in node.items if node.kind == "union" else (node,):
+            if isinstance(each, Choice) and (cls := each.enum_class) is not None:
+                own = [*cls.__members__.values(), *self._raft_enum._same_flags(cls, self)]
+                for member in own:
+                    if self._raft_enum.meant_by(member) is real:
+                        return node.dump(member, Dumping(), None)
+                raise Misfit(f"{cls.__name__} has no member {real.name}", "give one of its members")
+        if not isinstance(real, _DATA_TYPES):
+            raise Misfit(f"expected {node.head()}, got a former {type(real).__name__}", _USE_PARTS)
+        return node.dump(self._raft_real.value, Dumping(), None)
+
+    def _raft_key(self, shape: Shape) -> Any:
+        if not shape.members:
+            return self._raft_real
+        make: Any = enum.Flag if shape.kind == "flag" else enum.Enum
+        return self._raft_plain(self._raft_enum.choice_for(make, shape))
+
+    def _raft_known(self) -> Any:
+        if not self._raft_enum.is_known:
+            refuse(f"the class of the former member {self._raft_real} is gone; {_USE_PARTS}")
+        return self._raft_real
+
+    def _raft_operand(self, other: Any) -> Any:
+        if type(other) is FormerMember:
+            other = other._raft_real
+        if not issubclass(type(other), enum.Enum):
+            return other
+        if (found := self._raft_enum.meant_by(other)) is None:
+            refuse(
+                f"{self._raft_enum.name} had no member {other.name}, so its relation to the former "
+                f"member {self._raft_real.name} is unknown; {_USE_PARTS}"
+            )
+        return found
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        """This code's enum, so that `isinstance` gives what it gave."""
+        own, real = self._raft_enum.own, self._raft_real
+        if own and any(issubclass(own, it) != isinstance(real, it) for it in _DATA_TYPES):
+            refuse(
+                f"the base class of {own.__name__} has changed; for a former member, {_USE_PARTS}"
+            )
+        return own or type(real)
+
+    def __getattr__(self, name: str) -> Any:
+        former = self._raft_enum
+        if name == "value" and former.base == "by name":
+            refuse(f"only the names of the members of {former.name} are stored; use `name`")
+        if name in ("name", "value"):
+            return getattr(self._raft_real, name)
+        if name.startswith("__"):
+            raise AttributeError(name)
+        if name.startswith("_") or not hasattr(self._raft_real, name):
+            refuse(f"{former.name} has changed, so a former member has no {name}; {_USE_PARTS}")
+        return getattr(self._raft_known(), name)
+
+    def __eq__(self, other: Any, /) -> Any:
+        real = self._raft_real
+        other = other._raft_real if type(other) is FormerMember else other
+        if issubclass(type(other), enum.Enum):
+            is_unrelated = self._raft_enum.meant_by(other) is None and other.value != real.value
+            return not is_unrelated and real is self._raft_operand(other)
+        # Without a style, it is unknown whether the member has equalled its value.
+        return other == real.value and self._raft_known() == other
+
+    def __hash__(self) -> int:
+        if self._raft_hash is None:
+            former, real = self._raft_enum, self._raft_real
+            if any(hash(each) != hash(real) for each in former.counterparts(self)):
+                refuse(
+                    f"{former.name} has changed, so a look-up of its former member {real.name} "
+                    f"could find another member or none; {_USE_PARTS}"
+                )
+            self._raft_hash = hash(real)
+        return self._raft_hash
+
+    def __deepcopy__(self, _: object = None) -> FormerMember:
+        return self
+
+    __copy__ = __deepcopy__
+
+
+def _delegate(function: Callable[..., Any], is_reflected: bool = False) -> Callable[..., Any]:
+    def method(self: FormerMember, *others: Any) -> Any:
+        real = self._raft_known()
+        given = [real, *map(self._raft_operand, others)]
+        found = function(*given[:: -1 if is_reflected else 1])
+        return self._raft_enum.member(found.value) if type(found) is type(real) else found
+
+    return method
+
+
+for _name in "add sub mul truediv floordiv mod pow and or xor lshift rshift".split():
+    setattr(FormerMember, f"__{_name}__", _delegate(vars(operator)[f"__{_name}__"]))
+    setattr(FormerMember, f"__r{_name}__", _delegate(vars(operator)[f"__{_name}__"], True))
+for _name in "lt le gt ge neg abs invert index contains getitem".split():
+    setattr(FormerMember, f"__{_name}__", _delegate(vars(operator)[f"__{_name}__"]))
+for _function in str, repr, format, bool, int, float, len, round:
+    setattr(FormerMember, f"__{_function.__name__}__", _delegate(_function))
+
+
+def _parts(self: FormerMember) -> Any:
+    real = self._raft_known()
+    is_flag = isinstance(real, enum.Flag)
+    return map(self._raft_enum.member, [it.value for it in real]) if is_flag else iter(real)
+
+
+FormerMember.__iter__ = _parts  # type: ignore[attr-defined]

@@ -1,0 +1,83 @@
+"""The classes that the running migration can compare former values with."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterable
+from enum import EnumType
+from functools import cached_property
+from types import ModuleType
+from typing import Any
+
+from raft.objects.durable.reader.names import (
+    Reachable,
+    codes_within,
+    reachable_from,
+    tests_identity,
+)
+from raft.objects.durable.serving.served import Served
+from raft.objects.durable.values.models import nodes_in
+from raft.objects.durable.values.nodes import Node
+from raft.objects.durable.values.records import Record, name_of
+from raft.objects.durable.values.scalars import Choice
+
+
+class PresentCode:
+    """This release, for one migration.
+
+    Attributes:
+        nodes: the converters within its fields and within the arguments of its commands.
+        records: those of records, by the first names of their classes.
+    """
+
+    def __init__(self, served: Served, function: Any) -> None:
+        self._served, self._function = served, function
+        arguments = (it for each in served.operations for it in each.arguments.values())
+        roots: Iterable[Node] = (
+            *arguments,
+            *(each.key_node for each in served.fields if each.is_table),
+            *(each.node for each in served.fields),
+        )
+        self.nodes = [it for each in roots for it in nodes_in(each)]
+        self.records = {it.tag: it for it in self.nodes if isinstance(it, Record)}
+
+    @cached_property
+    def reachable(self) -> Reachable:
+        """All that the migration can reach by name."""
+        return reachable_from([self._function], self._served.kind)
+
+    def names(self, cls: type) -> bool:
+        """Return whether the migration can reach a class, and so can have instances of it."""
+        found = self.reachable
+        return name_of(cls) in found.names or any(each is cls for each in found.values)
+
+    @cached_property
+    def enums(self) -> dict[str, Any]:
+        """The enums by their first names. A migration may use an enum that no field has."""
+        own = [*getattr(inspect.unwrap(self._function), "__globals__", {}).values()]
+        imported = [it for each in own if type(each) is ModuleType for it in [*vars(each).values()]]
+        found = {it.__name__: it for it in imported + own if issubclass(type(it), EnumType)}
+        choices = (it for it in self.nodes if isinstance(it, Choice) and it.enum_class)
+        return found | {it.head().name or it.enum_class.__name__: it.enum_class for it in choices}
+
+    @cached_property
+    def named_enums(self) -> set[Any]:
+        """Those that the migration can reach."""
+        found = {it for it in self.reachable.values if issubclass(type(it), EnumType)}
+        return found | {it for it in self.enums.values() if it.__name__ in self.reachable.names}
+
+    @cached_property
+    def identity_test(self) -> str:
+        """The name of a function that the migration may call, and that uses `is`; or "".
+
+        No object can answer or refuse that operator. Commands are left out, as they get live rows.
+        """
+        commands = {each.name for each in self._served.operations}
+        called = [inspect.unwrap(self._function)]
+        for function in called:
+            if tests_identity(function.__code__):
+                return str(function.__name__)
+            names = {it for code in codes_within(function.__code__) for it in code.co_names}
+            others = (it for it in self.reachable.functions if it.__name__ in names - commands)
+            called += [it for it in others if it not in called]
+        return ""

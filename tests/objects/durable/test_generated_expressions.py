@@ -1,0 +1,132 @@
+"""An expression on a former value gives what it gave in the previous release, or it is refused.
+
+The judge is a command of the previous release, which evaluates the expression on the real value.
+An expression that raised there may have any result. If the type is unchanged, none is refused.
+"""
+
+from collections import Counter
+from functools import cache, partial
+from itertools import product
+from random import Random
+
+import pytest
+from pydantic import PydanticUserError
+
+from raft.errors import BadConfiguration
+from raft.internal_interfaces import MigrationFailed
+from raft.objects.durable.values.annotations import node_of
+from raft.objects.durable.values.nodes import READING, Dumping, pack, unpack
+from raft.objects.durable.values.shapes import Misfit
+from tests.objects.durable.former_programs import EDITS, PLACES, TYPES, WRAPPERS, Program
+from tests.objects.durable.releases import Release, module_of
+from tests.objects.durable.test_migrations import migrating
+from tests.tiers import ci_and_deep
+
+GONE = "deleted stored member", "renamed member"
+
+
+def compare(program, counts):
+    """Count the equal and the refused expressions, and return those that break the rule."""
+    groups, wrong = program.groups(), []
+    try:
+        first = Release(program.source(groups, is_new=False)).do(program.fill())
+        if program.place != "dataclass" and not program.is_unchanged:
+            Release(program.source([], is_new=True))
+    except (BadConfiguration, PydanticUserError):
+        # Not each type can be a key, or be in each kind of class.
+        assert program.place in ("key", "pydantic", "enum values")
+        return []
+    for number, group in enumerate(groups):
+        first.do(program.evaluation(number, is_new=False))
+        expected = first.module.SEEN.pop()
+        source = migrating(program.source([group], True), program.evaluation(0, is_new=True))
+        # The migration stores nothing, so it may fail after it has evaluated the expressions.
+        second, failure = first.then(source), None
+        try:
+            second.migrate()
+        except MigrationFailed as error:
+            failure = "error", str(error)
+        found = second.module.SEEN.pop() if second.module.SEEN else [failure] * len(group)
+        for text, old, new in zip(group, expected, found, strict=True):
+            if old[0] == "value":
+                counts["equal" if old == new else "refused"] += 1
+                if not is_right(program, text, old, new):
+                    wrong.append(f"{program}: {text} gave {old[1]}, and gives {new[1]}")
+    return wrong
+
+
+def is_right(program, text, old, new):
+    if program.is_unchanged and "Kept" in text:
+        # Nobody keeps a copy of an enum that has not changed.
+        return True
+    if new[0] == "error":
+        if text == "x == {'a': 2, 'b': 'done'}":
+            # It was false, but a former record can be read like this dict.
+            return True
+        return not program.is_unchanged
+    return old == new
+
+
+def check(programs, record_property):
+    counts = Counter()
+    wrong = [each for program in programs for each in compare(program, counts)]
+    for name, count in counts.items():
+        record_property(name, count)
+    assert not wrong, "\n".join(wrong[:40])
+    assert counts["equal"] > counts["refused"]
+
+
+@cache
+def node_for(hint):
+    module = module_of(Program(hint, hint).source([], is_new=False))
+    return node_of(eval(hint, vars(module)), {}), module
+
+
+def can_read(old, new):
+    """Return whether the type `new` can read a stored value of the type `old`."""
+    node, module = node_for(old)
+    stored = unpack(pack(node.dump(eval(TYPES[old][0], vars(module)), Dumping(), None)))
+    try:
+        node_for(new)[0].load(stored, READING)
+    except Misfit:
+        return False
+    return True
+
+
+def edited(old):
+    found = (Program(old, old, each) for each in EDITS)
+    # A Literal cannot name a member that is gone.
+    found = (it for it in found if not ("Literal[S" in old and it.edit in GONE))
+    return [each for each in found if not each.is_unchanged]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", ci_and_deep(range(40), 2))
+def test_random_programs(seed, record_property):
+    rng, programs = Random(seed), []
+    for old in rng.sample([*TYPES], 8):
+        edits = [Program(old, old), Program(old, rng.choice([*TYPES])), *edited(old)]
+        place, wrapper = rng.choice([*PLACES]), rng.choice([*WRAPPERS])
+        programs.append(rng.choice(edits)._replace(place=place, wrapper=wrapper))
+    check(programs, record_property)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("old", TYPES)
+def test_an_unchanged_type_in_each_place(old, record_property):
+    pairs = [*product(PLACES, ["{}"]), *product(["dataclass"], [*WRAPPERS][1:])]
+    check([Program(old, old, "", *each) for each in pairs], record_property)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("old", [each for each in TYPES if edited(each)])
+def test_each_edit_of_a_class(old, record_property):
+    places = "dataclass", "key", "timer"
+    check([it._replace(place=at) for it in edited(old) for at in places], record_property)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("old", TYPES)
+def test_a_type_that_is_replaced_by_each_other_one(old, record_property):
+    others = [*filter(partial(can_read, old), TYPES), f"Optional[{old}]"]
+    check([Program(old, new) for new in others], record_property)

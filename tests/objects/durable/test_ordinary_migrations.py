@@ -1,0 +1,253 @@
+"""Ordinary migrations store what their authors mean, and the harmful ones are refused."""
+
+import sys
+
+import pytest
+
+from raft.internal_interfaces import MigrationFailed
+from raft.objects.durable.schema.evolution import recorded_in
+from raft.objects.durable.state.store import TYPES
+from raft.objects.durable.values import pack
+from raft.tools.replay.migrated_rows import describe_samples
+from tests.objects.durable.releases import Release
+from tests.objects.durable.test_migrations import migrating
+
+SHOP = """
+class Rank(enum.IntEnum):
+    LOW = 1; HIGH = 2
+class State(enum.Enum):
+    OPEN = "open"; SHUT = "shut"
+@dataclass(frozen=True, order=True)
+class Line:
+    name: str
+    price: int
+class Name(NamedTuple):
+    first: str
+    last: str
+@dataclass
+class Order:
+    name: Name
+    lines: list[Line]
+    rank: Rank
+    state: Literal["open", "shut"]
+    counts: dict[Line, int]
+    ranks: set[Rank]
+    note: str = ""
+class App(Durable):
+    orders: Table[int, Order]
+    by_rank: Table[Rank, str]
+    credits: Table[str, Decimal]
+    total: Decimal = Decimal(0)
+    @command
+    def ring(self, rank: Rank, amount: Decimal, id: UUID) -> None: ...
+"""
+FILL = """
+for n, rank in enumerate(Rank):
+    lines = [Line('b', n), Line('a', 5)]
+    self.orders[n] = Order(Name('Ada', 'L'), lines, rank, 'open', {lines[1]: 1}, {rank})
+    self.by_rank[rank] = rank.name
+self.credits.update(A=Decimal('1.5'), a=Decimal(2))
+self.total = Decimal(5)
+"""
+RING = "self.start_timer('t', 9, self.ring, Rank.HIGH, Decimal(5), UUID(int=1))"
+RENUMBERED = "HIGH = 2", "MID = 2; HIGH = 3"
+PRICES = "price: int", "price: float | None", "name: str", "name: str | None"
+TAXED = "price: int", "price: int\n    tax: int = 0"
+ENUM = 'Literal["open", "shut"]', "State"
+RETYPED = 'note: str = ""', "note: int = 0"
+ROWS = "convert_rows(self.orders, lambda row: %s)"
+RANKS = ROWS % "{'rank': row.rank, 'ranks': [*row.ranks] and {Rank[it.name] for it in row.ranks}}"
+KEYS = "convert_rows(self.by_rank, new_key=lambda key, row: key)"
+LOWER = """former = self.former('credits'); self.credits.clear()
+        for key, it in former: self.credits[key.lower()] = self.credits.get(key.lower(), 0) + it"""
+MERGE = """former = self.former('orders'); self.orders.clear()
+        for key, row in former:
+            if 0 in self.orders: self.orders[0].lines.extend(row.lines)
+            else: self.orders[0] = row"""
+
+
+@pytest.fixture(scope="module")
+def first():
+    return Release(SHOP).do(FILL)
+
+
+def second(first, edits, body):
+    source = first.source
+    for old, new in zip(edits[::2], edits[1::2], strict=True):
+        source = source.replace(old, new)
+    (release := first.then(migrating(source, body))).migrate()
+    return release
+
+
+@pytest.mark.parametrize(
+    ("edits", "body", "fact"),
+    [
+        (ENUM, ROWS % "{'note': str(row.state == 'open')}", "row.note == 'True'"),
+        (ENUM, ROWS % "{'state': State(row.state)}", "row.state is State.OPEN"),
+        ((), ROWS % "{'note': ' '.join(row.name)}", "row.note == 'Ada L'"),
+        ((), ROWS % "{'note': str(row.lines[1])}", "row.note == repr(Line('a', 5))"),
+        ((), ROWS % "{'lines': sorted(row.lines)}", "row.lines[0].name == 'a'"),
+        (TAXED, ROWS % "{'lines': sorted(row.lines)}", "row.lines[0].name == 'a'"),
+        (TAXED, ROWS % "{'counts': dict.fromkeys(row.lines, 2)}", "row.counts[Line('a', 5)] == 2"),
+        (PRICES, ROWS % "{'note': str(row.counts[row.lines[1]])}", "row.note == '1'"),
+        (PRICES, ROWS % "{'note': str(row.lines[1].price)}", "row.note == '5'"),
+        (RENUMBERED, f"{RANKS}; {KEYS}", "row.rank is Rank.HIGH and row.ranks == {Rank.HIGH}"),
+        (RENUMBERED, f"{RANKS}; {KEYS}", "self.by_rank[Rank.HIGH] == 'HIGH'"),
+        ((), MERGE, "len(row.lines) == 4"),
+        (TAXED, MERGE, "len(row.lines) == 4"),
+        (
+            (),
+            ROWS % "Order(row.name, row.lines[1:], row.rank, 'shut', row.counts, row.ranks)",
+            "row.lines == [Line('a', 5)]",
+        ),
+        ((), "[(_, total)] = self.former('total'); self.total = total * 2", "self.total == 10"),
+        (
+            (),
+            LOWER,
+            "dict(self.credits) == {'a': Decimal('3.5')}",
+        ),
+        (
+            ("Table[int, Order]", "Table[str, Order]"),
+            "self.orders.update({str(key): row for key, row in self.former('orders')})",
+            "len(self.orders) == 2",
+        ),
+    ],
+)
+def test_it_is_accepted(first, edits, body, fact):
+    last = "[*self.orders.values()][-1]"
+    assert second(first, edits, body).see(f"(lambda row: {fact})({last})") is True
+
+
+SOME = "for key, row in %s:\n            if key: self.orders[key] = row | {'note': 1}"
+
+
+@pytest.mark.parametrize(
+    ("edits", "body", "text"),
+    [
+        (RETYPED, SOME % "self.former('orders')", "not stored 1 of the 2 former rows of orders"),
+        (RETYPED, SOME % "list(self.former('orders'))", r"call self.orders.clear\(\) before"),
+        (RENUMBERED, ROWS % "row", "Rank.HIGH had the value 2, and has the value 3"),
+        (RENUMBERED, ROWS % "{'rank': Rank(row.rank)}", "could find another member"),
+        (RENUMBERED, ROWS % "{'note': row.rank is Rank.LOW}", "compare members with =="),
+        (RENUMBERED, "convert_rows(self.by_rank, str)", "would be read as other members"),
+        (TAXED, ROWS % "{'note': str(row.lines[1])}", "use its fields"),
+    ],
+)
+def test_it_is_refused(first, edits, body, text):
+    with pytest.raises(MigrationFailed, match=text):
+        second(first, edits, body)
+
+
+def test_the_arguments_of_a_timer_have_their_former_types():
+    first = Release(SHOP).do(RING)
+    edits = *RENUMBERED, "amount: Decimal", "amount: int"
+    changes = "lambda it: {'amount': int(it['amount'] * 2) + it['id'].int}"
+    release = second(first, edits, f"convert_timers(self.ring, {changes})")
+    ((_, (_, given)),) = release.machine.commands.api.timers.commands()
+    assert (given["rank"], given["amount"]) == (3, 11)
+    with pytest.raises(MigrationFailed, match="an enum whose members have other values"):
+        second(first, RENUMBERED, "pass")
+
+
+def test_the_types_outlast_a_leader_of_the_new_release_and_follow_a_rollback(first):
+    body = ROWS % "{'note': repr(row.state)}"
+    led = first.then(migrating(SHOP.replace(*ENUM), body))
+    (again := led.then(led.source)).migrate()
+    assert again.see("self.orders[0].note") == "'open'"
+    back = first.then(SHOP.replace(*ENUM))
+    assert second(back, (), body).see("self.orders[0].note") == "<State.OPEN: 'open'>"
+    assert second(back.then(SHOP), (), body).see("self.orders[0].note") == "'open'"
+
+
+def test_a_type_that_a_skipped_release_may_have_changed_is_refused(first):
+    source = migrating(SHOP.replace(*ENUM), "pass", ROWS % "{}")
+    with pytest.raises(MigrationFailed, match="first upgrade to a release that has only"):
+        first.then(source).migrate()
+
+
+def test_without_recorded_styles_the_classes_count_as_unchanged():
+    first = Release(SHOP).do(FILL).do(RING)
+    recorded = recorded_in(first.machine.store[TYPES].get(b""))
+    recorded.exact = {}
+    first._put([(TYPES, b"", pack(recorded))])
+    body = ROWS % "{'note': repr((row.state, [*row.name], row.rank, row.lines[1]))}"
+    body += "; convert_timers(self.ring, lambda it: SEEN.append(it['amount'] * 2) or {})"
+    release = second(first, ENUM, body)
+    assert release.module.SEEN == [10]
+    expected = "('open', ['Ada', 'L'], <Rank.LOW: 1>, Line(name='a', price=5))"
+    assert release.see("self.orders[0].note") == expected
+
+
+CARDS = {
+    "pydantic": """
+class Card(pydantic.BaseModel):
+    pin: str
+    credit: str
+    @pydantic.field_validator("pin")
+    @classmethod
+    def hashed(cls, pin): return pin + "#"
+""",
+    "dataclass": """
+@dataclass
+class Card:
+    pin: str
+    credit: str
+    def __post_init__(self): self.pin += "#"
+""",
+}
+
+
+def cards(kind):
+    source = CARDS[kind] + "class App(Durable):\n    cards: Table[int, Card]\n"
+    return Release(source).do("self.cards[1] = Card(pin='1', credit='2')")
+
+
+@pytest.mark.parametrize(
+    ("kind", "changes"),
+    [
+        ("pydantic", "dict(Card(**row))"),
+        ("pydantic", "row | Card(pin=row.pin, credit='3').model_dump()"),
+        ("pydantic", "Card.model_validate(dict(row)).model_dump(exclude={'credit'})"),
+        ("dataclass", "dataclasses.asdict(Card(**row))"),
+        ("dataclass", "vars(Card(row.pin, '3'))"),
+    ],
+)
+@pytest.mark.parametrize(
+    "form",
+    [
+        "convert_rows(self.cards, lambda row: %s)",
+        "for key, row in self.former('cards'): self.cards[key] = row | (%s)",
+    ],
+)
+def test_no_validator_changes_a_stored_value_again(kind, changes, form):
+    with pytest.raises(MigrationFailed, match="has changed the stored value of pin"):
+        second(cards(kind), (), form % changes)
+    assert sys.getprofile() is None
+
+
+@pytest.mark.parametrize("kind", CARDS)
+def test_a_migration_may_build_a_further_record_with_validators(kind):
+    body = "convert_rows(self.cards, lambda row: {'pin': row.pin + '!'})"
+    release = second(cards(kind), (), body + "; self.cards[2] = Card(pin='2', credit='')")
+    assert release.see("[it.pin for it in self.cards.values()]") == ["1#!", "2#"]
+
+
+@pytest.mark.parametrize("kind", CARDS)
+def test_a_new_record_may_join_the_former_ones_in_a_list(kind):
+    source = CARDS[kind] + "class App(Durable):\n    cards: Table[int, list[Card]]\n"
+    first = Release(source).do("self.cards[1] = [Card(pin='1', credit='2')]")
+    body = "convert_rows(self.cards, lambda row: [*row, Card(pin='2', credit='')])"
+    assert second(first, (), body).see("[it.pin for it in self.cards[1]]") == ["1#", "2#"]
+
+
+def test_a_replay_shows_changed_new_and_lost_rows(first):
+    body = ROWS % "{'note': 'n'}" + "; self.credits['b'] = self.credits.pop('A')"
+    assert "\n".join(describe_samples(second(first, (), body).samples)).splitlines() == [
+        "Changes of orders.note, for example:",
+        '  orders[0]: {"note": ""} -> {"note": "n"}',
+        '  orders[1]: {"note": ""} -> {"note": "n"}',
+        "Gone from credits, for example:",
+        "  credits['A']: \"1.5\"",
+        "New in credits, for example:",
+        "  credits['b']: \"1.5\"",
+    ]
