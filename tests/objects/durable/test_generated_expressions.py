@@ -56,7 +56,7 @@ def compare(program, counts):
 
 
 def is_right(program, text, old, new):
-    if program.is_unchanged and "Kept" in text:
+    if not program.edit and "Kept" in text:
         # Nobody keeps a copy of an enum that has not changed.
         return True
     if new[0] == "error":

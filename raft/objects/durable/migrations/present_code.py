@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Iterable
+from contextlib import suppress
 from enum import EnumType
 from functools import cached_property
 from types import ModuleType
@@ -16,10 +17,12 @@ from raft.objects.durable.reader.names import (
     tests_identity,
 )
 from raft.objects.durable.serving.served import Served
+from raft.objects.durable.values.annotations import node_of
 from raft.objects.durable.values.models import nodes_in
 from raft.objects.durable.values.nodes import Node
 from raft.objects.durable.values.records import Record, name_of
 from raft.objects.durable.values.scalars import Choice
+from raft.objects.durable.values.shapes import Misfit
 
 
 class PresentCode:
@@ -45,6 +48,17 @@ class PresentCode:
     def reachable(self) -> Reachable:
         """All that the migration can reach by name."""
         return reachable_from([self._function], self._served.kind)
+
+    def record(self, name: str) -> Record | None:
+        """Return the record of a name. A migration may use a class that no field has any more."""
+        if name in self.records:
+            return self.records[name]
+        for each in self.reachable.values:
+            if issubclass(type(each), type) and name_of(each) == name:
+                with suppress(Misfit):
+                    if isinstance(node := node_of(each, {}), Record):
+                        return node
+        return None
 
     def names(self, cls: type) -> bool:
         """Return whether the migration can reach a class, and so can have instances of it."""
