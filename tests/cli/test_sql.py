@@ -26,6 +26,7 @@ from raft.cli.sql import load, scripts, staging
 from raft.cli.sql.dump import script_of
 from raft.cli.sql.run import _print, is_query
 from raft.machines.sqlite import SQLiteDatabase
+from raft.node.recovery.restorations import Restorations
 from raft.transport.ports import address_of
 from tests.node.running import Nodes
 
@@ -195,6 +196,20 @@ async def test_a_table_that_is_made_during_a_load_is_not_lost(
     monkeypatch.setattr(load, "_wrap", wrap)
     assert "such as early" in (await sql("load", str(made("music.db", MUSIC))))[2]
     assert (await sql("SELECT * FROM early"))[0] == 0
+
+
+@pytest.mark.integration
+@ensureDeferred
+async def test_a_table_that_is_made_after_the_last_chunk_of_a_load_is_not_lost(
+    sql: Typed, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def end(*arguments: Any, real: Any = Restorations.end) -> Any:
+        await nodes.all["a"].write(["execute", "CREATE TABLE late (a)"])
+        return await real(*arguments)
+
+    monkeypatch.setattr(Restorations, "end", end)
+    assert "such as late" in (await sql("load", str(made("music.db", MUSIC))))[2]
+    assert (await sql("SELECT * FROM late"))[0] == 0
 
 
 @pytest.mark.integration

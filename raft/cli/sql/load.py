@@ -11,7 +11,7 @@ import sqlite3
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -28,7 +28,15 @@ from raft.cli.sql.run import not_sqlite
 from raft.cli.sql.staging import SCHEMA, not_loaded, private_database, shortened
 from raft.cli.tables import printable
 from raft.cli.waiting import waiting
-from raft.errors import BadBackup, CommandError, NotApplied, OutcomeUnknown, Timeout, cause_of
+from raft.errors import (
+    BadBackup,
+    CommandError,
+    NotApplied,
+    OutcomeUnknown,
+    Timeout,
+    WouldReplace,
+    cause_of,
+)
 from raft.machines.sqlite.tokens import deferrals
 
 LOAD_SECONDS: Final = 3600.0
@@ -234,6 +242,12 @@ def _send(cluster: Cluster, backup: Path, size_bytes: int, replace: bool, second
 
         try:
             with warning_if_interrupted():
+                if not replace:
+                    # Only the leader can refuse a write that comes just before the end. But it
+                    # also refuses a cluster whose earlier commands have left no table.
+                    with suppress(WouldReplace):
+                        return client.restore(str(backup), seconds, progress=done)
+                    _require_empty(client)
                 return client.restore(str(backup), seconds, replace=True, progress=sent)
         except BadBackup as error:
             raise not_loaded(": ".join(error.args)) from error
