@@ -150,7 +150,7 @@ def test_a_node_that_joins_is_like_the_others_unless_told_otherwise(
     assert (tmp_path / "tls" / "node4.pem").exists()
     assert joined(5, "--machine", "kv", "--allow-plaintext")[:3] == ("orders", "kv", False)
     (tmp_path / "node1.toml").write_text("[")
-    assert joined(6, "--allow-plaintext")[0] == "demo"
+    assert joined(6, "--allow-plaintext", "--cluster", "orders")[:2] == ("orders", "kv")
     assert "cannot copy settings from" in capsys.readouterr().err
 
 
@@ -259,7 +259,7 @@ def test_a_setting_of_one_node_is_named_without_its_value(
     assert init(tmp_path, "--join", "4", "--host", "db4.example") == 0
     out, err = capsys.readouterr()
     assert f"differs from node1.toml, node2.toml, node3.toml in {name}; check" in err
-    assert ("unencrypted" in err) == name.startswith("encryption")
+    assert ("until you add [encryption]" in err) == name.startswith("encryption")
     assert "secret" not in out + err + (tmp_path / "node4.toml").read_text()
 
 
