@@ -1,6 +1,7 @@
 """The small files beside the log in a data directory keep their meaning."""
 
 import json
+from collections import Counter
 from contextlib import nullcontext
 from hashlib import sha256
 from pathlib import Path
@@ -78,7 +79,7 @@ def test_the_columns_are_read(monkeypatch):
     machine.rows = {name: {"name": name} for name in ("ada", "bob")}
     now = columns_of(machine, (), other.in_snapshot.keys)
     assert named(shrunk(other.in_snapshot, now)) == "self.rows[...]['phone']"
-    assert named(vanished(other.at_stop, now, ())) == "self.rows[...]['phone']"
+    assert named(vanished(other.latest, now, Counter())) == "self.rows[...]['phone']"
 
 
 def test_the_addresses_are_recorded_as_their_hash():

@@ -127,6 +127,13 @@ def test_a_cluster_of_a_test_gives_the_exception_as_the_cause(cluster):
     assert shows_the_typo(read.value, "usres")
 
 
+def test_a_typo_that_changes_nothing_is_a_warning():
+    class Harmless(Users): ...
+
+    with pytest.warns(RuntimeWarning, match=f"no attribute 'user'.*{TYPO}"):
+        check_determinism(Harmless, [ADD, ["rename", "bob", "eve"]], processes=0)
+
+
 def test_a_storm_and_the_check_of_determinism_name_the_text_and_the_line():
     pattern = f"no attribute 'user'.*, at .*{TYPO}"
     with pytest.raises(MachineFault, match=pattern), SimCluster(Users) as simulated:

@@ -1,6 +1,7 @@
 """The comparison of two releases by columns, and the forms in which a state may come back."""
 
 from array import array
+from collections import Counter
 from copy import deepcopy
 from dataclasses import dataclass, make_dataclass
 from datetime import UTC, datetime, timedelta, timezone
@@ -71,13 +72,13 @@ HARMLESS = {
 @pytest.mark.parametrize(("before", "now", "place"), LOSSES.values(), ids=LOSSES)
 def test_a_loss_is_named(before, now, place):
     assert named(shrunk(columns(**before), columns(**now))) == place
-    assert named(vanished(columns(**before), columns(**now), ())) == place
+    assert named(vanished(columns(**before), columns(**now), Counter())) == place
 
 
 @pytest.mark.parametrize(("before", "now"), HARMLESS.values(), ids=HARMLESS)
 def test_a_harmless_release_has_lost_nothing(before, now):
     assert shrunk(columns(**before), columns(**now)) == []
-    assert vanished(columns(**before), columns(**now), ()) == []
+    assert vanished(columns(**before), columns(**now), Counter()) == []
 
 
 def test_at_one_entry_a_field_that_is_reset_or_a_shorter_tuple_is_a_loss():
@@ -87,9 +88,11 @@ def test_at_one_entry_a_field_that_is_reset_or_a_shorter_tuple_is_a_loss():
 
 
 def test_at_a_later_entry_commands_may_have_removed_rows_and_keys():
-    before = columns(rows=users(phone="123"))
-    assert vanished(before, columns(rows=[]), ()) == []
-    assert vanished(before, columns(rows=users()), {"phone"}) == []
+    before = columns(rows=users(phone="123")).to_store(Counter(phone=2))
+    assert vanished(before, columns(rows=[]), Counter()) == []
+    assert vanished(before, columns(rows=users()), Counter(phone=2)) == []
+    # The older release has that word for another purpose.
+    assert vanished(before, columns(rows=users()), Counter(phone=1)) == ["self.rows[...]['phone']"]
 
 
 def test_values_that_swap_their_keys_are_rewritten_but_no_added_field_or_order():
@@ -112,7 +115,7 @@ SECRET = "token-" + str(0x1F)
 
 
 def test_only_the_code_names_a_column():
-    assert {"currency", "transient_attributes"} <= (words := words_of(Machine()))
+    assert {"currency", "transient_attributes"} <= (words := words_of(Machine())).keys()
     assert SECRET not in words
     assert SECRET not in repr(columns_of(Machine(rows={SECRET: {SECRET: 1}}), (), words))
 

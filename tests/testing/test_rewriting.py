@@ -64,6 +64,11 @@ class AddsAField(Orders):
         return {"total": amount + 5, "currency": "EUR"}
 
 
+class ComputesAField(Orders):
+    def row(self, amount):
+        return {"total": amount + 5, "tax": amount * 2}
+
+
 class CountsCents(Orders):
     def row(self, amount):
         return {"total": (amount + 5) * 100}
@@ -93,6 +98,11 @@ def test_a_deploy_names_the_column_and_restarts_no_node(cluster, release):
     with pytest.raises(MachineFault, match=r"in self\.orders\[\.\.\.\]\['total'\] .*new version"):
         cluster.deploy(release)
     assert cluster.nodes == nodes
+
+
+def test_a_deploy_names_a_new_field_that_only_a_replay_gives_to_earlier_rows(cluster):
+    with pytest.raises(MachineFault, match=r"in self\.orders\[\.\.\.\]\['tax'\] "):
+        cluster.deploy(ComputesAField)
 
 
 @pytest.mark.parametrize("release", [Orders, Compresses, AddsAField, CountsCents])

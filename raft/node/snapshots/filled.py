@@ -46,8 +46,8 @@ class _Content(msgspec.Struct, array_like=True):
     code: str = ""
     containers: list[str] = []
     columns: Columns | None = None
-    stopped_code: str = ""
-    stopped_columns: Columns | None = None
+    later_code: str = ""
+    later_columns: Columns | None = None
 
 
 @frozen
@@ -77,10 +77,10 @@ class Filled:
         checked = verdict or Verdict()
         self._write(_Content(index, self.code, checked.filled, checked.columns))
 
-    def note_stop(self, columns: Columns | None) -> None:
-        """Record the columns at a stop. They cover the commands after the newest snapshot."""
+    def note_state(self, columns: Columns | None) -> None:
+        """Record the columns of a state that also has the commands after the newest snapshot."""
         content = self._read()
-        content.stopped_code, content.stopped_columns = self.code, columns
+        content.later_code, content.later_columns = self.code, columns
         self._write(content)
 
     def other_release(self) -> OtherRelease:
@@ -89,18 +89,9 @@ class Filled:
         RealFiles.access = os.O_RDONLY
         content = self._read()
         return OtherRelease(
-            content.stopped_columns if content.stopped_code != self.code else None,
+            content.later_columns if content.later_code != self.code else None,
             content.columns if content.code != self.code else None,
             partial(self.storage.open_snapshot, content.index),
-        )
-
-    def doubt(self, dropped: str) -> str:
-        """Return the doubt for the data that a release has `dropped`, with the remedy."""
-        return (
-            f"this release lacks {dropped}, in which another release has stored data. The next "
-            "snapshot would erase that data. After a rollback, deploy the newer release again. If "
-            f"the removal is intended, add the name to the state machine's {DECLARATION}, or "
-            f"delete {self.path} and run `raft snapshot`"
         )
 
     def refuse_emptied(self, replica: Replica, first: dict[str, object]) -> None:

@@ -70,20 +70,24 @@ class Columns(msgspec.Struct, frozen=True, omit_defaults=True):
         by_name: the columns. A place without any value has an empty one.
         keys: the keys of dicts that name a place.
         transient: the names of the attributes and fields that are no state.
+        mentions: how often the code mentions each field; see `words_of`.
     """
 
     by_name: dict[str, Column]
     keys: frozenset[str] = frozenset()
     transient: frozenset[str] = frozenset()
+    mentions: dict[str, int] = {}
 
     def changed_from(self, first: Columns) -> Columns:
         """Empty the columns that are the same in the `first` state, since they may be settings."""
         items = self.by_name.items()
         return self._with({at: _EMPTY if it == first.by_name.get(at) else it for at, it in items})
 
-    def without_checksums(self) -> Columns:
-        """Return what may be stored unencrypted. The checksum of a short value would reveal it."""
-        return self._with({at: Column(it.size, it.has_data) for at, it in self.by_name.items()})
+    def to_store(self, words: Counter[str]) -> Columns:
+        """Add the `mentions`, and drop the checksums, which would reveal short values."""
+        by_name = {at: Column(it.size, it.has_data) for at, it in self.by_name.items()}
+        names = (it[2] or it[3] for it in filter(None, map(_FIELD.fullmatch, by_name)))
+        return Columns(by_name, self.keys, self.transient, {name: words[name] for name in names})
 
     def _with(self, by_name: dict[str, Column]) -> Columns:
         return msgspec.structs.replace(self, by_name=by_name)
@@ -137,7 +141,7 @@ def shrunk(before: Columns, now: Columns) -> list[str]:
     ]
 
 
-def vanished(before: Columns, now: Columns, words: Collection[str]) -> list[str]:
+def vanished(before: Columns, now: Columns, words: Counter[str]) -> list[str]:
     """Return the places with data that another release, with the `words`, does not have at all.
 
     The states may be those of different entries. If there is a new place with values, the data may
@@ -151,8 +155,8 @@ def vanished(before: Columns, now: Columns, words: Collection[str]) -> list[str]
         place
         for place, name in before._fields_missing_in(now).items()
         if before._has(place, "has_data") and not now._is_transient(place)
-        # A release that knows a field of rows may have removed it by a command, or set it late.
-        if place == f"self.{name}" or name not in words
+        # Code that mentions a field as often as before still has it, even if no row has it now.
+        if place == f"self.{name}" or words[name] < max(1, before.mentions.get(name, 0))
     ]
 
 
@@ -174,8 +178,8 @@ def named(columns: Iterable[str]) -> str:
     return ", ".join(sorted(outermost)[:MOST_NAMED])
 
 
-def words_of(machine: object) -> set[str]:
-    """Return the names and the string literals in the modules of a state machine's classes.
+def words_of(machine: object) -> Counter[str]:
+    """Count the names and the string literals in the modules of a state machine's classes.
 
     Those of the functions that they import count too, and of the classes from the same package.
     """
@@ -202,7 +206,7 @@ def words_of(machine: object) -> set[str]:
             literals += *each.co_consts, *each.co_names
         elif type(each) in (tuple, frozenset):
             literals += each
-    return {each for each in literals if type(each) is str and _WORD.fullmatch(each)}
+    return Counter(each for each in literals if type(each) is str and _WORD.fullmatch(each))
 
 
 class _Values:

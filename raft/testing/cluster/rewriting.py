@@ -15,6 +15,7 @@ from raft.node.service import RaftService
 from raft.replica import Replica
 from raft.replica.check.columns import (
     ITEMS,
+    Column,
     Columns,
     columns_of,
     named,
@@ -55,15 +56,26 @@ def _differing(node: RaftService, previous: Release, new: Release) -> list[str]:
     meta, chunks = old.snapshot()
     content = read_chunks(chunks) or []
     before, now = _saved(old, keys, old_first), _saved(replayed, keys, first)
-    if not (found := rewritten(before, now) + _lost_rows(before, now)):
+    if before.by_name == now.by_name:
         return []
+    found = rewritten(before, now) + _lost_rows(before, now)
     # The new code may keep the same data in another form, to which its `restore` converts it.
     with suppress(Exception):
         restored = Replica(new[0](), new[1])
         restored.restore(meta, content)
         before = _saved(restored, keys, first)
-        found = rewritten(before, now) + _lost_rows(before, now)
+        found = rewritten(before, now) + _lost_rows(before, now) + _added(before, now)
     return found
+
+
+def _added(restored: Columns, replayed: Columns) -> list[str]:
+    """Return the columns that only a replay fills. The field of a single row may be a default."""
+    return [
+        name
+        for name, it in replayed.by_name.items()
+        if it.has_data and (it.size > 1 or ITEMS not in name)
+        if not restored.by_name.get(name, Column()).size
+    ]
 
 
 def _lost_rows(before: Columns, now: Columns) -> list[str]:

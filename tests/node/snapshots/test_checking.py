@@ -452,7 +452,7 @@ class KeepsPhones(Counts):
         vars(self).update(json.loads(b"".join(chunks)))
 
 
-@pytest.mark.parametrize("record", ["snapshot", "stop"])
+@pytest.mark.parametrize("record", ["snapshot", "stop", "crash"])
 @pytest_twisted.ensureDeferred
 async def test_a_rollback_serves_and_keeps_the_data_of_the_newer_release(
     nodes, monkeypatch, record
@@ -460,12 +460,15 @@ async def test_a_rollback_serves_and_keeps_the_data_of_the_newer_release(
     node = await started(nodes, newer := KeepsPhones(), ADA)
     if record == "snapshot":
         await node.take_snapshot()
+    elif record == "crash":
+        await until(lambda: (nodes.path / "a/filled").exists())
+    if record != "stop":
         monkeypatch.setattr(node.components.snapshots.checking, "work", None)
     for _ in range(2):
         node = await restarted(nodes, Counts())
         await node.when_ready()
         await node.write("bob")
-        assert "lacks self.phones, in which" in str(await outcome(node.take_snapshot()))
+        assert "lacks self.phones, where" in str(await outcome(node.take_snapshot()))
     node = await restarted(nodes, returned := KeepsPhones())
     await node.when_ready()
     assert await node.take_snapshot() == node.replica.last_applied
