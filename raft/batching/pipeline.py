@@ -89,6 +89,7 @@ class Pipeline:
     taken: int = field(default=0, init=False)
     ready: deque[Any] = field(factory=deque, init=False)
     is_acknowledged: bool = field(default=False, init=False)
+    _last: tuple[object, object] = field(default=(None, None), init=False)
     _rest: Iterator[object] | None = field(
         default=Factory(lambda self: iter(self._commands), takes_self=True), init=False
     )
@@ -126,6 +127,16 @@ class Pipeline:
     def has_unseen_stop(self) -> bool:
         """Whether only the error of `finish` is left, and the caller may know nothing of it."""
         return self.has_failed and not (self.ready or self._in_flight or self.is_acknowledged)
+
+    def note_last_outcome(self, outcome: object) -> None:
+        """Keep the outcome that a loop is about to get, for `is_last_outcome_raised`."""
+        self._last = outcome, getattr(outcome, "__traceback__", None)
+
+    @property
+    def is_last_outcome_raised(self) -> bool:
+        """Whether the program has raised that outcome, and so does not take it for a success."""
+        outcome, traceback = self._last
+        return isinstance(outcome, RaftError) and outcome.__traceback__ is not traceback
 
     def stop(self) -> None:
         """Stop taking commands."""

@@ -82,9 +82,18 @@ def reason_to_keep(rows: Sequence[Row], id: str, index: int = 0) -> str:
     if (own := answers.get(id)) and own.status and (cause := _start_obstacle(own.status)):
         return f"it may be unable to start again, because {cause}; `raft status` has the remedy"
     faults = [it for at in others if (it := _fault(members[at], answers.get(at), led, index))]
+    serving = (at for at in others if not _fault(members[at], answers.get(at), led, index))
     if len(others) - len(faults) >= needed:
-        return ""
+        # A paused voter counts for the majority, but cannot lead.
+        is_needed = all(_is_paused(answers[at]) for at in serving)
+        return "the other voters are paused because of their version of SQLite" * is_needed
     return f"a majority needs {needed} of the other voters, but {'; '.join(faults)}"
+
+
+def _is_paused(row: Row) -> bool:
+    """Return whether a node says itself that it is paused."""
+    members = (row.status or {}).get("members", ())
+    return any(each["id"] == row.id and each.get("engine_paused") for each in members)
 
 
 def _start_obstacle(status: Mapping[str, Any]) -> str:

@@ -117,7 +117,9 @@ def _free_log(client: BlockingClient, server: str, index: int, seconds: float) -
     deadline = time.monotonic() + seconds
     while (freed := client._free_log(server, seconds)) <= index:
         if time.monotonic() > deadline:
-            raise Timeout(False, "it applies no new entries, so it keeps a part of its log")
+            raise Timeout(
+                False, "it applies no new entries, so it keeps its log; see `raft status`"
+            )
         time.sleep(0.2)
     return freed
 

@@ -176,3 +176,14 @@ def test_a_node_that_could_not_start_again_must_keep_running(tls, own, cause):
         next(each for each in status["members"] if each["id"] == id).update(own)
         assert cause in can_stop.reason_to_keep(rows, id)
         assert not can_stop.reason_to_keep(rows, cluster.leader)
+
+
+def test_the_only_voter_that_is_not_paused_must_keep_running():
+    with InProcessCluster(Adder) as cluster:
+        cluster.advance(3)
+        rows = rows_of(cluster)
+        for row in (each for each in rows if each.id != cluster.leader):
+            assert not can_stop.reason_to_keep(rows, cluster.leader)
+            next(it for it in row.status["members"] if it["id"] == row.id)["engine_paused"] = True
+        assert "paused" in can_stop.reason_to_keep(rows, cluster.leader)
+        assert not can_stop.reason_to_keep(rows, follower_of(cluster))

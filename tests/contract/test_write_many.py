@@ -283,6 +283,17 @@ def test_zip_does_not_hide_an_outage_from_a_blocking_client(tmp_path) -> None:
         assert stopped.value.not_applied == (0,)
 
 
+def test_a_loop_that_raises_its_error_may_be_repeated(tmp_path) -> None:
+    def store() -> None:
+        for outcome in client.write_many(["set", row, 1] for row in "ab"):
+            raise outcome
+
+    with BlockingClient(f"unix:{tmp_path}/none", timeout_seconds=0.01) as client:
+        for _ in range(2):
+            with pytest.raises(errors.Timeout):
+                store()
+
+
 @pytest.mark.parametrize("kind", [AsyncClient, AsyncNode])
 def test_asyncio_reports_a_stop_that_no_loop_has_seen(kind, three, tmp_path) -> None:  # noqa: F811
     async def use(writer: Any) -> None:

@@ -89,3 +89,9 @@ def test_version_5_stores_a_product(node: Node, monkeypatch: pytest.MonkeyPatch)
 def test_the_check_changes_no_other_refusal(shop: Node, select: str) -> None:
     sql = f"INSERT INTO report SELECT {select}"
     assert run(shop, sql) == run(shop, f"{sql} LIMIT -1") != [[]]
+
+
+def test_the_select_of_a_single_table_runs_only_once(shop: Node, monkeypatch) -> None:
+    monkeypatch.setattr(products, "_sizes_so_far", None)
+    run(shop, 'CREATE TABLE copy AS SELECT * FROM "Customer" WHERE i > 1')
+    assert run(shop, "SELECT count(*) FROM copy") == [[[29]]]

@@ -18,7 +18,7 @@ from raft.errors import CommandError
 from raft.machines.sqlite.files import KEPT_STATEMENTS, LONG_TEXT
 from raft.machines.sqlite.parameters import placeholders_in
 from raft.machines.sqlite.tables import Execute, quoted
-from raft.machines.sqlite.tokens import folded, outer_tokens, verb_of
+from raft.machines.sqlite.tokens import folded, outer_tokens, unquoted, verb_of
 
 PRODUCT_BYTES: Final = 64 << 20
 _VALUE_BYTES: Final = 9
@@ -26,12 +26,15 @@ _VALUE_BYTES: Final = 9
 
 _TABLES: Final = "SELECT name FROM main.sqlite_schema WHERE type = 'table'"
 
+Source = tuple[str, str, str]
+"""The WITH and FROM clauses of a query for a statement's rows; and its only table, or ""."""
+
 Select = Callable[[str], AbstractContextManager[tuple[Iterable[Any], set[str]]]]
 """Runs a query with the statement's parameters; gives its rows, and the tables that it reads."""
 
 
-def source_of(sql: str) -> tuple[str, str] | None:
-    """Return the WITH clause and the FROM clause of a query for the rows that `sql` would store.
+def source_of(sql: str) -> Source | None:
+    """Return the `Source` of the rows that `sql` would store.
 
     The result is None if it stores no rows of a SELECT, or if it has a LIMIT, which shows that
     their number is intended. The query has the same placeholders as the statement.
@@ -41,7 +44,7 @@ def source_of(sql: str) -> tuple[str, str] | None:
     return _short_source(sql) if len(sql) <= LONG_TEXT else _source(sql)
 
 
-def _source(sql: str) -> tuple[str, str] | None:
+def _source(sql: str) -> Source | None:
     found = [*(each for each in outer_tokens(sql) if each[0] != ";"), ("", len(sql), len(sql))]
     words = [word for word, _, _ in found]
     if words[:2] == ["create", "table"] and "as" in words:
@@ -58,7 +61,15 @@ def _source(sql: str) -> tuple[str, str] | None:
     ends = (at for at in range(first, len(words)) if _ends_rows(*words[at : at + 2]))
     start, end = found[first][1], found[next(ends) - 1][2]
     unused = ", ".join(placeholders_in(sql[end:]))
-    return sql[: found[verb][1]], f"FROM ({sql[start:end]}) WHERE 1 OR 0 IN ({unused})"
+    rest = f"FROM ({sql[start:end]}) WHERE 1 OR 0 IN ({unused})"
+    return sql[: found[verb][1]], rest, _only_name(words, words.index("from", first))
+
+
+def _only_name(words: list[str], at: int) -> str:
+    """Return the name after the FROM at position `at`, if the statement reads no other rows."""
+    is_simple = words.count("from") == 1 and "with" not in words
+    is_last = words[at + 2 : at + 3] in ([""], ["where"], ["group"], ["order"], ["returning"])
+    return folded(unquoted(words[at + 1])) if is_simple and is_last else ""
 
 
 _BEGINNINGS: Final = ("select", "with", "values")
@@ -69,9 +80,12 @@ def _ends_rows(word: str, following: str = "") -> bool:
     return word in ("", "returning") or (word, following) in (("on", "conflict"), ("order", "by"))
 
 
-def refuse_product(source: tuple[str, str], select: Select, own: Execute) -> None:
+def refuse_product(source: Source, select: Select, own: Execute) -> None:
     """Raise `CommandError` if the rows of `source` are large, and more than its tables have."""
-    common, rest = source
+    common, rest, only_name = source
+    # Unlike a view, one table cannot give more rows than it has.
+    if only_name and any(folded(name) == only_name for (name,) in own(_TABLES)):
+        return
     with select(f"{common} SELECT * {rest}") as (rows, read):
         if not any(size_bytes > PRODUCT_BYTES for size_bytes in _sizes_so_far(rows)):
             return
@@ -83,7 +97,7 @@ def refuse_product(source: tuple[str, str], select: Select, own: Execute) -> Non
             return
     raise CommandError(
         "too-large",
-        f"it would store more than {PRODUCT_BYTES >> 20} MiB, in more rows than the {most} of the "
+        f"its SELECT gives over {PRODUCT_BYTES >> 20} MiB, in more rows than the {most} of the "
         "tables that it reads; add the condition that a join lacks, or, if that is intended, end "
         "its SELECT with a LIMIT, such as LIMIT -1 for all rows",
     )

@@ -134,12 +134,13 @@ def _paused_engine(status: Status, member: MemberStatus) -> Iterator[Problem]:
             "To accept that it may store other rows, restart it with allow_other_sqlite = true "
             "under [node]."
         )
-        is_alike = member.engine == engines(status).get(status.leader or "")
+        leaders = engines(status).get(status.leader or "")
+        is_alike = member.engine == leaders and member.id != status.leader
         wait = "Wait until it has received the leader's snapshot."
         yield ENGINE_PAUSED.at(
             member.id,
             "It stores the log, but runs no command and answers no query, because its rows could "
-            "differ from those of the other nodes.",
+            "differ from those of the other nodes. Its log grows meanwhile.",
             (wait if is_alike else f"{FINISH_SQLITE} Or give it its former version again.", ""),
             (consent, ""),
         )
