@@ -97,7 +97,7 @@ def refuse_product(source: Source, select: Select, own: Execute) -> None:
             return
     raise CommandError(
         "too-large",
-        f"its SELECT gives over {PRODUCT_BYTES >> 20} MiB, in more rows than the {most} of the "
+        f"it would store more than {PRODUCT_BYTES >> 20} MiB, in more rows than the {most} of the "
         "tables that it reads; add the condition that a join lacks, or, if that is intended, end "
         "its SELECT with a LIMIT, such as LIMIT -1 for all rows",
     )
