@@ -1,5 +1,6 @@
 """The comparison of two releases by columns, and the forms in which a state may come back."""
 
+import pickle
 from array import array
 from collections import Counter
 from copy import deepcopy
@@ -10,7 +11,15 @@ from decimal import Decimal
 import pytest
 
 from raft.replica.check.checksums import values_differ
-from raft.replica.check.columns import columns_of, named, rewritten, shrunk, vanished, words_of
+from raft.replica.check.columns import (
+    columns_of,
+    named,
+    rewritten,
+    saved_columns_of,
+    shrunk,
+    vanished,
+    words_of,
+)
 from raft.replica.check.verdict import Original
 
 KEYS = {"name", "phone", "tel", "count", "currency"}
@@ -62,6 +71,10 @@ HARMLESS = {
     "a renamed key": ({"rows": users(phone="123")}, {"rows": users(tel="123")}),
     "another class of rows": ({"rows": users()}, {"rows": records(users())}),
     "a declared attribute": ({"rows": [1], "cache": [2]}, {"rows": [1]}),
+    "a field that is now a property": (
+        {"rows": records(users(phone="123"))},
+        {"rows": records(users(), phone=property())},
+    ),
     "a declared field": (
         {"rows": records(users(phone="123"))},
         {"rows": records(users(), transient_attributes=["phone"])},
@@ -93,6 +106,19 @@ def test_at_a_later_entry_commands_may_have_removed_rows_and_keys():
     assert vanished(before, columns(rows=users()), Counter(phone=2)) == []
     # The older release has that word for another purpose.
     assert vanished(before, columns(rows=users()), Counter(phone=1)) == ["self.rows[...]['phone']"]
+
+
+@pytest.mark.parametrize("made", [list, records])
+def test_a_field_that_no_snapshot_has_is_no_data(made):
+    class Saves(Machine):
+        def snapshot(self):
+            rows = (each if isinstance(each, dict) else vars(each) for each in self.rows)
+            return [repr([(each["name"], each["tel"]) for each in rows]).encode()]
+
+    machine = Saves(rows=made(users(phone="123", tel="456")), index={"a": 1})
+    before = saved_columns_of(machine, (), KEYS)
+    assert shrunk(before, columns(rows=made(users(tel="456")))) == []
+    assert "tel" in named(shrunk(before, columns(rows=made(users()))))
 
 
 def test_values_that_swap_their_keys_are_rewritten_but_no_added_field_or_order():
@@ -193,3 +219,9 @@ def test_three_structures_may_be_rebuilt(before, after, saved, lost):
     vars(original).update(deepcopy(before))
     verdict = Original(original, (), False).judge(empty, lambda: vars(empty).update(after))
     assert verdict.lost == lost
+
+
+def test_a_pickled_data_frame_comes_back_equal():
+    frame = pytest.importorskip("pandas").DataFrame({"price": [1.5, 2.5], "name": ["a", "b"]})
+    assert not values_differ(frame, pickle.loads(pickle.dumps(frame)))
+    assert values_differ(frame, frame.assign(price=[1.5, 3.5]))

@@ -68,6 +68,8 @@ def values_differ(one: object, other: object, is_exact: bool = True) -> bool:
 def is_record(kind: Any) -> bool:
     """Return whether its attributes describe an object, and not its own way of being pickled."""
     is_default = (kind.__reduce_ex__, kind.__reduce__) == (object.__reduce_ex__, object.__reduce__)
+    # The attributes of pandas have caches, and change with a round trip through pickle.
+    is_default &= not str(kind.__module__).startswith("pandas")
     return (is_default and has_only_fields(kind)) or is_model(kind)
 
 

@@ -97,8 +97,8 @@ class Columns(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def _has(self, place: str, quality: str) -> bool:
         """Return whether a column in or below `place` has a size, or has data."""
-        below = tuple(place + each for each in (".", "[", " ", _TYPE))
-        return any(getattr(it, quality) for at, it in self.by_name.items() if at.startswith(below))
+        below = (it for at, it in self.by_name.items() if _is_below(at, [place]))
+        return any(getattr(it, quality) for it in below)
 
     def _fields_missing_in(self, other: Columns) -> dict[str, str]:
         """Return the name of each field that `other` lacks, although it has the rows, by place."""
@@ -108,21 +108,26 @@ class Columns(msgspec.Struct, frozen=True, omit_defaults=True):
 
 def columns_of(machine: object, outside: Collection[str], keys: Collection[str]) -> Columns:
     """Read the whole state, except for the attributes that change `outside` of commands."""
-    walk = _Walk(machine, keys)
-    walk.transient.update(outside, left_out(machine, own_fields(machine)))
-    for name, value in attributes(machine).items():
-        if name not in outside:
-            walk.add_attribute(name, value)
-    return walk.columns()
+    return _Walk(machine, outside, keys).columns()
 
 
-def only_saved(machine: object, columns: Columns) -> Columns:
-    """Empty the columns that no snapshot has, such as indexes. `machine` must serve no more."""
-    items = columns.by_name.items()
-    filled = {_attribute_of(name) for name, it in items if it.size}
-    unsaved = {name for name in filled if not is_saved(machine, name)}
-    by_name = {at: _EMPTY if _attribute_of(at) in unsaved else it for at, it in items}
-    return Columns(by_name, columns.keys, columns.transient.union(unsaved))
+def saved_columns_of(machine: object, outside: Collection[str], keys: Collection[str]) -> Columns:
+    """Like `columns_of`, but empty those that no snapshot has, as an index or a derived field.
+
+    This calls `snapshot` with a damaged state, so the state machine must serve no more.
+    """
+    found = (walk := _Walk(machine, outside, keys)).columns()
+    unsaved: dict[str, str] = {}
+    for place, (holder, name) in walk.holders.items():
+        is_due = found._has(place, "size" if holder is machine else "has_data")
+        if is_due and not _is_below(place, unsaved) and not is_saved(machine, name, holder):
+            unsaved[place] = name
+    by_name = {at: _EMPTY if _is_below(at, unsaved) else it for at, it in found.by_name.items()}
+    return Columns(by_name, found.keys, found.transient.union(unsaved.values()))
+
+
+def _is_below(name: str, places: Iterable[str]) -> bool:
+    return name.startswith(tuple(place + each for place in places for each in ".[ " + _TYPE))
 
 
 def shrunk(before: Columns, now: Columns) -> list[str]:
@@ -166,11 +171,6 @@ def rewritten(before: Columns, now: Columns) -> list[str]:
     return [name for name, old, new in pairs if old.size and new.size and old != new]
 
 
-def _attribute_of(name: str) -> str:
-    """Return the attribute that a place or a column belongs to."""
-    return str(_WORD.findall(name)[1])
-
-
 def named(columns: Iterable[str]) -> str:
     """Name the outermost places of some columns, for a message."""
     places = {each.partition(_TYPE)[0].removesuffix(ITEMS) for each in columns}
@@ -209,6 +209,13 @@ def words_of(machine: object) -> Counter[str]:
     return Counter(each for each in literals if type(each) is str and _WORD.fullmatch(each))
 
 
+def _not_stored(instance: object) -> set[str]:
+    """Return the names that an object declares as transient, or computes as properties."""
+    members = (item for kind in type(instance).__mro__ for item in vars(kind).items())
+    computed = {name for name, it in members if type(it) is property}
+    return computed | left_out(instance, own_fields(instance))
+
+
 class _Values:
     """The values of one type in one place."""
 
@@ -220,10 +227,15 @@ class _Values:
 
 
 class _Walk:
-    """Adds each value of a state to its column. A `path` is the checksum of the keys before it."""
+    """Adds each value of a state to its column. A `path` is the checksum of the keys before it.
 
-    def __init__(self, machine: object, keys: Collection[str]) -> None:
-        self.transient: set[str] = set()
+    Attributes:
+        holders: for each field, an object or dict with a value in it, and the field's name.
+    """
+
+    def __init__(self, machine: object, outside: Collection[str], keys: Collection[str]) -> None:
+        self.holders: dict[str, tuple[object, str]] = {}
+        self._transient = {*outside, *_not_stored(machine)}
         self._machine, self._keys, self._used_keys = machine, keys, set[str]()
         self._counts = Counter[str]()
         """How often each place occurs, even with None in it."""
@@ -232,9 +244,13 @@ class _Walk:
         self._classes: set[type] = set()
         self._seen: set[int] = set()
         self._linked: list[object] = []
+        for name, value in attributes(machine).items():
+            if name not in outside:
+                self._add_attribute(name, value)
 
-    def add_attribute(self, name: str, value: object) -> None:
+    def _add_attribute(self, name: str, value: object) -> None:
         self._seen.clear()
+        self.holders[f"self.{name}"] = self._machine, name
         self._add(value, f"self.{name}", 0, 0, False)
         while self._linked:
             record = self._linked.pop()
@@ -272,7 +288,9 @@ class _Walk:
         for key, each in items.items():
             if type(key) is str and key in self._keys:
                 self._used_keys.add(key)
-                self._add(each, f"{place}['{key}']", path, depth, is_inner)
+                if (inside := f"{place}['{key}']") not in self.holders and each is not None:
+                    self.holders[inside] = items, key
+                self._add(each, inside, path, depth, is_inner)
             else:
                 text = repr(key) if type(key) in ATOMS else checksum(key, self._machine, False)
                 self._paths[rows] += (inner := crc32(text.encode(errors="replace"), path))
@@ -282,10 +300,12 @@ class _Walk:
         own = fields(value)
         if type(value) not in self._classes:
             self._classes.add(type(value))
-            self.transient.update(left_out(value, own_fields(value)))
+            self._transient.update(_not_stored(value))
         if not is_inner or ATOMS.issuperset(map(type, own.values())):
             for field, each in own.items():
-                self._add(each, f"{place}.{field}", path, depth, True)
+                if (inside := f"{place}.{field}") not in self.holders and each is not None:
+                    self.holders[inside] = value, field
+                self._add(each, inside, path, depth, True)
         elif id(value) not in self._seen:
             # Objects may refer to each other, and the path to one depends on the order of visits.
             self._seen.add(id(value))
@@ -312,4 +332,4 @@ class _Walk:
             # A value outside the rows is compared with the first state instead.
             has_data = not is_default or (ITEMS not in place and " " not in place)
             found[place + _TYPE + kind] = Column(values.size, has_data, values.checksum % 2**63)
-        return Columns(found, frozenset(self._used_keys), frozenset(self.transient))
+        return Columns(found, frozenset(self._used_keys), frozenset(self._transient))

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
+from operator import setitem
 from typing import Any, NoReturn
 
 from raft.replica.check.attributes import attributes, container_size, fields, is_of_process
@@ -114,13 +115,19 @@ class _Unusable:
     __reduce_ex__ = __repr__ = __bool__ = _refuse
 
 
-def is_saved(machine: Any, name: str) -> bool:
-    """Return whether `snapshot` uses an attribute. The state machine must serve no more."""
+def is_saved(machine: Any, name: str, holder: Any = None) -> bool:
+    """Return whether `snapshot` uses an attribute, or the field `name` of the row `holder`.
+
+    The state machine must serve no more.
+    """
+    holder = machine if holder is None else holder
+    is_dict = isinstance(holder, dict) and holder is not machine
+    put: Any = setitem if is_dict else object.__setattr__
     with suppress(Exception):
-        value = getattr(machine, name)
-        object.__setattr__(machine, name, _Unusable())
+        value = holder[name] if is_dict else getattr(holder, name)
+        put(holder, name, _Unusable())
         try:
             return read_chunks(adapted(machine).snapshot()) is None
         finally:
-            object.__setattr__(machine, name, value)
+            put(holder, name, value)
     return True

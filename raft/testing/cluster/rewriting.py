@@ -19,8 +19,8 @@ from raft.replica.check.columns import (
     Columns,
     columns_of,
     named,
-    only_saved,
     rewritten,
+    saved_columns_of,
     shrunk,
     words_of,
 )
@@ -83,8 +83,7 @@ def _lost_rows(before: Columns, now: Columns) -> list[str]:
 
 
 def _saved(replica: Replica, keys: Collection[str], first: Columns) -> Columns:
-    found = columns_of(replica.machine, (), keys)
-    return only_saved(replica.machine, found).changed_from(first)
+    return saved_columns_of(replica.machine, (), keys).changed_from(first)
 
 
 def _replay(node: RaftService, replica: Replica) -> None:

@@ -99,7 +99,7 @@ def test_a_child_that_waits_or_loops_is_given_up(monkeypatch):
         while True:
             pass
 
-    with pytest.raises(TemporaryFailure, match="has computed for 1 s"):
+    with pytest.raises(ChildFailed, match="has computed for 1 s"):
         in_child(loop, cpu_seconds=1)
     monkeypatch.setattr(forked, "IDLE_SECONDS", 0.1)
     with pytest.raises(TemporaryFailure, match="has waited"):
@@ -209,6 +209,13 @@ def test_a_python_that_was_not_tested_does_not_fork_beside_threads(monkeypatch):
     monkeypatch.setattr(bare_fork, "NEWEST_PYTHON", (3, 10))
     with pytest.raises(ChildFailed, match=r"threads needs CPython 3\.10 or earlier"):
         in_child(int)
+
+
+@beside_a_thread
+def test_it_multiplies_matrices_without_the_threads_of_its_parent():
+    matrix = pytest.importorskip("numpy").ones((300, 300))
+    assert (matrix @ matrix)[0, 0] == 300
+    assert in_child(lambda: matrix @ matrix, cpu_seconds=2) == b"done"
 
 
 def test_a_process_with_gevent_does_not_fork(monkeypatch):
