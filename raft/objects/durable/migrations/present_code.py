@@ -12,7 +12,7 @@ from typing import Any
 
 from raft.objects.durable.reader.names import (
     Reachable,
-    codes_within,
+    names_within,
     reachable_from,
     tests_identity,
 )
@@ -91,7 +91,7 @@ class PresentCode:
         for function in called:
             if tests_identity(function.__code__):
                 return str(function.__name__)
-            names = {it for code in codes_within(function.__code__) for it in code.co_names}
+            names = names_within(function.__code__)
             others = (it for it in self.reachable.functions if it.__name__ in names - commands)
             called += [it for it in others if it not in called]
         return ""
