@@ -79,7 +79,7 @@ def backup(
                         target, wait_seconds, progress=done, keys=keys, plain=plain
                     )
         except BadConfiguration as error:
-            options = "--encryption-keys, a node's file with --config, or --plain"
+            options = "--encryption-keys, the file of a node with keys as --config, or --plain"
             text = str(error).replace("keys, or plain=True", options)
             raise click.ClickException(text) from error
         except BrokenPipeError as error:

@@ -90,6 +90,8 @@ def changed(
     """
     is_limited, deadline = is_typed("wait_seconds"), time.monotonic() + wait_seconds
 
+    endpoints = list(cluster.endpoints)
+
     async def work(client: RaftClient) -> int:
         """Return 1 if the newcomer is still catching up, and 0 if the change is complete."""
         try:
@@ -98,6 +100,7 @@ def changed(
             if not error.appended:
                 raise
             if not is_limited and (await _joining(client)).get("id") == newcomer:
+                endpoints.extend(await _client_addresses(client))
                 return 1
             otherwise = f"{error} The change may still be in progress: see raft member list."
             raise click.ClickException(await _describe_joining(client) or otherwise) from error
@@ -106,6 +109,7 @@ def changed(
             is_busy = isinstance(error, ConfigurationInProgress)
             may_wait = newcomer and not as_learner and (is_busy or old == newcomer)
             if may_wait and await _is_under_way(client, newcomer, old):
+                endpoints.extend(await _client_addresses(client))
                 return 1
             if is_busy and (joining := await _describe_joining(client)):
                 raise click.ClickException(f"nothing was done, because {joining}") from error
@@ -118,6 +122,7 @@ def changed(
             with waiting(what, wait_seconds, cluster):
                 is_catching_up = run(cluster, work)
             if is_catching_up:
+                cluster = evolve(cluster, endpoints=tuple(dict.fromkeys(endpoints)))
                 _await_vote(cluster, newcomer, wait_seconds, deadline if is_limited else math.inf)
     except ConfigurationAbandoned as error:
         # After a colon comes the node's own error.
@@ -156,6 +161,14 @@ async def _is_under_way(client: RaftClient, newcomer: str, old: str) -> bool:
     if old == newcomer:
         return roles.get(newcomer) == "joining"
     return roles.get(newcomer) in ("joining", "voter") and old not in (status["target"] or roles)
+
+
+async def _client_addresses(client: RaftClient) -> list[str]:
+    """Return those of all members, since the only given endpoint may be a leader that is lost."""
+    with suppress(RaftError):
+        status: Any = await client.leader_status()
+        return [each["client_address"] for each in status["members"] if each.get("client_address")]
+    return []
 
 
 async def _joining(client: RaftClient) -> dict[str, Any]:

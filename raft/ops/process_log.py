@@ -10,7 +10,7 @@ import resource
 import sys
 import time
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, TypeGuard
 
 from twisted.logger import (
     ILogObserver,
@@ -39,6 +39,8 @@ LEVELS: Final = {
     logging.WARNING: LogLevel.warn,
     logging.INFO: LogLevel.info,
 }
+BASIC_FORMAT: Final = re.compile(r"(INFO|WARNING):[\w.]+:")
+"""A call of `logging.info` prints such lines to standard error, which twistd logs as errors."""
 _PYTHONS_LAST_RESORT: Final = getattr(logging, "_defaultLastResort", logging.lastResort)
 
 
@@ -79,6 +81,8 @@ class ProcessLog:
         """
         if OWN_PORT.match(str(event.get("log_text"))):
             return
+        if printed := BASIC_FORMAT.match(str(event.get("log_io"))):
+            event = {**event, "log_level": LEVELS[logging.getLevelName(printed[1])]}
         is_twisted = str(event.get("log_namespace")).startswith("twisted.")
         if not is_twisted or "EMFILE" not in f"{event.get('log_format')}{event.get('acceptError')}":
             self._write(event)
@@ -102,6 +106,10 @@ class ProcessLog:
         if logging.lastResort is _PYTHONS_LAST_RESORT:
             logging.lastResort = _Records(self)
             show_info(module)
+            # The `NullHandler` of a library, such as urllib3, would keep the last resort away.
+            for each in logging.Logger.manager.loggerDict.copy().values():
+                if _is_library(each):
+                    each.addHandler(_Records(self))
         if self.file is not None and not self.file.can_rotate:
             _log.warn(
                 "{path} cannot be rotated: user {uid} may not write its directory; allow that, or "
@@ -109,6 +117,13 @@ class ProcessLog:
                 path=self.file.path,
                 uid=os.geteuid(),
             )
+
+
+def _is_library(found: object) -> TypeGuard[logging.Logger]:
+    """Return whether a logger of another package has only the `NullHandler` of the convention."""
+    if not isinstance(found, logging.Logger) or found.name.partition(".")[0] == "raft":
+        return False
+    return found.propagate and set(map(type, found.handlers)) == {logging.NullHandler}
 
 
 class _Records(logging.Handler):
@@ -120,7 +135,15 @@ class _Records(logging.Handler):
 
     def filter(self, record: logging.LogRecord) -> bool:
         # Twisted's events arrive in the log directly.
-        return not type(record.msg).__module__.startswith("twisted.logger")
+        if type(record.msg).__module__.startswith("twisted.logger"):
+            return False
+        source: logging.Logger | None = logging.getLogger(record.name)
+        handlers: list[logging.Handler] = []
+        while source is not None:
+            handlers += (each for each in source.handlers if type(each) is not logging.NullHandler)
+            source = source.parent if source.propagate else None
+        # Of several such handlers on the way to the root, only the first one writes.
+        return not handlers or (handlers[0] is self and set(map(type, handlers)) == {_Records})
 
     def emit(self, record: logging.LogRecord) -> None:
         level = next((it for at, it in LEVELS.items() if record.levelno >= at), LogLevel.debug)

@@ -516,3 +516,11 @@ def test_the_name_for_a_joining_node_is_not_guessed(
     assert cli.run(["init", str(tmp_path), "--join", "2"]) == 2
     assert "give --cluster" in capsys.readouterr().err
     assert not list(tmp_path.glob("*.toml"))
+
+
+def test_the_record_of_a_lost_node_is_named_before_any_file_is_written(tmp_path, capsys) -> None:
+    (tmp_path / "node1.toml.bootstrapped").touch()
+    assert init(tmp_path) == 1
+    assert "delete that file to begin a new" in capsys.readouterr().err
+    (tmp_path / "node1-data").mkdir()
+    assert init(tmp_path) == 0

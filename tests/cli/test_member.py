@@ -320,11 +320,15 @@ def test_join_outlasts_its_leader_and_waits_only_for_the_same_change(
             raise left.pop(0)
 
     left, row = list(errors), {"id": "d", "role": "joining", "connected": True}
+    row["client_address"] = "127.0.0.1:8004"
     vars(asked).update(add=change, add_learner=change, replace=change)
     asked.answers["leader_status"] = {"members": [row], "target": target}
     ended = {"members": [row | {"role": "voter"}], "target": []}
     ended |= {"commit_index": 5, "configuration_index": 5}
     leader = SimpleNamespace(leader_status=lambda: ended)
     monkeypatch.setattr(member, "POLL_SECONDS", 0)
-    monkeypatch.setattr(Cluster, "connect", lambda _: nullcontext(leader))
+    polled = []
+    monkeypatch.setattr(Cluster, "connect", lambda it: polled.append(it) or nullcontext(leader))
     assert main.run(["join", "-c", str(file), "--to", "127.0.0.1:8001", *words]) == code
+    if isinstance(errors[-1], ConfigurationInProgress) and not code:
+        assert polled[0].endpoints == ("127.0.0.1:8001", "127.0.0.1:8004")

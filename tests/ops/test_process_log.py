@@ -4,6 +4,7 @@ import io
 import logging
 
 import pytest
+from twisted.logger import Logger, LoggingFile, LogLevel
 
 from raft.ops.process_log import ProcessLog
 
@@ -54,3 +55,19 @@ def test_a_configuration_after_the_start_takes_over(logged):
     stream = io.StringIO()
     assert logged(after=lambda: logging.basicConfig(stream=stream)) == []
     assert "WARNING:httpx:w" in stream.getvalue()
+
+
+def test_the_null_handler_of_a_library_hides_no_warning_and_doubles_none(logged):
+    def before():
+        for name in ("httpx", "shop", "shop.stock"):
+            logging.getLogger(name).addHandler(logging.NullHandler())
+
+    assert logged(before) == ["[shop.stock#info]", "[shop.stock#warn]", "[httpx#warn]"]
+    assert len(logged(before, lambda: logging.basicConfig(stream=io.StringIO()))) == 3
+
+
+def test_a_record_on_standard_error_keeps_its_level(tmp_path):
+    stream = LoggingFile(Logger(observer=ProcessLog(str(tmp_path / "log"))), LogLevel.error)
+    stream.write("WARNING:root:low stock\nTraceback\n")
+    lines = (tmp_path / "log").read_text().splitlines()
+    assert [line.split()[1].partition("#")[2] for line in lines] == ["warn]", "error]"]

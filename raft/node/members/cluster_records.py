@@ -7,23 +7,19 @@ An empty data directory looks the same whether the cluster is new or a volume is
 from __future__ import annotations
 
 import os
-from typing import Final
 
 from twisted.logger import Logger
 
 from raft.core import founding
 from raft.errors import BadConfiguration
 from raft.node.context import NodeContext
-from raft.node.settings import NodeSettings
+from raft.node.settings import BOOTSTRAP_SUFFIX, NodeSettings
 from raft.security.names import is_word
 from raft.storage.directory import hints
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.files import RealFiles, replace_file
 
 _log = Logger()
-
-SUFFIX: Final = ".bootstrapped"
-"""The path of the bootstrap record is that of the configuration file with this suffix."""
 
 
 def refuse_second_bootstrap(record: str, settings: NodeSettings) -> None:
@@ -86,5 +82,5 @@ class ClusterRecords:
                 "cluster if its data directory were missing. Delete [[members]] from {file} now.",
                 record=self._record,
                 cause=error.strerror,
-                file=self._record.removesuffix(SUFFIX),
+                file=self._record.removesuffix(BOOTSTRAP_SUFFIX),
             )
