@@ -82,7 +82,7 @@ class ProcessLog:
         if OWN_PORT.match(str(event.get("log_text"))):
             return
         if printed := BASIC_FORMAT.match(str(event.get("log_io"))):
-            event = {**event, "log_level": LEVELS[logging.getLevelName(printed[1])]}
+            event = {**event, "log_level": LEVELS[getattr(logging, printed[1])]}
         is_twisted = str(event.get("log_namespace")).startswith("twisted.")
         if not is_twisted or "EMFILE" not in f"{event.get('log_format')}{event.get('acceptError')}":
             self._write(event)
