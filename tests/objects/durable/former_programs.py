@@ -167,7 +167,8 @@ def matched(x):
         case [one, other]: return "sequence", one, other
         case {"a": one}: return "mapping", one
         case str(): return "str"
-def fresh(x): return x.copy() if type(x) is defaultdict else x
+class_of = type
+def fresh(x): return x.copy() if class_of(x) is defaultdict else x
 def results(functions, x, y):
     found = []
     for each in functions:

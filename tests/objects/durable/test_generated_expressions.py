@@ -63,7 +63,8 @@ def is_right(program, text, old, new):
         if text == "x == {'a': 2, 'b': 'done'}":
             # It was false, but a former record can be read like this dict.
             return True
-        return not program.is_unchanged
+        # The former class may have had a property of that name.
+        return not program.is_unchanged or text.startswith("getattr(")
     return old == new
 
 

@@ -131,11 +131,48 @@ SOME = "for key, row in %s:\n            if key: self.orders[key] = row | {'note
         (RENUMBERED, ROWS % "{'note': row.rank is Rank.LOW}", "compare members with =="),
         (RENUMBERED, "convert_rows(self.by_rank, str)", "would be read as other members"),
         (TAXED, ROWS % "{'note': str(row.lines[1])}", "use its fields"),
+        (RENUMBERED, ROWS % "{'rank': Rank(row.rank.value)}", r"as in Rank\[member.name\]"),
+        (RENUMBERED, ROWS % "{'rank': Rank(int(row.rank))}", "values of Rank have changed"),
+        (RENUMBERED, ROWS % "{'note': row.rank >= Rank.HIGH.value}", "values of Rank have"),
+        (RENUMBERED, "for at, _ in self.former('by_rank'): at == 3", "values of Rank have"),
+        ((), ROWS % "{'note': getattr(row.lines[0], 'label', '')}", "compute the value from"),
+        ((), ROWS % "dataclasses.asdict(row)", r"write dict\(row\) in place of"),
+        ((), ROWS % "dataclasses.replace(row, note='')", r"value} in place of replace"),
+        (RENUMBERED, ROWS % "{'note': divmod(row.rank, 2)}", "has changed, use its `name`"),
     ],
 )
 def test_it_is_refused(first, edits, body, text):
     with pytest.raises(MigrationFailed, match=text):
         second(first, edits, body)
+
+
+def looked_up(first, expression):
+    body = f"""hours = {{Rank.MID: 9, Rank.HIGH: 4}}; numbers = {{2: 4}}
+        SEEN.append([{expression} for _, row in self.former('orders')]); {RANKS}; {KEYS}"""
+    source = migrating(SHOP.replace(*RENUMBERED), body)
+    (release := Release(source, first, keeps_source=True)).migrate()
+    return release.module.SEEN.pop()
+
+
+def test_a_renumbered_member_finds_the_key_of_its_name(first):
+    forms = "{Rank.HIGH: 4}.get(row.rank), hours.get(row.rank, 0), row.rank in {Rank.MID}"
+    forms += ", {Rank.LOW: 1, Rank.HIGH: 2}[row.rank]"
+    assert looked_up(first, f"({forms})") == [(None, 0, False, 1), (4, 4, False, 2)]
+
+
+@pytest.mark.parametrize("keys", ["{2: 4}", "numbers", "{Rank.LOW: 1, 2: 4}", "dict(numbers)"])
+def test_a_renumbered_member_is_not_looked_up_among_numbers(first, keys):
+    with pytest.raises(MigrationFailed, match="could find another member or none; use its `name`"):
+        looked_up(first, f"{keys}.get(row.rank)")
+
+
+def test_type_is_refused_where_it_would_tell_former_records_apart():
+    source = SHOP.replace("Table[str, Decimal]", "Table[str, Line | Name]")
+    first = Release(source).do("self.credits['a'] = Line('a', 1)")
+    body = "SEEN.append([%s for _, it in self.former('credits')])"
+    with pytest.raises(MigrationFailed, match=r"calls type\(\).*use isinstance"):
+        second(first, (), body % "type(it) is Line")
+    assert second(first, (), body % "isinstance(it, Line)").module.SEEN.pop() == [True]
 
 
 def test_the_arguments_of_a_timer_have_their_former_types():
@@ -223,6 +260,53 @@ def test_no_validator_changes_a_stored_value_again(kind, changes, form):
     with pytest.raises(MigrationFailed, match="has changed the stored value of pin"):
         second(cards(kind), (), form % changes)
     assert sys.getprofile() is None
+
+
+CARDS["Struct"] = CARDS["dataclass"].replace("@dataclass\nclass Card", "class Card(Struct)")
+CARDS["attrs"] = """
+import attrs
+@define
+class Card:
+    pin: str = attrs.field(converter=lambda pin: pin + "#")
+    credit: str
+"""
+
+
+def moved(kind, body):
+    """Run a migration of a release with a further table, and with a nested record."""
+    login = CARDS[kind].replace("Card", "Login")
+    holder = "@dataclass\nclass Card:\n    pin: str; credit: str; login: Login | None = None\n"
+    fields = "class App(Durable):\n    cards: Table[int, Card]\n    logins: Table[int, Login]\n"
+    (release := cards(kind).then(migrating(login + holder + fields, body))).migrate()
+    return release
+
+
+TO_TABLE = "for key, row in self.former('cards'): self.logins[key] = %s"
+TO_FIELD = "convert_rows(self.cards, lambda row: {'login': %s})"
+
+
+@pytest.mark.parametrize(
+    ("kind", "body"),
+    [
+        *((each, TO_TABLE % "Login(pin=row.pin, credit='')") for each in CARDS),
+        ("pydantic", TO_TABLE % "Login.model_validate(dict(row))"),
+        ("pydantic", TO_TABLE % "Login.model_validate_json(json.dumps(dict(row)))"),
+        ("pydantic", TO_FIELD % "Login(**row)"),
+        ("dataclass", "[(_, it)] = self.former('cards'); self.logins[1] = Login(it.pin[:], '')"),
+    ],
+)
+def test_no_validator_changes_a_stored_value_that_moves(kind, body):
+    with pytest.raises(MigrationFailed, match="constructor of Login has changed a value"):
+        moved(kind, "import json\n        " + body)
+
+
+def test_a_stored_value_moves_with_its_former_row():
+    with pytest.raises(MigrationFailed, match=r'write {"login": row}'):
+        moved("pydantic", TO_FIELD % "{'pin': row.pin}")
+    assert moved("pydantic", TO_FIELD % "row").see("self.cards[1].login.pin") == "1#"
+    assert moved("pydantic", TO_TABLE % "row").see("self.logins[1].pin") == "1#"
+    new = moved("pydantic", TO_TABLE % "Login(pin='0000', credit=row.credit)")
+    assert new.see("self.logins[1].pin") == "0000#"
 
 
 @pytest.mark.parametrize("kind", CARDS)

@@ -4,12 +4,16 @@ A member arrives as this code's member if that behaves as the former one did. Ot
 enum is rebuilt from its recorded names and values, and a `FormerMember` stands for its member. In
 a comparison, a member of any enum means the former member of its name, as the same source did in
 the previous release.
+
+After a renumbering, a plain number could be meant as a former value or as a new one, since
+`Priority.HIGH.value` is the new one. So a former member then refuses to give its value.
 """
 
 from __future__ import annotations
 
 import enum
 import operator
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property, reduce
@@ -18,13 +22,14 @@ from typing import Any, Final
 from raft.errors import CommandError
 from raft.objects.durable.migrations.former_values import refuse
 from raft.objects.durable.migrations.present_code import PresentCode
+from raft.objects.durable.reader.look_ups import searched_keys
 from raft.objects.durable.schema.styles import ENUM_BASES, choice_of, style_of
 from raft.objects.durable.values.nodes import READING, Dumping, Node, StandIn
 from raft.objects.durable.values.scalars import Choice
 from raft.objects.durable.values.shapes import Misfit, Shape
+from raft.objects.table import MISSING
 
 _DATA_TYPES: Final = (str, int, float)
-_USE_PARTS: Final = "use its `name`, or its stored `value`"
 
 
 class FormerEnum:
@@ -44,6 +49,10 @@ class FormerEnum:
         self._style = style = style or own_style
         self.base = style.base if style else "Flag" if shape.kind == "flag" else "Enum"
         self.is_known = style is not None and not style.is_custom and self.base != "by name"
+        own = self._choice.head().members if self._choice else {}
+        self.own_values: dict[str, Any] = own
+        self.is_renumbered = any(own.get(at, it) != it for at, it in shape.members.items())
+        self.remedy = "use its `name`" + ", or its stored `value`" * (not self.is_renumbered)
         self._has_own_style = style is not None and style == own_style
         self._choices: dict[str, Choice] = {}
         self._members: dict[tuple[type, Any], Any] = {}
@@ -53,9 +62,9 @@ class FormerEnum:
         """The names of the members for which this code's members can stand."""
         if self._choice is None or not self._has_own_style:
             return set()
-        former, own = self.shape.members, self._choice.head().members
+        former, own = self.shape.members, self.own_values
         # After a renumbering, even a member that has kept its value has another place in the order.
-        if any(own.get(name, each) != each for name, each in former.items()):
+        if self.is_renumbered:
             return set()
         copies = (it for it in self._code.named_enums if it is not self.own)
         if own != former and any(choice_of(it).head().members == former for it in copies):
@@ -102,6 +111,15 @@ class FormerEnum:
                 f"{self.name}, because that enum has changed; compare members with == or !="
             )
         return found
+
+    def check_values(self) -> None:
+        """Refuse the use of a former value that could be taken for a new one."""
+        if self.is_renumbered:
+            refuse(
+                f"the values of {self.name} have changed, so the value of a former member could be "
+                f"taken for another member; compare the member itself with members of {self.name}, "
+                f"or use its `name`, as in {self.name}[member.name]"
+            )
 
     def counterparts(self, member: FormerMember) -> list[Any]:
         """Return the members of the migration's enums that may be meant to equal `member`."""
@@ -155,7 +173,8 @@ class FormerMember(StandIn):
                         return node.dump(member, Dumping(), None)
                 raise Misfit(f"{cls.__name__} has no member {real.name}", "give one of its members")
         if not isinstance(real, _DATA_TYPES):
-            raise Misfit(f"expected {node.head()}, got a former {type(real).__name__}", _USE_PARTS)
+            problem = f"expected {node.head()}, got a former {type(real).__name__}"
+            raise Misfit(problem, self._raft_enum.remedy)
         return node.dump(self._raft_real.value, Dumping(), None)
 
     def _raft_key(self, shape: Shape) -> Any:
@@ -165,9 +184,15 @@ class FormerMember(StandIn):
         return self._raft_plain(self._raft_enum.choice_for(make, shape))
 
     def _raft_known(self) -> Any:
-        if not self._raft_enum.is_known:
-            refuse(f"the class of the former member {self._raft_real} is gone; {_USE_PARTS}")
+        if not (former := self._raft_enum).is_known:
+            refuse(f"the class of the former member {self._raft_real} is gone; {former.remedy}")
         return self._raft_real
+
+    def _raft_data(self) -> Any:
+        """Return the rebuilt member for a use in which it may act as its number or its text."""
+        if isinstance(self._raft_real, _DATA_TYPES):
+            self._raft_enum.check_values()
+        return self._raft_known()
 
     def _raft_operand(self, other: Any) -> Any:
         if type(other) is FormerMember:
@@ -177,7 +202,7 @@ class FormerMember(StandIn):
         if (found := self._raft_enum.meant_by(other)) is None:
             refuse(
                 f"{self._raft_enum.name} had no member {other.name}, so its relation to the former "
-                f"member {self._raft_real.name} is unknown; {_USE_PARTS}"
+                f"member {self._raft_real.name} is unknown; {self._raft_enum.remedy}"
             )
         return found
 
@@ -187,7 +212,8 @@ class FormerMember(StandIn):
         own, real = self._raft_enum.own, self._raft_real
         if own and any(issubclass(own, it) != isinstance(real, it) for it in _DATA_TYPES):
             refuse(
-                f"the base class of {own.__name__} has changed; for a former member, {_USE_PARTS}"
+                f"the base class of {own.__name__} has changed; for a former member, "
+                + self._raft_enum.remedy
             )
         return own or type(real)
 
@@ -195,13 +221,15 @@ class FormerMember(StandIn):
         former = self._raft_enum
         if name == "value" and former.base == "by name":
             refuse(f"only the names of the members of {former.name} are stored; use `name`")
+        if name == "value":
+            former.check_values()
         if name in ("name", "value"):
             return getattr(self._raft_real, name)
         if name.startswith("__"):
             raise AttributeError(name)
         if name.startswith("_") or not hasattr(self._raft_real, name):
-            refuse(f"{former.name} has changed, so a former member has no {name}; {_USE_PARTS}")
-        return getattr(self._raft_known(), name)
+            refuse(f"{former.name} has changed, so a former member has no {name}; {former.remedy}")
+        return getattr(self._raft_data(), name)
 
     def __eq__(self, other: Any, /) -> Any:
         real = self._raft_real
@@ -209,6 +237,9 @@ class FormerMember(StandIn):
         if issubclass(type(other), enum.Enum):
             is_unrelated = self._raft_enum.meant_by(other) is None and other.value != real.value
             return not is_unrelated and real is self._raft_operand(other)
+        new = self._raft_enum.own_values.get(real.name, MISSING)
+        if self._raft_enum.is_renumbered and (other == new) != (other == real.value):
+            self._raft_data()
         # Without a style, it is unknown whether the member has equalled its value.
         return other == real.value and self._raft_known() == other
 
@@ -216,9 +247,14 @@ class FormerMember(StandIn):
         if self._raft_hash is None:
             former, real = self._raft_enum, self._raft_real
             if any(hash(each) != hash(real) for each in former.counterparts(self)):
+                # Among new members alone, the hash of the new member finds the right key or none.
+                keys, name = searched_keys(sys._getframe(1)), real.name
+                is_by_member = keys and all(type(it) is former.own for it in keys)
+                if is_by_member and name in former.own_values:
+                    return hash(former.own[name])
                 refuse(
-                    f"{former.name} has changed, so a look-up of its former member {real.name} "
-                    f"could find another member or none; {_USE_PARTS}"
+                    f"{former.name} has changed, so a look-up of its former member {name} could "
+                    f"find another member or none; {former.remedy}"
                 )
             self._raft_hash = hash(real)
         return self._raft_hash
@@ -231,8 +267,11 @@ class FormerMember(StandIn):
 
 def _delegate(function: Callable[..., Any], is_reflected: bool = False) -> Callable[..., Any]:
     def method(self: FormerMember, *others: Any) -> Any:
-        real = self._raft_known()
-        given = [real, *map(self._raft_operand, others)]
+        operands = [*map(self._raft_operand, others)]
+        is_among_members = operands and all(isinstance(it, enum.Enum) for it in operands)
+        is_harmless = is_among_members or function in (bool, repr, len, operator.invert)
+        real = self._raft_known() if is_harmless else self._raft_data()
+        given = [real, *operands]
         found = function(*given[:: -1 if is_reflected else 1])
         return self._raft_enum.member(found.value) if type(found) is type(real) else found
 
@@ -249,8 +288,8 @@ for _function in str, repr, format, bool, int, float, len, round:
 
 
 def _parts(self: FormerMember) -> Any:
-    real = self._raft_known()
-    is_flag = isinstance(real, enum.Flag)
+    is_flag = isinstance(self._raft_real, enum.Flag)
+    real = self._raft_known() if is_flag else self._raft_data()
     return map(self._raft_enum.member, [it.value for it in real]) if is_flag else iter(real)
 
 

@@ -12,6 +12,7 @@ from typing import Any
 
 from raft.objects.durable.reader.names import (
     Reachable,
+    calls_type,
     names_within,
     reachable_from,
     tests_identity,
@@ -84,14 +85,22 @@ class PresentCode:
     def identity_test(self) -> str:
         """The name of a function that the migration may call, and that uses `is`; or "".
 
-        No object can answer or refuse that operator. Commands are left out, as they get live rows.
+        No object can answer or refuse that operator.
         """
+        return next((it.__name__ for it in self._called if tests_identity(it.__code__)), "")
+
+    @cached_property
+    def type_test(self) -> str:
+        """The same for `type()`."""
+        return next((it.__name__ for it in self._called if calls_type(it.__code__)), "")
+
+    @cached_property
+    def _called(self) -> list[Any]:
+        """The migration and the functions that it may call. Commands get only live rows."""
         commands = {each.name for each in self._served.operations}
         called = [inspect.unwrap(self._function)]
         for function in called:
-            if tests_identity(function.__code__):
-                return str(function.__name__)
-            names = names_within(function.__code__)
-            others = (it for it in self.reachable.functions if it.__name__ in names - commands)
+            names = names_within(function.__code__) - commands
+            others = (it for it in self.reachable.functions if it.__name__ in names)
             called += [it for it in others if it not in called]
-        return ""
+        return called

@@ -94,14 +94,22 @@ def _evaluated_children(node: ast.AST) -> Iterator[ast.AST]:
 
 def _definitions_of(function: FunctionType) -> list[Definition]:
     code = function.__code__
-    present = "".join(linecache.getlines(code.co_filename, function.__globals__))
+    found = definitions_beside(code, function.__globals__)
+    return found.get((code.co_name, code.co_firstlineno), [])
+
+
+def definitions_beside(
+    code: CodeType, variables: dict[str, Any]
+) -> dict[tuple[str, int], list[Definition]]:
+    """Return the functions in the file of `code`, by their names and first lines."""
+    present = "".join(linecache.getlines(code.co_filename, variables))
     for text in _first_texts.setdefault(code.co_filename, present), present:
         with suppress(SyntaxError, ValueError):
             definitions, codes = _parsed(text)
             # A deploy may have replaced the file since it was imported.
             if code in codes:
-                return definitions.get((code.co_name, code.co_firstlineno), [])
-    return []
+                return definitions
+    return {}
 
 
 @lru_cache(CACHED_FILES)
