@@ -168,7 +168,7 @@ def matched(x):
         case {"a": one}: return "mapping", one
         case str(): return "str"
 class_of = type
-def fresh(x): return x.copy() if class_of(x) is defaultdict else x
+def fresh(x): return x.copy() if class_of(x) == defaultdict else x
 def results(functions, x, y):
     found = []
     for each in functions:

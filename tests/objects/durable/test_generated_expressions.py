@@ -65,6 +65,9 @@ def is_right(program, text, old, new):
             return True
         # The former class may have had a property of that name.
         return not program.is_unchanged or text.startswith("getattr(")
+    if program.edit == "renamed member" and new[1] == old[1].replace(".DONE:", ".SHUT:"):
+        # A call of the new enum can give the member only under its new name.
+        return old == new or text == f"{program.old}(x)"
     return old == new
 
 

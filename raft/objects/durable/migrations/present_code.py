@@ -101,6 +101,13 @@ class PresentCode:
         called = [inspect.unwrap(self._function)]
         for function in called:
             names = names_within(function.__code__) - commands
-            others = (it for it in self.reachable.functions if it.__name__ in names)
+            # A variable may hold a function of another name, or a collection of functions.
+            held = [value for name, value in self.reachable.variables if name in names]
+            held += (it for each in [*held] if type(each) is dict for it in each.values())
+            held += (it for each in [*held] if type(each) in (list, tuple) for it in each)
+            ids = {*map(id, held)}
+            others = (
+                it for it in self.reachable.functions if it.__name__ in names or id(it) in ids
+            )
             called += [it for it in others if it not in called]
         return called
