@@ -11,8 +11,8 @@ hangs still loses its jobs. It does nothing for a worker that is dead or stopped
 
 from __future__ import annotations
 
+import json
 import os
-import pickle
 import signal
 import subprocess
 import sys
@@ -22,6 +22,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple, cast
 
+import msgspec
+from attrs import evolve
+
 from raft.cli.cluster_options import Cluster
 from raft.coordination.leases import RENEWALS
 from raft.runtime.application_log import logger
@@ -29,7 +32,7 @@ from raft.runtime.application_log import logger
 LEAST_THREADS: Final = 2
 """A single thread starves the reactor only with one long call, which may be a hang."""
 _MAIN: Final = (
-    "import pickle, sys; sys.path[:] = pickle.load(sys.stdin.buffer); "
+    "import json, sys; sys.path[:] = json.loads(sys.stdin.buffer.readline()); "
     f"from {__name__} import main; main()"
 )
 
@@ -63,7 +66,8 @@ class LeaseKeeper:
             start_new_session=True,
         )
         self._pipe = cast("IO[bytes]", self._process.stdin)
-        self._pipe.write(pickle.dumps(sys.path) + pickle.dumps((cluster, lease_seconds)))
+        settings = msgspec.json.encode((evolve(cluster, expected=None), lease_seconds))
+        self._pipe.write(b"%s\n%s\n" % (json.dumps(list(map(str, sys.path))).encode(), settings))
         os.set_blocking(self._pipe.fileno(), False)
         self._timer = reactor.callLater(self._interval, self._repeat)
 
@@ -110,7 +114,9 @@ def main() -> None:
 
     # systemd sends this signal to all processes of a service.
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    cluster, lease_seconds = pickle.load(sys.stdin.buffer)  # noqa: S301
+    cluster, lease_seconds = msgspec.json.decode(
+        sys.stdin.buffer.readline(), type=tuple[Cluster, float]
+    )
     client = cluster.client(reactor, sessions=False, timeout_seconds=lease_seconds / 2)
     worker, report = os.getppid(), Report(0, 0, 0.0)
 

@@ -89,7 +89,6 @@ def changed(
     already, wait for that.
     """
     is_limited, deadline = is_typed("wait_seconds"), time.monotonic() + wait_seconds
-
     endpoints = list(cluster.endpoints)
 
     async def work(client: RaftClient) -> int:
@@ -100,7 +99,7 @@ def changed(
             if not error.appended:
                 raise
             if not is_limited and (await _joining(client)).get("id") == newcomer:
-                endpoints.extend(await _client_addresses(client))
+                endpoints.extend(await _client_addresses(client, cluster))
                 return 1
             otherwise = f"{error} The change may still be in progress: see raft member list."
             raise click.ClickException(await _describe_joining(client) or otherwise) from error
@@ -109,7 +108,7 @@ def changed(
             is_busy = isinstance(error, ConfigurationInProgress)
             may_wait = newcomer and not as_learner and (is_busy or old == newcomer)
             if may_wait and await _is_under_way(client, newcomer, old):
-                endpoints.extend(await _client_addresses(client))
+                endpoints.extend(await _client_addresses(client, cluster))
                 return 1
             if is_busy and (joining := await _describe_joining(client)):
                 raise click.ClickException(f"nothing was done, because {joining}") from error
@@ -125,16 +124,18 @@ def changed(
                 cluster = evolve(cluster, endpoints=tuple(dict.fromkeys(endpoints)))
                 _await_vote(cluster, newcomer, wait_seconds, deadline if is_limited else math.inf)
     except ConfigurationAbandoned as error:
-        # After a colon comes the node's own error.
-        if "reachable" in error.reason.partition(":")[0]:
-            hint = (
-                f"The leader's log shows whether it could connect to {error.server}, and at which "
-                "address, or why it refused that node, as it does an old copy of a data directory."
-            )
-        else:
-            hint = f"The voters are unchanged. Try again once that is corrected on {error.server}."
-        raise click.ClickException(f"{error} {hint}") from error
+        raise click.ClickException(f"{error} {_hint(error)}") from error
     return bool(newcomer) and _await_connection(cluster, newcomer)
+
+
+def _hint(error: ConfigurationAbandoned) -> str:
+    # After a colon comes the node's own error.
+    if "reachable" in error.reason.partition(":")[0]:
+        return (
+            f"The leader's log shows whether it could connect to {error.server}, and at which "
+            "address, or why it refused that node, as it does an old copy of a data directory."
+        )
+    return f"The voters are unchanged. Try again once that is corrected on {error.server}."
 
 
 def _repeated(change: Change) -> Change:
@@ -163,11 +164,13 @@ async def _is_under_way(client: RaftClient, newcomer: str, old: str) -> bool:
     return roles.get(newcomer) in ("joining", "voter") and old not in (status["target"] or roles)
 
 
-async def _client_addresses(client: RaftClient) -> list[str]:
+async def _client_addresses(client: RaftClient, cluster: Cluster) -> list[str]:
     """Return those of all members, since the only given endpoint may be a leader that is lost."""
     with suppress(RaftError):
         status: Any = await client.leader_status()
-        return [each["client_address"] for each in status["members"] if each.get("client_address")]
+        found = (each["client_address"] for each in status["members"] if each.get("client_address"))
+        may_leave_host = cluster.tls is not None or cluster.allow_plaintext
+        return [each for each in found if may_leave_host or parse_dial(each).is_private]
     return []
 
 

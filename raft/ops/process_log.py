@@ -10,7 +10,7 @@ import resource
 import sys
 import time
 from collections.abc import Callable
-from typing import Any, Final, TypeGuard
+from typing import Any, Final
 
 from twisted.logger import (
     ILogObserver,
@@ -106,10 +106,6 @@ class ProcessLog:
         if logging.lastResort is _PYTHONS_LAST_RESORT:
             logging.lastResort = _Records(self)
             show_info(module)
-            # The `NullHandler` of a library, such as urllib3, would keep the last resort away.
-            for each in logging.Logger.manager.loggerDict.copy().values():
-                if _is_library(each):
-                    each.addHandler(_Records(self))
         if self.file is not None and not self.file.can_rotate:
             _log.warn(
                 "{path} cannot be rotated: user {uid} may not write its directory; allow that, or "
@@ -117,13 +113,6 @@ class ProcessLog:
                 path=self.file.path,
                 uid=os.geteuid(),
             )
-
-
-def _is_library(found: object) -> TypeGuard[logging.Logger]:
-    """Return whether a logger of another package has only the `NullHandler` of the convention."""
-    if not isinstance(found, logging.Logger) or found.name.partition(".")[0] == "raft":
-        return False
-    return found.propagate and set(map(type, found.handlers)) == {logging.NullHandler}
 
 
 class _Records(logging.Handler):
@@ -135,15 +124,7 @@ class _Records(logging.Handler):
 
     def filter(self, record: logging.LogRecord) -> bool:
         # Twisted's events arrive in the log directly.
-        if type(record.msg).__module__.startswith("twisted.logger"):
-            return False
-        source: logging.Logger | None = logging.getLogger(record.name)
-        handlers: list[logging.Handler] = []
-        while source is not None:
-            handlers += (each for each in source.handlers if type(each) is not logging.NullHandler)
-            source = source.parent if source.propagate else None
-        # Of several such handlers on the way to the root, only the first one writes.
-        return not handlers or (handlers[0] is self and set(map(type, handlers)) == {_Records})
+        return not type(record.msg).__module__.startswith("twisted.logger")
 
     def emit(self, record: logging.LogRecord) -> None:
         level = next((it for at, it in LEVELS.items() if record.levelno >= at), LogLevel.debug)

@@ -57,13 +57,10 @@ def test_a_configuration_after_the_start_takes_over(logged):
     assert "WARNING:httpx:w" in stream.getvalue()
 
 
-def test_the_null_handler_of_a_library_hides_no_warning_and_doubles_none(logged):
-    def before():
-        for name in ("httpx", "shop", "shop.stock"):
-            logging.getLogger(name).addHandler(logging.NullHandler())
-
-    assert logged(before) == ["[shop.stock#info]", "[shop.stock#warn]", "[httpx#warn]"]
-    assert len(logged(before, lambda: logging.basicConfig(stream=io.StringIO()))) == 3
+def test_a_library_with_a_null_handler_stays_silent_as_in_any_program(logged):
+    """The warnings of urllib3 have whole URLs."""
+    handler = logging.NullHandler()
+    assert "[httpx#warn]" not in logged(lambda: logging.getLogger("httpx").addHandler(handler))
 
 
 def test_a_record_on_standard_error_keeps_its_level(tmp_path):

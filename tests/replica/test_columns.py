@@ -36,7 +36,7 @@ def columns(**values):
     return columns_of(Machine(**values), (), KEYS)
 
 
-def records(rows, **namespace):
+def records(rows, /, **namespace):
     return [make_dataclass("Row", row, namespace=namespace)(**row) for row in rows]
 
 
@@ -108,17 +108,21 @@ def test_at_a_later_entry_commands_may_have_removed_rows_and_keys():
     assert vanished(before, columns(rows=users()), Counter(phone=1)) == ["self.rows[...]['phone']"]
 
 
-@pytest.mark.parametrize("made", [list, records])
-def test_a_field_that_no_snapshot_has_is_no_data(made):
+def test_only_the_attributes_that_a_snapshot_uses_have_data():
     class Saves(Machine):
         def snapshot(self):
-            rows = (each if isinstance(each, dict) else vars(each) for each in self.rows)
-            return [repr([(each["name"], each["tel"]) for each in rows]).encode()]
+            return [repr([(each, self.phones[each]) for each in self.rows]).encode()]
 
-    machine = Saves(rows=made(users(phone="123", tel="456")), index={"a": 1})
+    machine = Saves(rows=["a"], phones={"a": "1"}, index={"1": "a"})
     before = saved_columns_of(machine, (), KEYS)
-    assert shrunk(before, columns(rows=made(users(tel="456")))) == []
-    assert "tel" in named(shrunk(before, columns(rows=made(users()))))
+    assert shrunk(before, columns(rows=["a"], phones={"a": "1"})) == []
+    assert named(shrunk(before, columns(rows=["a"]))) == "self.phones"
+
+
+def test_a_property_of_one_class_hides_no_table_of_that_name():
+    owners = records(users(), rows=property())
+    before, now = (columns(rows=it, owners=owners) for it in (users(phone="123"), users()))
+    assert named(shrunk(before, now)) == "self.rows[...]['phone']"
 
 
 def test_values_that_swap_their_keys_are_rewritten_but_no_added_field_or_order():

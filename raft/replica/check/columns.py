@@ -21,6 +21,7 @@ from zlib_ng.zlib_ng import crc32
 
 from raft.replica.check.attributes import (
     ATOMS,
+    DECLARATION,
     attributes,
     fields,
     is_of_process,
@@ -33,7 +34,7 @@ from raft.replica.check.checksums import checksum, is_record
 from raft.replica.check.rebuilt import is_saved
 
 ITEMS: Final = "[...]"
-MOST_NAMED: Final = 5
+MOST_NAMED: Final = 3
 
 _TYPE: Final = "|"
 """Separates the place from the type in the name of a column of values."""
@@ -69,7 +70,7 @@ class Columns(msgspec.Struct, frozen=True, omit_defaults=True):
     Attributes:
         by_name: the columns. A place without any value has an empty one.
         keys: the keys of dicts that name a place.
-        transient: the names of the attributes and fields that are no state.
+        transient: the places that are no state, and the names that the state machine declares so.
         mentions: how often the code mentions each field; see `words_of`.
     """
 
@@ -93,7 +94,9 @@ class Columns(msgspec.Struct, frozen=True, omit_defaults=True):
         return msgspec.structs.replace(self, by_name=by_name)
 
     def _is_transient(self, name: str) -> bool:
-        return not self.transient.isdisjoint(_WORD.findall(name.partition(_TYPE)[0])[1:])
+        words = _WORD.findall(name.partition(_TYPE)[0])[1:]
+        is_declared = not self.transient.isdisjoint([name, *words])
+        return is_declared or _is_below(name, self.transient)
 
     def _has(self, place: str, quality: str) -> bool:
         """Return whether a column in or below `place` has a size, or has data."""
@@ -112,18 +115,15 @@ def columns_of(machine: object, outside: Collection[str], keys: Collection[str])
 
 
 def saved_columns_of(machine: object, outside: Collection[str], keys: Collection[str]) -> Columns:
-    """Like `columns_of`, but empty those that no snapshot has, as an index or a derived field.
+    """Like `columns_of`, but empty those that no snapshot has, such as those of an index.
 
     This calls `snapshot` with a damaged state, so the state machine must serve no more.
     """
-    found = (walk := _Walk(machine, outside, keys)).columns()
-    unsaved: dict[str, str] = {}
-    for place, (holder, name) in walk.holders.items():
-        is_due = found._has(place, "size" if holder is machine else "has_data")
-        if is_due and not _is_below(place, unsaved) and not is_saved(machine, name, holder):
-            unsaved[place] = name
+    found = columns_of(machine, outside, keys)
+    filled = (name for name in attributes(machine) if found._has(f"self.{name}", "size"))
+    unsaved = [f"self.{name}" for name in filled if not is_saved(machine, name)]
     by_name = {at: _EMPTY if _is_below(at, unsaved) else it for at, it in found.by_name.items()}
-    return Columns(by_name, found.keys, found.transient.union(unsaved.values()))
+    return Columns(by_name, found.keys, found.transient.union(unsaved))
 
 
 def _is_below(name: str, places: Iterable[str]) -> bool:
@@ -227,21 +227,17 @@ class _Values:
 
 
 class _Walk:
-    """Adds each value of a state to its column. A `path` is the checksum of the keys before it.
-
-    Attributes:
-        holders: for each field, an object or dict with a value in it, and the field's name.
-    """
+    """Adds each value of a state to its column. A `path` is the checksum of the keys before it."""
 
     def __init__(self, machine: object, outside: Collection[str], keys: Collection[str]) -> None:
-        self.holders: dict[str, tuple[object, str]] = {}
-        self._transient = {*outside, *_not_stored(machine)}
+        self._transient = {f"self.{name}" for name in (*outside, *_not_stored(machine))}
+        self._transient.update(getattr(machine, DECLARATION, ()))
         self._machine, self._keys, self._used_keys = machine, keys, set[str]()
         self._counts = Counter[str]()
         """How often each place occurs, even with None in it."""
         self._paths = defaultdict[str, int](int)
         self._values: dict[tuple[str, str], _Values] = {}
-        self._classes: set[type] = set()
+        self._classes: set[tuple[type, str]] = set()
         self._seen: set[int] = set()
         self._linked: list[object] = []
         for name, value in attributes(machine).items():
@@ -250,11 +246,11 @@ class _Walk:
 
     def _add_attribute(self, name: str, value: object) -> None:
         self._seen.clear()
-        self.holders[f"self.{name}"] = self._machine, name
         self._add(value, f"self.{name}", 0, 0, False)
         while self._linked:
             record = self._linked.pop()
             self._counts[place := f"self.{name} -> {type(record).__name__}"] += 1
+            self._note_class(record, place)
             for field, each in fields(record).items():
                 self._add(each, f"{place}.{field}", 0, 1, True)
 
@@ -288,9 +284,7 @@ class _Walk:
         for key, each in items.items():
             if type(key) is str and key in self._keys:
                 self._used_keys.add(key)
-                if (inside := f"{place}['{key}']") not in self.holders and each is not None:
-                    self.holders[inside] = items, key
-                self._add(each, inside, path, depth, is_inner)
+                self._add(each, f"{place}['{key}']", path, depth, is_inner)
             else:
                 text = repr(key) if type(key) in ATOMS else checksum(key, self._machine, False)
                 self._paths[rows] += (inner := crc32(text.encode(errors="replace"), path))
@@ -298,18 +292,19 @@ class _Walk:
 
     def _add_record(self, value: object, place: str, path: int, depth: int, is_inner: bool) -> None:
         own = fields(value)
-        if type(value) not in self._classes:
-            self._classes.add(type(value))
-            self._transient.update(_not_stored(value))
+        self._note_class(value, place)
         if not is_inner or ATOMS.issuperset(map(type, own.values())):
             for field, each in own.items():
-                if (inside := f"{place}.{field}") not in self.holders and each is not None:
-                    self.holders[inside] = value, field
-                self._add(each, inside, path, depth, True)
+                self._add(each, f"{place}.{field}", path, depth, True)
         elif id(value) not in self._seen:
             # Objects may refer to each other, and the path to one depends on the order of visits.
             self._seen.add(id(value))
             self._linked.append(value)
+
+    def _note_class(self, record: object, place: str) -> None:
+        if (type(record), place) not in self._classes:
+            self._classes.add((type(record), place))
+            self._transient.update(f"{place}.{name}" for name in _not_stored(record))
 
     def _add_value(self, text: str, place: str, kind: str, path: int, is_falsy: bool) -> None:
         if (values := self._values.get((place, kind))) is None:

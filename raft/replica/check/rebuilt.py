@@ -8,9 +8,8 @@ would also let some losses pass.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
-from operator import setitem
 from typing import Any, NoReturn
 
 from raft.replica.check.attributes import attributes, container_size, fields, is_of_process
@@ -115,19 +114,20 @@ class _Unusable:
     __reduce_ex__ = __repr__ = __bool__ = _refuse
 
 
-def is_saved(machine: Any, name: str, holder: Any = None) -> bool:
-    """Return whether `snapshot` uses an attribute, or the field `name` of the row `holder`.
+def is_saved(machine: Any, name: str) -> bool:
+    """Return whether `snapshot` uses an attribute. The state machine must serve no more."""
+    items = attributes(machine).items()
+    emptied = {at: type(it)() for at, it in items if type(it) in (dict, list, set) and it}
+    # Without the other tables, a call costs little. But it may use the attribute only for a row.
+    trials = emptied | {name: _Unusable()}, {name: _Unusable()}
+    return any(_fails_with(machine, each) for each in trials)
 
-    The state machine must serve no more.
-    """
-    holder = machine if holder is None else holder
-    is_dict = isinstance(holder, dict) and holder is not machine
-    put: Any = setitem if is_dict else object.__setattr__
-    with suppress(Exception):
-        value = holder[name] if is_dict else getattr(holder, name)
-        put(holder, name, _Unusable())
-        try:
-            return read_chunks(adapted(machine).snapshot()) is None
-        finally:
-            put(holder, name, value)
+
+def _fails_with(machine: Any, values: dict[str, object]) -> bool:
+    """Return whether `snapshot` fails while some attributes have other `values`."""
+    with suppress(Exception), ExitStack() as undo:
+        for name, value in values.items():
+            undo.callback(object.__setattr__, machine, name, getattr(machine, name))
+            object.__setattr__(machine, name, value)
+        return read_chunks(adapted(machine).snapshot()) is None
     return True

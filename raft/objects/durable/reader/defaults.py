@@ -14,7 +14,6 @@ from types import MemberDescriptorType, ModuleType
 from typing import Any, Final
 
 from raft.objects.durable.reader.source import last_name
-from raft.objects.durable.rows.declaration import OwnDefault
 
 _OF_LITERALS: Final = frozenset(
     "Decimal UUID date datetime timedelta ZoneInfo list tuple set frozenset deque dict defaultdict "
@@ -41,8 +40,9 @@ def _has_single_values(cls: type) -> bool:
     """Return whether its source is worth parsing."""
     names = [*vars(cls), *getattr(cls, "__match_args__", ())]
     values = (vars(cls).get(each) for each in names if not each.startswith("_"))
-    holders = OwnDefault, MemberDescriptorType
-    return any(type(it) in holders or not hasattr(type(it), "__get__") for it in values)
+    # This layer cannot import `OwnDefault`.
+    holders = "OwnDefault", MemberDescriptorType.__name__
+    return any(type(it).__name__ in holders or not hasattr(type(it), "__get__") for it in values)
 
 
 @lru_cache(64)
