@@ -119,7 +119,8 @@ def is_saved(machine: Any, name: str) -> bool:
     items = attributes(machine).items()
     emptied = {at: type(it)() for at, it in items if type(it) in (dict, list, set) and it}
     # Without the other tables, a call costs little. But it may use the attribute only for a row.
-    trials = emptied | {name: _Unusable()}, {name: _Unusable()}
+    unusable: dict[str, Any] = {name: _Unusable()}
+    trials = emptied | unusable, unusable
     return any(_fails_with(machine, each) for each in trials)
 
 
