@@ -58,7 +58,7 @@ from raft import errors, tap
 class Failing(MultiService):
     def __init__(self):
         super().__init__()
-        self.ended, self.basics = Deferred(), types.SimpleNamespace()
+        self.ended, self.basics = Deferred(), types.SimpleNamespace(machine_module="app")
         self.settings, self.unready = tap.NodeSettings("n1", "", ""), str
         self.observe, self.when_ready = lambda _: None, Deferred
 
