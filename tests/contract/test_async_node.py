@@ -59,7 +59,11 @@ def test_three_nodes_serve_on_one_loop(run, tmp_path, caplog):
                 news = asyncio.create_task(shops[1].next_change(await shops[0].next_change()))
                 totals = await asyncio.gather(*(shop.add("a") for shop in shops * 1000))
                 assert sorted(totals) == list(range(1, 3001))
-                assert ("stock", "a") in (await news).keys
+                # On a busy host, the first news is that of a new cluster's defaults.
+                change = await news
+                if ("stock", "a") not in change.keys:
+                    change = await shops[1].next_change(change)
+                assert ("stock", "a") in change.keys
                 cancelled = asyncio.create_task(shops[2].page())
                 await asyncio.sleep(0)
                 cancelled.cancel()
