@@ -3,6 +3,7 @@
 import json
 import sys
 import zlib
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -115,6 +116,14 @@ def test_a_harmless_release_is_deployed(cluster, release):
 def test_a_replay_names_the_column_also_after_a_change_of_the_format(tmp_path, release, code):
     data, file = write_directory(tmp_path / "data", encoded(range(5))), tmp_path / "before"
     assert typed("replay", data, "--machine", f"{__name__}:Orders", "--record", file).code == 0
+    ran = typed("replay", data, "--machine", f"{__name__}:{release}", "--compare", file)
+    assert (ran.code, "in self.orders[...]['total'] " in ran.out) == (code, bool(code))
+
+
+@pytest.mark.parametrize(("release", "code"), [("Both", 1), ("Compresses", 0)])
+def test_the_columns_of_a_stored_recording_are_read(tmp_path, release, code):
+    file = Path(__file__).parents[1] / "compat" / "recording-columns-1.jsonl"
+    data = write_directory(tmp_path / "data", encoded(range(5)))
     ran = typed("replay", data, "--machine", f"{__name__}:{release}", "--compare", file)
     assert (ran.code, "in self.orders[...]['total'] " in ran.out) == (code, bool(code))
 
