@@ -42,13 +42,13 @@ KINDS: Final = {
 """Each kind of problem by its name, the worst first."""
 
 
-def problems(facts: Facts) -> list[Problem]:
+def problems(facts: Status | Facts) -> list[Problem]:
     """Return the problems in a node's status, the worst first.
 
     Each is a dict with `kind`, `node`, `level`, `title`, `effect` and `remedy`. A node that is not
     taking part in a cluster reports only the reason for that.
     """
-    status = Status.of(facts)
+    status = facts if isinstance(facts, Status) else Status.of(facts)
     if reason := why_outside(status):
         return [reason]
     found = [each for check in CHECKS for each in check(status)]

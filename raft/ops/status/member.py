@@ -33,7 +33,7 @@ class SlowCall(TypedDict):
     was_interrupted: bool
 
 
-class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
+class MemberStatus(msgspec.Struct, kw_only=True):
     """One member, as a node sees it."""
 
     id: Annotated[str, _MEMBER("Its id.")] = ""
