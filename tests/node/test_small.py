@@ -162,9 +162,9 @@ def test_reads_of_a_turn_share_one_request_and_wait_for_its_index() -> None:
     assert not reads.ask(8)
     reads.confirm(7, 10)
     reads.confirm(7, 10)
-    assert reads.ready(9) == []
-    assert reads.ready(10) == [batches[0], batches[2]]
-    assert reads.ready(10) == []
+    assert list(reads.ready(9)) == []
+    assert list(reads.ready(10)) == [batches[0], batches[2]]
+    assert list(reads.ready(10)) == []
     for batch in (batches[0], batches[2]):
         answers.put(batch, [("", b"a")])
     assert reads.waiting_bytes == 0

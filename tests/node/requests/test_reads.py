@@ -29,11 +29,11 @@ def test_a_read_waits_for_its_index_and_for_the_caller_s() -> None:
     plain, later = batch(), batch(min_index=9)
     reads = asked(plain, later)
     reads.confirm(1, 5)
-    assert reads.ready(4) == []
-    assert reads.ready(5) == [plain]
-    assert reads.ready(8) == []
-    assert reads.ready(9) == [later]
-    assert reads.ready(9) == []
+    assert list(reads.ready(4)) == []
+    assert list(reads.ready(5)) == [plain]
+    assert list(reads.ready(8)) == []
+    assert list(reads.ready(9)) == [later]
+    assert list(reads.ready(9)) == []
     assert (plain.index, later.index) == (5, 9)
 
 
@@ -42,8 +42,8 @@ def test_a_min_index_that_is_reached_asks_for_no_more_than_any_read() -> None:
     read = batch(min_index=3)
     reads = asked(read)
     reads.confirm(1, 5)
-    assert reads.ready(4) == []
-    assert reads.ready(5) == [read]
+    assert list(reads.ready(4)) == []
+    assert list(reads.ready(5)) == [read]
 
 
 def test_a_lease_that_ended_before_the_answer_asks_a_quorum() -> None:
@@ -52,7 +52,7 @@ def test_a_lease_that_ended_before_the_answer_asks_a_quorum() -> None:
     for read, now, answered in ((early, 1.9, True), (late, 2.0, False)):
         reads = asked(read, lease=True)
         reads.confirm(1, 5, valid_until=2.0)
-        found = reads.ready(5, lambda now=now: now)
+        found = list(reads.ready(5, lambda now=now: now))
         assert (found == [read]) is answered
         assert (reads.queued == [read]) is not answered
 
@@ -68,12 +68,12 @@ def test_a_bounded_read_waits_for_a_state_that_is_new_enough(
     reads = Reads(Answers())
     reads.queue(read)
     assert not reads.ask(1)
-    assert (reads.ready(applied, age_seconds=lambda: age) == [read]) is answered
+    assert (list(reads.ready(applied, age_seconds=lambda: age)) == [read]) is answered
     if answered:
         assert (read.index, read.age_seconds) == (applied, age)
-        assert reads.local == []
+        assert not reads.local
     else:
-        assert reads.ready(8, age_seconds=lambda: 0.0) == [read]
+        assert list(reads.ready(8, age_seconds=lambda: 0.0)) == [read]
 
 
 def test_a_local_read_has_any_age() -> None:
@@ -81,7 +81,7 @@ def test_a_local_read_has_any_age() -> None:
     read = batch(consistency="local")
     reads = Reads(Answers())
     reads.queue(read)
-    assert reads.ready(0, age_seconds=lambda: math.inf) == [read]
+    assert list(reads.ready(0, age_seconds=lambda: math.inf)) == [read]
     assert read.age_seconds == math.inf
 
 
@@ -98,3 +98,32 @@ def test_a_local_read_has_any_age() -> None:
 def test_who_may_answer_which_read(terms: dict[str, object], anywhere: bool) -> None:
     """R8, R9: a lease is the leader's alone, and who asks for nothing gets a redirect."""
     assert batch(**terms).terms.on_any_node is anywhere
+
+
+@pytest.mark.parametrize("consistency", ["linearizable", "local"])
+def test_a_turn_that_runs_out_of_time_does_not_touch_the_other_reads(consistency: str) -> None:
+    """Otherwise each turn would go through all waiting reads, and their time would be quadratic."""
+    first, second, third = batches = [batch(consistency=consistency) for _ in range(3)]
+    reads = Reads(Answers())
+    for each in batches:
+        reads.queue(each)
+    reads.ask(1)
+    reads.confirm(1, 5)
+    assert next(reads.ready(5)) is first
+    assert [each.index for each in batches] == [5, 0, 0]
+    reads.postpone(first)
+    found = []
+    for each in reads.ready(6):
+        found.append((each, each.index))
+        reads.postpone(each)
+    assert found == [(second, 6), (third, 6), (first, 6)]
+
+
+def test_the_lease_of_a_read_that_was_left_over_is_checked_again() -> None:
+    """R9."""
+    first, second = batch(consistency="lease"), batch(consistency="lease")
+    reads = asked(first, second, lease=True)
+    reads.confirm(1, 5, valid_until=10.0)
+    assert next(reads.ready(5, lambda: 9.0)) is first
+    assert list(reads.ready(5, lambda: 10.0)) == []
+    assert reads.queued == [second]

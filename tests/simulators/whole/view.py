@@ -359,18 +359,17 @@ class WatchedReads:
     def __setattr__(self, name: str, value: object) -> None:
         setattr(self._reads, name, value)
 
-    def ready(self, *arguments: Any) -> list[ReadBatch]:
+    def ready(self, *arguments: Any) -> Iterator[ReadBatch]:
         """See `Reads`. R9: what a lease has confirmed is answered before it ends."""
         view: View = self._view
-        found: list[ReadBatch] = self._reads.ready(*arguments)
         now = view.process.seconds()
-        for batch in found:
+        for batch in self._reads.ready(*arguments):
             if now >= batch.valid_until:
                 late = now - batch.valid_until
                 view.monitors.violated(
                     "R9", f"{view.id} answers by a lease that ended {late:.4f} s before"
                 )
-        return found
+            yield batch
 
 
 class WatchedServer:
