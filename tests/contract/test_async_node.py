@@ -15,6 +15,7 @@ from types import SimpleNamespace
 
 import pytest
 from twisted.application.internet import TimerService
+from twisted.internet.defer import Deferred
 
 from raft import LeaderService
 from raft.aio import AsyncClient, AsyncNode
@@ -80,6 +81,24 @@ def test_three_nodes_serve_on_one_loop(run, tmp_path, caplog):
     run(main)
     assert "leader" in caplog.text
     assert [each.message for each in caplog.records if each.levelno >= logging.ERROR] == []
+
+
+def test_a_cancellation_reaches_a_call_before_anything_that_is_scheduled_later(run):
+    """A write can be withdrawn only until the node's next turn."""
+
+    async def main():
+        events = []
+        call = Deferred(lambda _: events.append("cancelled"))
+        task = asyncio.create_task(AsyncNode("never read").run(call))
+        await asyncio.sleep(0)
+        task.cancel()
+        asyncio.get_running_loop().call_soon(events.append, "turn")
+        await asyncio.wait([task])
+        assert (events, task.cancelled()) == (["cancelled", "turn"], True)
+        # Twisted would log a failure that is left in the Deferred.
+        assert call.result is None
+
+    run(main)
 
 
 def test_a_cancelled_block_leaves_nothing_and_the_data_opens_again(run, tmp_path):
