@@ -238,6 +238,35 @@ def test_no_id_is_chosen_by_chance(servers: list[Server]) -> None:
         assert servers[0].content() == servers[1].content()
 
 
+@pytest.mark.parametrize(
+    "last",
+    [
+        "INSERT INTO item (id) VALUES (9223372036854775807)",
+        "INSERT INTO item (id) VALUES (9223372036854775807), (100)",
+        "UPDATE item SET id = 9223372036854775807 WHERE id = 6",
+        "INSERT INTO item (name) VALUES ('x') ON CONFLICT DO UPDATE SET id = 9223372036854775807",
+        "INSERT INTO plain VALUES (9223372036854775807)",
+        "INSERT INTO sqlite_sequence VALUES ('b', 9223372036854775807)",
+    ],
+)
+def test_the_largest_id_is_found_in_a_table_that_the_command_has_checked_before(
+    servers: list[Server], last: str
+) -> None:
+    statements = [
+        "DROP TRIGGER one",
+        "DROP TRIGGER two",
+        "CREATE TRIGGER copy AFTER INSERT ON plain BEGIN INSERT INTO seen VALUES (new.a, 0); END",
+        "INSERT INTO item (name) VALUES ('x')",
+        "INSERT INTO plain VALUES (100)",
+        "INSERT INTO numbered (item) VALUES (1)",
+        "INSERT INTO sqlite_sequence VALUES ('a', 1)",
+        last,
+    ]
+    (result,) = servers[0].apply(["many", [[each] for each in statements]])
+    assert "must not hold the id" in str(result)
+    assert "statement 8 of 8" in str(result)
+
+
 class Wrapping:
     """A connection whose counter of changed rows is about to pass the end of its 32 bits."""
 

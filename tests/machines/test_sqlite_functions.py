@@ -30,6 +30,19 @@ def test_each_function_of_this_sqlite_is_either_allowed_or_refused() -> None:
     assert not allowed & refused
 
 
+def test_the_date_of_a_text_is_the_one_that_sqlite_gives(node: Node) -> None:
+    days = [f"2023-{month:02}-{day:02}" for month in range(14) for day in (0, 1, *range(28, 33))]
+    clocks = "00:00:00", "23:59:59", "24:00:00", "25:00:00", "23:60:00", "23:59:60", "23:59"
+    ends = "", ".5", ".9989999", ".9999", ".", "Z", "+00:00", "-05:00", "+05:00", "\n", "x"
+    times = [f"2024-12-31{it}{clock}{end}" for it in " T_" for clock in clocks for end in ends]
+    times += [*days, *(f"{day} 12:00:00" for day in days), "2024-02-29", "0000-01-01", 2460000.5]
+    with closing(sqlite3.connect(":memory:")) as plain:
+        expected = [[list(plain.execute("SELECT date(?)", [it]).fetchone())] for it in times]
+    switch(node, 6)
+    (results,) = node.command(["many", [["SELECT date(?)", [each]] for each in times]])
+    assert [each["rows"] for each in results] == expected
+
+
 def test_this_sqlite_has_the_functions_of_its_version() -> None:
     for name, first in rules.FIRST_RELEASES.items():
         if name not in ("jsonb_each", "jsonb_tree"):

@@ -150,6 +150,8 @@ class Inspected:
         failing: the functions that are replaced by ones that always fail. Newer versions of SQLite
             also authorize those in a column's default, at each use of the column.
         version: the state machine version whose rules apply.
+        verb: the statement's first word.
+        only_id: the id of the inserted row, if its last run has changed exactly one row.
         written: the tables that it inserts into or updates, by itself or by triggers, each with an
             expression for its ids, or "" until that is known.
         indexed: the tables in which it may add entries to indexes or generate columns.
@@ -162,6 +164,8 @@ class Inspected:
     text: str
     failing: frozenset[str]
     version: int
+    verb: str = ""
+    only_id: int | None = None
     written: dict[str, str] = Factory(dict)
     indexed: set[str] = Factory(set)
     inserted: set[str] = Factory(set)
@@ -233,12 +237,17 @@ class Inspected:
             return _TEMPORARY
         return _DENIALS_4.get(action) or reserved(first, second)
 
-    def check_ids(self, own: Execute, found: dict[str, str]) -> str:
+    def check_ids(self, own: Execute, found: dict[str, str], checked: set[str]) -> str:
         """Return the text of a refusal if a written table contains the maximum rowid, or else "".
 
         SQLite would pick further rowids at random (sqlite.org/autoinc.html). `found` keeps the
-        expressions for the tables' ids, and must be cleared whenever the schema may have changed.
+        expressions for the tables' ids, and `checked` the tables that have passed. Both must be
+        cleared for each command, and whenever the schema may have changed.
         """
+        # The only new row of such a table is the only row that could have that id.
+        is_one_insert = self.only_id is not None and not self.changed
+        if is_one_insert and self.only_id != LARGEST_ID and checked.issuperset(self.written):
+            return ""
         for table, key in list(self.written.items()):
             if not key:
                 key = found.get(table) or _id_of(own, table, self.version)
@@ -253,6 +262,8 @@ class Inspected:
             if not key:
                 # It has no ids: a view, or a table WITHOUT ROWID.
                 del self.written[table]
+            elif table != "sqlite_sequence":
+                checked.add(table)
         return ""
 
     def stored_present(self, own: Execute, functions: set[str]) -> str:

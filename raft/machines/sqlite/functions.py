@@ -38,6 +38,15 @@ _SUBSECOND: Final = ("subsec", "subsecond")
 _NOW_OR_ZONE: Final = re.compile(r"\b(now|localtime|utc)\b", re.IGNORECASE)
 _ZONE: Final = re.compile(r"\b(localtime|utc)\b", re.IGNORECASE)
 
+_is_plain_time: Final = re.compile(
+    r"[12][0-9]{3}-(?!02-29|02-3|0[469]-31|11-31)(?:0[1-9]|1[0-2])-(?:0[1-9]|[12][0-9]|3[01])"
+    r"(?:[ T](?:[01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](?:\.(?!999)[0-9]{1,9}|)(?:Z|\+00:00|)|)"
+).fullmatch
+"""Matches usual times in UTC whose date is their first ten characters in each version of SQLite.
+
+It leaves out February 29, the days that no year has, and the fractions that SQLite may round up.
+"""
+
 _REMEDIES: Final = {
     "random": "raft_random()",
     "randomblob": "raft_uuid()",
@@ -149,6 +158,7 @@ class Functions:
             connection.create_function(
                 name, -1, wrap(partial(self._date, name)), deterministic=True
             )
+        connection.create_function("date", 1, wrap(self._date_of), deterministic=True)
         for name, ask in _FROM_THE_LOG.items():
             connection.create_function(name, 0, wrap(partial(log.answer, ask)))
 
@@ -173,6 +183,12 @@ class Functions:
         if name not in CURRENT_FUNCTIONS or self._version() < 3:
             self._refuse(function_refusal(name, self._version()))
         return self._log.date()[CURRENT_FUNCTIONS[name]]
+
+    def _date_of(self, time: Scalar) -> Scalar:
+        """Return `date(time)`. Asking SQLite for each row takes most of a statement's time."""
+        if type(time) is str and _is_plain_time(time):
+            return time[:10]
+        return self._date("date", time)
 
     def _date(self, name: str, *given: Scalar) -> Scalar:
         # The format comes first, then the time, then its modifiers.

@@ -94,7 +94,7 @@ def statement_of(query: Value, is_logged: bool = False) -> Statement:
 def answer_to(database: sqlite3.Connection, statement: Statement, budget: ResultBudget) -> Value:
     """Run a query's statement, and return its columns and rows."""
     try:
-        rows, columns, _ = run_portably(database, *statement, budget)
+        rows, columns, *_ = run_portably(database, *statement, budget)
     except CommandError as error:
         if found := _UNDECODABLE.match(str(error.__cause__)):
             raise CommandError("sql", f"{found[1]}: {error.detail}") from error

@@ -171,5 +171,7 @@ def _pragma_refusal(name: str, value: str | None) -> str:
 def reserved(*names: str | None) -> str:
     """Return the text of a refusal if one of `names` begins with `_raft_`, or else ""."""
     # The table of the replica's notes has such a name.
-    ours = (each for each in names if each and each.lower().startswith("_raft_"))
-    return next((f"{each}: names that begin with _raft_ belong to the node" for each in ours), "")
+    for each in names:
+        if each and each.lower().startswith("_raft_"):
+            return f"{each}: names that begin with _raft_ belong to the node"
+    return ""

@@ -62,11 +62,12 @@ Row = tuple[Scalar, ...]
 
 
 class Answer(NamedTuple):
-    """The rows of a statement, the names of its columns, and the `rowcount` of its cursor."""
+    """The rows of a statement, the names of its columns, and two attributes of its cursor."""
 
     rows: list[Value]
     columns: list[Value]
     rowcount: int
+    lastrowid: int | None
 
 
 @define
@@ -135,7 +136,7 @@ def run(
         cursor = connection.execute(sql, parameters)
         try:
             columns: list[Value] = [each[0] for each in cursor.description or ()]
-            return Answer(budget.rows_of(cursor), columns, cursor.rowcount)
+            return Answer(budget.rows_of(cursor), columns, cursor.rowcount, cursor.lastrowid)
         finally:
             cursor.close()
     except sqlite3.Error as error:

@@ -18,7 +18,6 @@ BEFORE_VERB: Final = rf"(?>(?:{SPACE}|{COMMENT}|;)*)"
 _TOKEN: Final = re.compile(rf"{SPACE}|{COMMENT}|(?P<token>{QUOTED}|{LETTER}++|.)", re.DOTALL)
 _VERB: Final = re.compile(rf"{BEFORE_VERB}({LETTER}+)", re.DOTALL)
 _ASCII_LOWER: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
-_INITIALLY: Final = re.compile("initially", re.IGNORECASE)
 
 
 def _matches(sql: str) -> Iterator[re.Match[str]]:
@@ -63,7 +62,7 @@ def outer_tokens(sql: str) -> Iterator[tuple[str, int, int]]:
 
 def deferrals(sql: str) -> list[tuple[int, int]]:
     """Return the `(start, end)` offsets in `sql` of DEFERRED in each INITIALLY DEFERRED."""
-    if not _INITIALLY.search(sql):
+    if "initially" not in sql.lower():
         return []
     return [
         second.span()
