@@ -68,7 +68,6 @@ class Channel:
     Attributes:
         command_bytes: the size limit of the commands that the node accepts.
         serves: whether the node has named a leader on this connection.
-        reports_progress: whether the node sends and accepts `Progress`.
         excuse: if set, all timeouts count from the last progress. It is called with the seconds for
             which an answered request was in transit.
         is_retired: whether the connection accepts no new requests. It closes when the last one has
@@ -85,7 +84,6 @@ class Channel:
         self.command_bytes = 0
         self.handshake_seconds = 0.0
         self.serves = self.leads = self.relays = self.is_retired = self.lacks_cluster_id = False
-        self.reports_progress = False
         self.excuse: Callable[[float], None] | None = None
         self._report_pace = ReportPace()
         self._progressed_at = 0.0
@@ -324,7 +322,7 @@ class Channel:
     def _box_arriving(self) -> None:
         """Count a part of a response as progress, and report it to the node."""
         self._progressed(self._parser.beginning)
-        if not self.reports_progress or self._unsent:
+        if self._unsent:
             return
         if self._report_pace.is_due(self._parser.finished, elapsed_seconds()):
             self._unsent.append(progress_box())

@@ -94,8 +94,7 @@ def check_volume(settings: NodeSettings, is_on_disk: bool) -> None:
     if is_on_disk and settings.keys.writing_id and not settings.volume_is_encrypted:
         raise BadConfiguration(
             "the keys do not encrypt the state machine's own files; put those on an encrypted "
-            "volume, and set volume_is_encrypted = true in [encryption] or NodeSettings. Remove "
-            "it again before a rollback to txraft 0.10.0"
+            "volume, and set volume_is_encrypted = true in [encryption] or NodeSettings"
         )
 
 

@@ -64,7 +64,6 @@ RESPONSES: Final = {
             "progress?": "boolean",
             "unanswered?": "boolean",
             "relays?": "boolean",
-            "ends_disputes?": "boolean",
             "machine?": "text",
             "client_address?": "text",
             "incarnations?": "text",

@@ -15,7 +15,8 @@ from raft.storage.repair.inspection import stopped_log
 from raft.testing.processes import twistd
 from tests.compat.former.kills import killed_at
 from tests.integration.load import raft
-from tests.integration.releases import LAST_COMMIT, MACHINES, cluster_of, install
+from tests.integration.releases import COMMIT_0_10, MACHINES, cluster_of, install
+from tests.integration.releases import lenient_clients as lenient_clients
 from tests.integration.releases import release as release
 from tests.replay.data import typed
 from tests.tiers import ci_and_deep
@@ -24,7 +25,8 @@ pytestmark = [
     pytest.mark.integration,
     pytest.mark.slow,
     pytest.mark.deadline(280),
-    pytest.mark.parametrize("release", [LAST_COMMIT], indirect=True),
+    pytest.mark.parametrize("release", [COMMIT_0_10], indirect=True),
+    pytest.mark.usefixtures("lenient_clients"),
 ]
 
 CONVERT = "convert", "--allow-unverified", "--machine", MACHINES["Durable"].name

@@ -22,11 +22,13 @@ SINCE = {
     "Coordinated": "0.2",
     "Durable": "0.3",
 }
+WITHOUT_FORMER = [*RELEASES][[*RELEASES].index("0.11") :]
 CASES = [
     pytest.param(commit, kind, id=f"{name}-{kind}")
     for at, (name, commit) in enumerate(RELEASES.items())
     for kind in MACHINES
     if kind not in SINCE or SINCE[kind] in [*RELEASES][: at + 1]
+    if name not in WITHOUT_FORMER or kind not in ("Replicated", "Coordinated")
 ]
 WRITER = """
 import json, sys

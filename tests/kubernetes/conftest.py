@@ -34,7 +34,7 @@ def coordinated_release():
 
 @pytest.fixture(scope="session")
 def checkouts(tmp_path_factory):
-    """The last release, and the one before 0.10, by the tags of their images."""
+    """The last release, and one that needs a stop of all pods, by the tags of their images."""
     found = {}
     for tag, commit in ("former", COMMIT_0_9), ("released", LAST_COMMIT):
         found[tag] = directory = tmp_path_factory.mktemp(tag)

@@ -122,12 +122,11 @@ def test_a_node_accepts_reports_only_after_they_were_announced(hello, is_cut):
     assert (transport.disconnected, transport.value()) == (is_cut, b"")
 
 
-@pytest.mark.parametrize("accepts", [True, False])
-def test_a_client_reports_a_slow_response_to_a_node_that_accepts_it(accepts):
+def test_a_client_reports_a_slow_response():
     clock, connection, transport = dialled()
-    connection.handshake = Handshake(1, "", "a", "", progress=accepts)
+    connection.handshake = Handshake(1, "", "a", "")
     feed(clock, connection, close_box(pair(b"_answer", b"1"), b"results", LARGE), 1000, 4)
-    assert transport.value() == progress_box() * 3 * accepts
+    assert transport.value() == progress_box() * 3
 
 
 @pytest.mark.parametrize(

@@ -10,8 +10,8 @@ snapshot of a leader with its own engine, or of a leader that is about to make w
 - A paused leader transfers the leadership to the voter that has applied the most. If that is itself
   and all voters answer, no voter has run its remaining commands, so it runs them.
 
-Nothing of this is in the log, so it also works under a leader of an earlier release, and for every
-subclass. A node remembers in a hint up to which entry the commands belong to another engine.
+Nothing of this is in the log, so it works for every subclass. A node remembers in a marker file up
+to which entry the commands belong to another engine.
 """
 
 from __future__ import annotations
@@ -176,14 +176,12 @@ class Engines:
         self._term, self._is_founding = term, False
 
     def _needs_no_report(self, leader: str) -> bool:
-        """Return whether `leader` has nothing to tell, or never will, as in an earlier release."""
-        report = self.reports.newest.get(leader, NodeReport())
+        """Return whether `leader` has nothing to tell, or exchanges no reports with this node."""
         return (
             leader == self.context.id
             or self._is_founding
             or not self.context.settings.reports
             or not getattr(self.reports.network.handshake_of(leader), "reports", True)
-            or (report.role == "leader" and report.engine is None)
         )
 
     def _update(self) -> None:
@@ -228,7 +226,7 @@ class Engines:
             self._is_exempt &= context.settings.allow_other_sqlite
             self._successors = ()
         elif self.is_paused:
-            self._lead_paused(leader)
+            self._lead_paused()
         elif self._is_unsure or context.replica.last_applied < leader.first_index:
             pass
         else:
@@ -261,29 +259,23 @@ class Engines:
     def _refuse_commands(self, leader: Leader | None) -> None:
         cause = ""
         if leader is not None and self.is_paused:
-            absent = [id for id, it in self._applied_by_voters(leader).items() if it is None]
+            absent = [id for id, it in self._applied_by_voters().items() if it is None]
             cause = self.cause() + f"; {', '.join(absent)} may have run them" * bool(absent)
         elif self._successors:
             engine = self._engine_of(self._successors[0])
             cause = f"the cluster is switching from {self.own} to {engine}"
         self.pending.command_refusal = cause
 
-    def _applied_by_voters(self, leader: Leader) -> dict[str, int | None]:
+    def _applied_by_voters(self) -> dict[str, int | None]:
         """Return how far each other voter has applied, or None without a report of this term."""
         server = self.context.server
-        found: dict[str, int | None] = {}
-        for id in sorted(
-            (server.configuration.voters | server.configuration.outgoing) - {server.id}
-        ):
-            report, engine = self.reports.newest.get(id), self._report_of(id)
-            found[id] = engine.last_applied if engine else None
-            # An earlier release names no term, so its report must be younger than the election.
-            if report and report.engine is None and self.reports.heard_at(id) > leader.elected_at:
-                found[id] = report.last_applied
-        return found
+        voters = (server.configuration.voters | server.configuration.outgoing) - {server.id}
+        return {
+            id: it.last_applied if (it := self._report_of(id)) else None for id in sorted(voters)
+        }
 
-    def _lead_paused(self, leader: Leader) -> None:
-        applied = self._applied_by_voters(leader)
+    def _lead_paused(self) -> None:
+        applied = self._applied_by_voters()
         best = max(applied, key=lambda id: applied[id] or 0, default="")
         if (applied.get(best) or 0) > self.context.replica.last_applied:
             self._transfer(best)

@@ -1,11 +1,10 @@
 """Detects a connection whose messages do not arrive, although TCP acknowledges them.
 
 Behind a proxy or a tunnel, the acknowledgements come from the proxy. Only the peer's answers prove
-that a connection works. Every release answers every Raft request [RULES E4].
+that a connection works. A node answers every Raft request [RULES E4].
 
 A new connection loses the message in transit, so a slow link must not count as silent. The
-receiver of a large message waits as long as bytes arrive, and answers meanwhile. A node of 0.10
-does not answer then, so the sender also allows time for the message.
+receiver of a large message waits as long as bytes arrive, and answers meanwhile.
 """
 
 from __future__ import annotations
@@ -34,14 +33,6 @@ ANSWERS: Final = frozenset(
 FIRST_SECONDS: Final = 2.0
 LONGEST_SECONDS: Final = 32.0
 """The wait doubles after each new connection, so that a very slow link can deliver a message."""
-SLOWEST_BYTES_PER_SECOND: Final = 8 << 10
-PROMPT_CHECKS: Final = 4
-"""After so many checks in a row with an answer, large messages have probably arrived."""
-
-
-def transit_seconds(size_bytes: int) -> float:
-    """Return how long a message may take to arrive over a slow link that works."""
-    return min(size_bytes / SLOWEST_BYTES_PER_SECOND, LONGEST_SECONDS)
 
 
 @define(eq=False)
@@ -50,23 +41,17 @@ class Silence:
 
     Attributes:
         has_asked: set it when a request is sent.
-        largest_bytes: raise it to the size of each request. Prompt answers lower it again.
         is_lasting: whether the peer has answered nothing since `check` last returned True.
     """
 
     has_asked: bool = False
-    largest_bytes: int = 0
     is_lasting: bool = False
     _unanswered_checks: int = 0
-    _prompt_checks: int = 0
     _since: float = 0.0
     _limit_seconds: float = FIRST_SECONDS
 
     def answered(self) -> None:
         """Record that the peer has answered."""
-        self._prompt_checks = 0 if self._unanswered_checks else self._prompt_checks + 1
-        if self._prompt_checks >= PROMPT_CHECKS:
-            self.largest_bytes //= 2
         self.has_asked = self.is_lasting = False
         self._unanswered_checks, self._limit_seconds = 0, FIRST_SECONDS
 
@@ -82,8 +67,7 @@ class Silence:
             # A single request may simply have been lost, so the wait begins with the second.
             if self._unanswered_checks == 2:
                 self._since = now
-        limit_seconds = max(self._limit_seconds, transit_seconds(self.largest_bytes))
-        if self._unanswered_checks < 2 or now - self._since < limit_seconds:
+        if self._unanswered_checks < 2 or now - self._since < self._limit_seconds:
             return False
         self.is_lasting, self._unanswered_checks = True, 0
         self._limit_seconds = min(2 * self._limit_seconds, LONGEST_SECONDS)
