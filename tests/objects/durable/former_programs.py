@@ -148,13 +148,17 @@ x.name; x.value; y.name; x.year; x.maxlen; getattr(x, 'q', 7); vars(x)['a']
 isinstance(x, str); isinstance(x, int); isinstance(x, list); isinstance(x, set); matched(x)
 isinstance(x, dict); isinstance(x, Decimal); copy.copy(x) == x; copy.deepcopy(x); x == VALUE
 x != OTHER; x in {VALUE}; {VALUE: 1}.get(x); x > OTHER; VALUE == x; OTHER <= x; matched_value(x)
+(x['z'], len(x), 'z' in x, [*x]); x.__class__ in (list, dict, set)
 """
 OF_ENUMS = """
 x == E.DONE; x == E.OPEN; x != E.LATE; E.DONE == x; x in (E.DONE, E.LATE); x in {E.DONE}; E(x)
 x < E.LATE; x > E.OPEN; {E.OPEN: 1, E.DONE: 2}.get(x); isinstance(x, E); E[x.name].name; x & E.DONE
 E.DONE in y; x in E.DONE | E.LATE; E.DONE in x; x[E.DONE]; x == {E.DONE}; y == E.OPEN | E.DONE
 """
+OF_ITEMS = "x == E.DONE", "x == E.OPEN", "x in {E.DONE}", "x > E.OPEN", "x == 2", "x == 'done'"
+"""For `row["x"]`, which may give the stored value of a member as long as that equals the member."""
 OF_RECORDS = "isinstance(x, R); R(a=2, b='done') in x; x[R(a=2, b='done')]; x == R(a=1, b='')"
+CLASS_TESTS = "type(x).__name__; type(x) is list; type(x) is type(y); type(x) is type(VALUE)"
 IDENTITY = "x is E.DONE; x is not E.OPEN; x is y; y is E.OPEN"
 KEPT = "x == Kept.DONE; x == Kept.OPEN; x in {Kept.DONE}; x > Kept.OPEN"
 HELPERS = """
@@ -168,7 +172,9 @@ def matched(x):
         case {"a": one}: return "mapping", one
         case str(): return "str"
 class_of = type
-def fresh(x): return x.copy() if class_of(x) == defaultdict else x
+def fresh(x):
+    if not issubclass(class_of(x), defaultdict): return x
+    return class_of(x)(x.default_factory, x)
 def results(functions, x, y):
     found = []
     for each in functions:
@@ -193,10 +199,12 @@ class Program(NamedTuple):
 
     def groups(self):
         """Return the expressions, in groups. What a migration names changes what it gets."""
+        if self.place == "item":
+            return [[it.replace("E.", f"{self.old}.") for it in OF_ITEMS]]
         enums = [it for it in ENUMS if it in self.old]
         records = [it for it in RECORDS if it in self.old]
         named = OF_ENUMS * bool(enums) + OF_RECORDS * bool(records)
-        groups = [PLAIN + named, *[IDENTITY, KEPT] * bool(enums)]
+        groups = [PLAIN + named, CLASS_TESTS, *[IDENTITY, KEPT] * bool(enums)]
         value, other = (f"({each})" for each in TYPES[self.old])
         words = {"VALUE": value, "OTHER": other, "E": "".join(enums), "R": "".join(records[:1])}
         texts = (re.sub(r"\b(VALUE|OTHER|E|R)\b", lambda it: words[it[0]], it) for it in groups)
@@ -227,9 +235,8 @@ class Program(NamedTuple):
             + match
             + functions
         )
-        return f"{classes}{PLACES[self.place]}class App(Durable):\n    {fields}\n".replace(
-            "HINT", hint
-        )
+        row = PLACES["dataclass" if self.place == "item" else self.place]
+        return f"{classes}{row}class App(Durable):\n    {fields}\n".replace("HINT", hint)
 
     def fill(self):
         """Return the statement that stores both values."""
@@ -250,12 +257,14 @@ class Program(NamedTuple):
             return f"convert_timers(self.ring, {function})"
         rows = "self.former('rows')" if is_new else "self.rows.items()"
         fields = "[it for at in 'xy' for _, it in self.former(at)]" if is_new else "self.x, self.y"
+        items = f"[it[at] for _, it in {rows} for at in 'xy']"
         values = {
             "row": f"[it for _, it in {rows}]",
             "field": fields,
             "key": f"[it for (_, it), _ in {rows}]",
             "timer": ", ".join(map(WRAPPERS[self.wrapper][0].format, TYPES[self.old])),
-            "TypedDict": f"[it[at] for _, it in {rows} for at in 'xy']",
+            "TypedDict": items,
+            **({"item": items} if is_new else {}),
         }.get(self.place, f"[getattr(it, at) for _, it in {rows} for at in 'xy']")
         return f"x, y = {values}; {call}"
 

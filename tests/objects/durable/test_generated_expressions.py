@@ -12,12 +12,12 @@ from random import Random
 import pytest
 from pydantic import PydanticUserError
 
-from raft.errors import BadConfiguration
+from raft.errors import BadConfiguration, CommandError
 from raft.internal_interfaces import MigrationFailed
 from raft.objects.durable.values.annotations import node_of
 from raft.objects.durable.values.nodes import READING, Dumping, pack, unpack
 from raft.objects.durable.values.shapes import Misfit
-from tests.objects.durable.former_programs import EDITS, PLACES, TYPES, WRAPPERS, Program
+from tests.objects.durable.former_programs import EDITS, ENUMS, PLACES, TYPES, WRAPPERS, Program
 from tests.objects.durable.releases import Release, module_of
 from tests.objects.durable.test_migrations import migrating
 from tests.tiers import ci_and_deep
@@ -32,8 +32,9 @@ def compare(program, counts):
         first = Release(program.source(groups, is_new=False)).do(program.fill())
         if program.place != "dataclass" and not program.is_unchanged:
             Release(program.source([], is_new=True))
-    except (BadConfiguration, PydanticUserError):
-        # Not each type can be a key, or be in each kind of class.
+    except (BadConfiguration, CommandError, PydanticUserError):
+        # Not each type can be a key, or be in each kind of class. With `use_enum_values`, no
+        # tuple and no combination of flags can be stored.
         assert program.place in ("key", "pydantic", "enum values")
         return []
     for number, group in enumerate(groups):
@@ -63,6 +64,11 @@ def is_right(program, text, old, new):
         if text == "x == {'a': 2, 'b': 'done'}":
             # It was false, but a former record can be read like this dict.
             return True
+        if text.startswith("type(") and program.is_unchanged:
+            # No object can change what `type` says of it.
+            return "calls type()" in new[1] and "isinstance" in new[1]
+        if text in ("x.a", "x.b"):
+            return False
         # The former class may have had a property of that name.
         return not program.is_unchanged or text.startswith("getattr(")
     if program.edit == "renamed member" and new[1] == old[1].replace(".DONE:", ".SHUT:"):
@@ -71,13 +77,14 @@ def is_right(program, text, old, new):
     return old == new
 
 
-def check(programs, record_property):
+def check(programs, record_property, least_share=1 / 2):
+    """Refusing everything would keep the rule, so `least_share` of the results must be equal."""
     counts = Counter()
     wrong = [each for program in programs for each in compare(program, counts)]
     for name, count in counts.items():
         record_property(name, count)
     assert not wrong, "\n".join(wrong[:40])
-    assert counts["equal"] > counts["refused"]
+    assert counts["equal"] > least_share * counts.total()
 
 
 @cache
@@ -126,6 +133,15 @@ def test_an_unchanged_type_in_each_place(old, record_property):
 @pytest.mark.parametrize("old", [each for each in TYPES if edited(each)])
 def test_each_edit_of_a_class(old, record_property):
     places = "dataclass", "key", "timer"
+    # Odd had its own == and truth value. After an edit, nothing says what those have answered.
+    share = 1 / 3 if old == "Odd" else 1 / 2
+    check([it._replace(place=at) for it in edited(old) for at in places], record_property, share)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("old", ENUMS)
+def test_each_edit_of_an_enum_that_may_arrive_as_its_value(old, record_property):
+    places = "item", "enum values"
     check([it._replace(place=at) for it in edited(old) for at in places], record_property)
 
 

@@ -175,6 +175,69 @@ def test_type_is_refused_where_it_would_tell_former_records_apart():
     assert second(first, (), body % "isinstance(it, Line)").module.SEEN.pop() == [True]
 
 
+@pytest.mark.parametrize("value", ["row", "row.lines", "row.lines[0]", "row.name"])
+def test_type_is_refused_for_each_value_whose_class_it_would_not_give(first, value):
+    with pytest.raises(MigrationFailed, match=r"calls type\(\).*use isinstance"):
+        second(first, (), ROWS % f"{{'note': type({value}).__name__}}")
+
+
+def test_type_is_accepted_for_a_field_that_has_its_own_class(first):
+    body = ROWS % "{'note': type(self).__name__ + type(row.state).__name__ * len(row.lines)}"
+    assert second(first, (), body).see("self.orders[0].note") == "Appstrstr"
+
+
+def test_a_renumbered_member_is_no_number_in_the_dict_of_a_record(first):
+    ranks = ROWS % "dict(row) | {'note': str(row['rank'] == Rank.HIGH), 'ranks': set()}"
+    row = second(first, RENUMBERED, f"{ranks}; {KEYS}").see("self.orders[1]")
+    assert (row.rank.name, row.note) == ("HIGH", "True")
+
+
+VALUES = """
+class Rank(enum.IntEnum):
+    LOW = 1; HIGH = 2
+class Task(pydantic.BaseModel, use_enum_values=True):
+    rank: Rank
+    note: str = ""
+class App(Durable):
+    orders: Table[int, Task]
+"""
+
+
+def test_a_renumbered_value_of_a_model_keeps_its_member():
+    first = Release(VALUES).do("self.orders[1] = Task(rank=Rank.HIGH)")
+    for rank in "row.rank", "Rank[row.rank.name]":
+        body = ROWS % f"{{'rank': {rank}, 'note': str(row.rank == Rank.HIGH)}}"
+        found = second(first, RENUMBERED, body).see("dict(self.orders[1])")
+        assert found == {"rank": 3, "note": "True"}
+    with pytest.raises(MigrationFailed, match=r"write Rank\[value.name\]"):
+        second(first, RENUMBERED, ROWS % "{'rank': Rank(row.rank)}")
+
+
+SEATS = """
+class Seat(NamedTuple):
+    day: date; line: int; place: int
+@dataclass
+class Ticket:
+    seat: Seat | None = None
+    parts: tuple[date, int, int] | None = None
+class App(Durable):
+    orders: Table[Seat, Ticket]
+"""
+
+
+def test_a_former_key_is_stored_by_the_names_of_its_fields():
+    first = Release(SEATS).do("self.orders[Seat(date(2030, 1, 2), 3, 4)] = Ticket()")
+    swapped = "line: int; place: int", "place: int; line: int"
+    body = """former = self.former('orders'); self.orders.clear()
+        for key, row in former: self.orders[key] = row | {'seat': key, 'parts': key}"""
+    ((key, row),) = second(first, swapped, body).see("[*self.orders.items()]")
+    assert (key.line, key.place, row.seat, row.parts[1:]) == (3, 4, key, (3, 4))
+    (key,) = second(first, swapped, KEYS.replace("by_rank", "orders")).see("[*self.orders]")
+    assert (key.line, key.place) == (3, 4)
+    with pytest.raises(MigrationFailed, match="build it from the fields of the former key"):
+        second(first, ("place: int", "place: int; deck: int = 0"), body)
+
+
 def test_the_arguments_of_a_timer_have_their_former_types():
     first = Release(SHOP).do(RING)
     edits = *RENUMBERED, "amount: Decimal", "amount: int"
@@ -300,6 +363,26 @@ def test_no_validator_changes_a_stored_value_that_moves(kind, body):
         moved(kind, "import json\n        " + body)
 
 
+@pytest.mark.parametrize(
+    ("hint", "stored", "change"),
+    [
+        ("int", "2", "self.it * 500"),
+        ("str", "''", "self.it + '#'"),
+        ("str", "'old'", "'new' if self.it == 'plain' else 'newer'"),
+        ("Rank", "Rank.LOW", "Rank.HIGH"),
+    ],
+)
+def test_a_stored_value_is_not_taken_for_a_constant_of_the_code(hint, stored, change):
+    source = SHOP.replace("Table[str, Decimal]", f"Table[str, {hint}]\n    boxes: Table[str, Box]")
+    box = (
+        f"@dataclass\nclass Box:\n    it: {hint}\n    def __post_init__(self): self.it = {change}\n"
+    )
+    first = Release(source.replace("class App", box + "class App"))
+    body = f"for at, it in self.former('credits'): self.boxes[at] = Box(it); SEEN.append({stored})"
+    with pytest.raises(MigrationFailed, match="constructor of Box has changed a value"):
+        second(first.do(f"self.credits['a'] = {stored}"), (), body)
+
+
 def test_a_stored_value_moves_with_its_former_row():
     with pytest.raises(MigrationFailed, match=r'write {"login": row}'):
         moved("pydantic", TO_FIELD % "{'pin': row.pin}")
@@ -312,16 +395,16 @@ def test_a_stored_value_moves_with_its_former_row():
 @pytest.mark.parametrize("kind", CARDS)
 def test_a_migration_may_build_a_further_record_with_validators(kind):
     body = "convert_rows(self.cards, lambda row: {'pin': row.pin + '!'})"
-    release = second(cards(kind), (), body + "; self.cards[2] = Card(pin='2', credit='')")
-    assert release.see("[it.pin for it in self.cards.values()]") == ["1#!", "2#"]
+    release = second(cards(kind), (), body + "; self.cards[2] = Card(pin='22', credit='')")
+    assert release.see("[it.pin for it in self.cards.values()]") == ["1#!", "22#"]
 
 
 @pytest.mark.parametrize("kind", CARDS)
 def test_a_new_record_may_join_the_former_ones_in_a_list(kind):
     source = CARDS[kind] + "class App(Durable):\n    cards: Table[int, list[Card]]\n"
     first = Release(source).do("self.cards[1] = [Card(pin='1', credit='2')]")
-    body = "convert_rows(self.cards, lambda row: [*row, Card(pin='2', credit='')])"
-    assert second(first, (), body).see("[it.pin for it in self.cards[1]]") == ["1#", "2#"]
+    body = "convert_rows(self.cards, lambda row: [*row, Card(pin='22', credit='')])"
+    assert second(first, (), body).see("[it.pin for it in self.cards[1]]") == ["1#", "22#"]
 
 
 def test_a_replay_shows_changed_new_and_lost_rows(first):

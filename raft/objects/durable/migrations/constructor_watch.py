@@ -15,9 +15,11 @@ import sys
 from collections import Counter, deque
 from collections.abc import Iterator
 from contextlib import suppress
+from enum import Enum
 from functools import lru_cache
 from types import FrameType
 from typing import Any, Final
+from zoneinfo import ZoneInfo
 
 import attrs
 
@@ -71,11 +73,20 @@ def _scalars_in(value: Any) -> Iterator[Any]:
         yield from _scalars_in(part)
 
 
+def is_shared(value: Any) -> bool:
+    """Return whether Python uses one object for all such values, wherever they come from."""
+    if type(value) in (str, bytes):
+        return len(value) < 2
+    # The range of shared integers depends on the version of Python, and this covers each.
+    return abs(value) <= 1024 if type(value) is int else issubclass(type(value), Enum | ZoneInfo)
+
+
 class ConstructorWatch:
     """Notes the instances of `classes` that this thread builds between `start` and `stop`.
 
     Attributes:
-        constants: the `id` of each value that the migration's code holds.
+        constants: the `id` of each value that the migration's code holds, and that cannot also be
+            a stored value.
     """
 
     def __init__(self) -> None:
@@ -131,7 +142,7 @@ class ConstructorWatch:
         lost = (before - after).keys() & {
             (type(it), it) for it in given if id(it) not in self.constants
         }
-        new = {kind for kind, it in after - before if id(it) not in self.constants}
+        new = {kind for kind, _ in after - before}
         return any(kind in new for kind, _ in lost)
 
     def check(self) -> None:

@@ -1,7 +1,7 @@
 """The members of enums within former rows.
 
 A member arrives as this code's member if that behaves as the former one did. Otherwise the former
-enum is rebuilt from its recorded names and values, and a `FormerMember` stands for its member. In
+enum is rebuilt from its recorded names and values, and its member arrives as a `FormerMember`. In
 a comparison, a member of any enum means the former member of its name, as the same source did in
 the previous release.
 
@@ -17,7 +17,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property, reduce
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from raft.errors import CommandError
 from raft.objects.durable.migrations.former_values import refuse
@@ -38,6 +38,9 @@ class FormerEnum:
     Attributes:
         own: this code's enum of that name, or None.
         is_known: whether the recorded facts say how its members have behaved.
+        is_data: whether its members were numbers or strings.
+        has_moved: whether a stored value may compare otherwise with the members of `own` than it
+            did with the former members.
     """
 
     def __init__(self, shape: Shape, code: PresentCode) -> None:
@@ -52,6 +55,9 @@ class FormerEnum:
         own = self._choice.head().members if self._choice else {}
         self.own_values: dict[str, Any] = own
         self.is_renumbered = any(own.get(at, it) != it for at, it in shape.members.items())
+        self.is_data = self.base not in ("Enum", "Flag", "by name")
+        is_rebased = self.own is not None and issubclass(self.own, _DATA_TYPES) != self.is_data
+        self.has_moved = self.is_renumbered or is_rebased
         self.remedy = "use its `name`" + ", or its stored `value`" * (not self.is_renumbered)
         self._has_own_style = style is not None and style == own_style
         self._choices: dict[str, Choice] = {}
@@ -59,7 +65,7 @@ class FormerEnum:
 
     @cached_property
     def _kept(self) -> set[str]:
-        """The names of the members for which this code's members can stand."""
+        """The names of the members that can be given as this code's members."""
         if self._choice is None or not self._has_own_style:
             return set()
         former, own = self.shape.members, self.own_values
@@ -91,6 +97,14 @@ class FormerEnum:
         if (key := (type(plain), plain)) not in self._members:
             self._members[key] = self._new_member(plain)
         return self._members[key]
+
+    def value(self, plain: Any) -> Any:
+        """Do what `member` does, for a model that held the values of its enums."""
+        if self.base == "by name":
+            return self.member(plain).value
+        if self.has_moved and (self.shape.kind == "flag" or plain in self.shape.members.values()):
+            return MovedValue(self, self.cls(plain))
+        return plain
 
     def _new_member(self, plain: Any) -> Any:
         former, is_flag = self.shape.members, self.shape.kind == "flag"
@@ -294,3 +308,31 @@ def _parts(self: FormerMember) -> Any:
 
 
 FormerMember.__iter__ = _parts  # type: ignore[attr-defined]
+
+
+class MovedValue(FormerMember):
+    """The value of a member, as pydantic's `use_enum_values` gave it, if the enum `has_moved`.
+
+    The plain value would equal the wrong member, or none. This one has the member's `name`, can be
+    stored, and answers `==`. It refuses all else.
+    """
+
+    __slots__ = ()
+
+    def _raft_known(self) -> NoReturn:
+        name = self._raft_enum.name
+        refuse(
+            f"the values or the base class of {name} have changed, so a value that a model has "
+            f"kept with use_enum_values is ambiguous; write {name}[value.name] to get its member"
+        )
+
+    def __eq__(self, other: Any, /) -> Any:
+        former, real = self._raft_enum, self._raft_real
+        if issubclass(type(other), enum.Enum):
+            return super().__eq__(other) if former.is_data else self._raft_known()
+        if (other == former.own_values.get(real.name, real.value)) != (other == real.value):
+            self._raft_known()
+        return other == real.value
+
+    __hash__ = _raft_data = _raft_known
+    __class__ = property(_raft_known)

@@ -39,14 +39,17 @@ def _read_only_class(cls: Any) -> Any:
 
     members: dict[str, Any] = {name: read_only for name in MUTATORS if hasattr(cls, name)}
     members |= {"copy": copy, "__copy__": copy, "__reduce_ex__": lambda it, _: (cls, parts(it))}
-    members["__repr__"] = lambda it: repr(copy(it))
+    members |= {"__repr__": lambda it: repr(copy(it)), "__class__": cls}
     # These operators of the base class would build an instance of the subclass.
     for name in ("__or__", "__ror__") if cls in (OrderedDict, defaultdict) else ():
         members[name] = lambda it, other, name=name: getattr(copy(it), name)(other)
     for name in ("__add__", "__mul__") if cls is deque else ():
         members[name] = lambda it, other, name=name: getattr(copy(it), name)(other)
     if cls is defaultdict:
-        members["__missing__"] = lambda it, _: frozen(it.default_factory())
+        # As in a command, a miss adds the key. The stored form of the row does not change.
+        members["__missing__"] = lambda it, at: dict.setdefault(
+            it, at, frozen(it.default_factory())
+        )
     return type(cls.__name__, (cls,), members)
 
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from raft.objects.durable.reader.names import (
     Reachable,
-    calls_type,
+    arguments_of_type,
     names_within,
     reachable_from,
     tests_identity,
@@ -90,9 +90,18 @@ class PresentCode:
         return next((it.__name__ for it in self._called if tests_identity(it.__code__)), "")
 
     @cached_property
-    def type_test(self) -> str:
-        """The same for `type()`."""
-        return next((it.__name__ for it in self._called if calls_type(it.__code__)), "")
+    def type_tests(self) -> dict[str, str]:
+        """The same for `type()`, by the stored name of the field that it gets.
+
+        The key "" means that it may get any value.
+        """
+        slots = [it for each in self.records.values() for it in each.slots]
+        return {
+            at: function.__name__
+            for function in self._called
+            for name in arguments_of_type(function.__code__)
+            for at in [it.stored_name for it in slots if it.name == name] or [""]
+        }
 
     @cached_property
     def _called(self) -> list[Any]:

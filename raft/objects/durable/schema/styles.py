@@ -142,7 +142,10 @@ def assumed_style(recorded: Shape, own: Shape | None) -> Style | None:
     if recorded.kind in ("enum", "flag"):
         return own.style if recorded.name == own.name and recorded.members else None
     if recorded.kind == "tuple":
-        return own.style if recorded.members == own.members else None
+        if recorded.members == own.members:
+            return own.style
+        names = tuple(sorted(recorded.members, key=recorded.members.__getitem__))
+        return replace(own.style, fields=names) if names else None
     if {at for at, it in recorded.fields.items() if not it.absent} == own.fields.keys():
         return own.style
     # The order of the former fields is unknown, and a tuple is nothing without it.

@@ -199,6 +199,8 @@ def _tuple_encoder(shape: Shape) -> Callable[[Any], bytes]:
     further = items[0] if shape.kind == "list" else lambda _: _AFTER
 
     def of_tuple(key: Any) -> bytes:
+        if type(key) is not tuple and issubclass(type(key), StandIn):
+            key = key._raft_key(shape)
         if not isinstance(key, tuple):
             raise Misfit(f"expected a key like {shape}, got {type(key).__name__}")
         each = items if len(key) <= len(items) else chain(items, repeat(further))
