@@ -14,7 +14,7 @@ import msgspec
 from raft.earlier.classes import directories
 from raft.formats.backup_file import BackupReader
 from raft.objects import Durable
-from raft.objects.durable.machine import stand_in
+from raft.objects.durable.machine import without_fields
 from raft.replica import Replica
 from raft.replica.backups import machine_chunks
 from raft.security.keys import NO_KEYS
@@ -47,7 +47,7 @@ def unpacked(case, home):
 
 
 def without_class():
-    return Replica(stand_in(Durable, sys.maxsize))
+    return Replica(without_fields(Durable, sys.maxsize))
 
 
 def state_of(meta, chunks):

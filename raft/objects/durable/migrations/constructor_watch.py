@@ -25,7 +25,7 @@ import attrs
 
 from raft.errors import CommandError
 from raft.objects.durable.migrations.former_rows import is_record, stored_value
-from raft.objects.durable.values.nodes import StandIn
+from raft.objects.durable.values.nodes import FormerValue
 from raft.objects.durable.values.pydantic_support import changes_values, validates_fields
 from raft.objects.durable.values.record_classes import record_class
 
@@ -58,7 +58,7 @@ def _scalars_in(value: Any) -> Iterator[Any]:
             with suppress(CommandError):
                 parts.append(stored_value(value, name))
         parts += value._raft_changes.values()
-    elif issubclass(kind := type(value), StandIn | type | bool):
+    elif issubclass(kind := type(value), FormerValue | type | bool):
         return
     elif issubclass(kind, dict | list | tuple | set | frozenset | deque):
         parts += value.values() if issubclass(kind, dict) else value

@@ -24,7 +24,7 @@ from raft.objects.durable.migrations.former_values import refuse
 from raft.objects.durable.migrations.present_code import PresentCode
 from raft.objects.durable.reader.look_ups import searched_keys
 from raft.objects.durable.schema.styles import ENUM_BASES, choice_of, style_of
-from raft.objects.durable.values.nodes import READING, Dumping, Node, StandIn
+from raft.objects.durable.values.nodes import READING, Dumping, FormerValue, Node
 from raft.objects.durable.values.scalars import Choice
 from raft.objects.durable.values.shapes import Misfit, Shape
 from raft.objects.table import MISSING
@@ -168,7 +168,7 @@ class FormerEnum:
         )
 
 
-class FormerMember(StandIn):
+class FormerMember(FormerValue):
     """A member of an enum that this code has changed or lacks."""
 
     __slots__ = ("_raft_enum", "_raft_hash", "_raft_real")

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NoReturn
 
 from raft.errors import CommandError
-from raft.objects.durable.values.nodes import Node, StandIn
+from raft.objects.durable.values.nodes import FormerValue, Node
 
 MUTATORS: Final = """append appendleft extend extendleft insert remove pop popleft popitem clear
     sort reverse rotate add discard update subtract setdefault move_to_end difference_update
@@ -84,7 +84,7 @@ def mapping_of(name: str, pairs: Iterable[tuple[Any, Any]]) -> Any:
     return found
 
 
-class Unhashed(StandIn):
+class Unhashed(FormerValue):
     """A former set or dict whose keys refuse to be hashed, so that a look-up compares them all."""
 
     def __init__(self, pairs: list[tuple[Any, Any]], store: Callable[[Node], Any]) -> None:

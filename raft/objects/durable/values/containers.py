@@ -12,12 +12,12 @@ import msgspec
 
 from raft.objects.durable.values.nodes import (
     Dumping,
+    FormerValue,
     Loading,
     Node,
-    StandIn,
     is_wrapper,
     pack,
-    plain_of_stand_in,
+    plain_of_former,
 )
 from raft.objects.durable.values.shapes import Misfit
 
@@ -38,8 +38,8 @@ class Items(Node):
     def dump(self, value: Any, how: Dumping, old: Any) -> Any:
         """See `Node`."""
         if type(value) is not self.cls:
-            if issubclass(type(value), StandIn) and not issubclass(type(value), tuple):
-                return plain_of_stand_in(self, value, how)
+            if issubclass(type(value), FormerValue) and not issubclass(type(value), tuple):
+                return plain_of_former(self, value, how)
             if not issubclass(type(value), self.classes):
                 raise self.misfit(value)
             how.is_doubtful = True
@@ -179,8 +179,8 @@ class Dict(Node):
     def dump(self, value: Any, how: Dumping, old: Any) -> Any:
         """See `Node`."""
         if type(value) is not self.cls:
-            if issubclass(type(value), StandIn) and not issubclass(type(value), dict):
-                return plain_of_stand_in(self, value, how)
+            if issubclass(type(value), FormerValue) and not issubclass(type(value), dict):
+                return plain_of_former(self, value, how)
             if not isinstance(value, Mapping):
                 raise self.misfit(value)
             how.is_doubtful = True

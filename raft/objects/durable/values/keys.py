@@ -38,7 +38,7 @@ from uuid import UUID
 
 import msgspec
 
-from raft.objects.durable.values.nodes import StandIn
+from raft.objects.durable.values.nodes import FormerValue
 from raft.objects.durable.values.shapes import Misfit, Shape
 
 INTS: Final = range(-(1 << 63), 1 << 64)
@@ -167,7 +167,7 @@ def encoder(shape: Shape) -> Callable[[Any], bytes]:
     accepted, encode = _KINDS[kinds.pop()]
 
     def of_scalar(key: Any) -> bytes:
-        if issubclass(type(key), StandIn):
+        if issubclass(type(key), FormerValue):
             key = key._raft_key(shape)
         if not isinstance(key, accepted):
             if isinstance(key, Enum):
@@ -199,7 +199,7 @@ def _tuple_encoder(shape: Shape) -> Callable[[Any], bytes]:
     further = items[0] if shape.kind == "list" else lambda _: _AFTER
 
     def of_tuple(key: Any) -> bytes:
-        if type(key) is not tuple and issubclass(type(key), StandIn):
+        if type(key) is not tuple and issubclass(type(key), FormerValue):
             key = key._raft_key(shape)
         if not isinstance(key, tuple):
             raise Misfit(f"expected a key like {shape}, got {type(key).__name__}")

@@ -26,12 +26,12 @@ from raft.objects.durable.values.nodes import (
     TAG,
     UNMARKED,
     Dumping,
+    FormerValue,
     Loading,
     Node,
-    StandIn,
     is_wrapper,
     pack,
-    plain_of_stand_in,
+    plain_of_former,
     unpack,
 )
 from raft.objects.durable.values.pydantic_support import BOOKKEEPING, loaded_fields
@@ -136,8 +136,8 @@ class Record(Node):
     def dump(self, value: Any, how: Dumping, old: Any) -> Any:
         """See `Node`."""
         if type(value) is not self.classes[0]:
-            if issubclass(type(value), StandIn):
-                return plain_of_stand_in(self, value, how)
+            if issubclass(type(value), FormerValue):
+                return plain_of_former(self, value, how)
             value, how.is_doubtful = self._converted(value), True
         if self._is_doubtful or how.is_argument:
             how.is_doubtful = True

@@ -95,7 +95,7 @@ class UnknownFields:
         self._equalled: dict[int, Origin] = {}
         """The records of each list that was read and replaced by an equal one, by their maps."""
         self._stored_origins: set[int] = set()
-        self._heirs: set[int] = set()
+        self._inherited: set[int] = set()
         """The `id` of each map whose newer fields a new record has inherited."""
         self._unlike: set[int] = set()
         """Those among them whose new record is in a field, and may be an unrelated record."""
@@ -150,7 +150,7 @@ class UnknownFields:
         self._stored, self._new = set(), []
         self._replaced = []
         self._equalled = {}
-        self._stored_origins, self._heirs, self._unlike = set(), set(), set()
+        self._stored_origins, self._inherited, self._unlike = set(), set(), set()
 
     def begin_row(self, field: Any, content: object, old: Any) -> None:
         """Begin to encode a row that had the bytes `content`, and that replaces the plain `old`."""
@@ -159,7 +159,7 @@ class UnknownFields:
 
     def complete(self, node: Record, record: Any, plain: dict[str, Any], old: Any) -> None:
         """Add unknown fields to the `plain` form of `record`, which replaces the map `old`."""
-        if old and self._heirs:
+        if old and self._inherited:
             self._compare_nested(node, record, old)
         if (origin := self.origins.get(id(record))) is not None:
             # Another place may have another class in the newer release.
@@ -174,21 +174,21 @@ class UnknownFields:
                 plain |= _foreign_in(node, old)
                 self._stored.add(id(old))
                 if _newer_in(node, old):
-                    self._heirs.add(id(old))
+                    self._inherited.add(id(old))
             elif (carried := node.carried_by(record)) is not None:
                 plain |= {at: each for at, each in carried.fields.items() if at in node.newer}
 
     def _compare_nested(self, node: Record, record: Any, old: dict[str, Any]) -> None:
         """Note the fields of `record` whose new records differ from those that they replace."""
         for name, at, inner, _ in node.slots:
-            if heirs := self._heirs.intersection(map(id, _keyless_maps(inner, old.get(at)))):
+            if maps := self._inherited.intersection(map(id, _keyless_maps(inner, old.get(at)))):
                 value = record[name] if isinstance(record, dict) else getattr(record, name)
                 with suppress(Misfit):
                     if _known_part(inner, value) == _known_part(
                         inner, inner.load(old[at], READING)
                     ):
                         continue
-                self._unlike |= heirs
+                self._unlike |= maps
 
     def source_of(self, record: object) -> dict[str, Any] | None:
         """See `FieldKeeper`."""
