@@ -108,7 +108,7 @@ class HttpsConnection(HttpConnection):
                 self._tls.note_refusal("HTTP", error)
             raise
 
-    def review(self) -> None:
+    def reauthorize(self) -> None:
         """Abort the connection, such as an event stream, if its credentials are no longer valid.
 
         Only the credentials that `refusal` last accepted for a page are checked.

@@ -95,7 +95,7 @@ class Nodes:
         await until(lambda: configured.called or server.may_campaign, 10.0)
         if server.may_campaign and server.leader_id is None:
             server.election_deadline = context.clock() + FIRST_ELECTION_SECONDS
-            context.turns.review()
+            context.turns.request_checks()
         await configured
         await gatherResults([node.when_leader() for node in nodes])
         # The leader appends the machine's version and its quota by itself.

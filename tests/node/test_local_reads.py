@@ -26,7 +26,7 @@ def test_it_takes_no_turn_unless_one_is_due(cluster):
     for _ in range(20):
         assert cluster.run(client.read(["get", "k"], consistency="local")) == 1
     assert len(taken) < 10
-    before, turns.review_at = len(taken), 0
+    before, turns.checks_at = len(taken), 0
     assert cluster.run(client.read(["get", "k"], consistency="local")) == 1
     assert len(taken) > before
 

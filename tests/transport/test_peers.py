@@ -305,12 +305,12 @@ async def test_what_stands_is_closed_once_it_would_not_be_let_in_any_more(
     a, b = await nodes("a", cluster_id=""), await nodes("b")
     await a.reach(b)
     await b.reach(a)
-    a.network.review(lambda _: None)
-    b.network.review(lambda handshake: "not you" if handshake.server_id == "c" else None)
+    a.network.reauthorize(lambda _: None)
+    b.network.reauthorize(lambda handshake: "not you" if handshake.server_id == "c" else None)
     assert a.network.is_connected("b")
     assert not a.network.counters.refused + b.network.counters.refused
     a.network.identity = evolve(a.network.identity, cluster_id="another")
-    a.network.review(lambda _: None)
+    a.network.reauthorize(lambda _: None)
     assert a.network.counters.refused == 2
     await until(lambda: not b.network.is_connected("a"))
     await until(lambda: ("disconnected", "b") in a.events)

@@ -86,7 +86,7 @@ class DisputeEnd:
         if context.replica.copied_index != self._copied_index or self._has_restore():
             self.refusal = None
             self._set_held(False)
-            context.turns.review()
+            context.turns.request_checks()
             return
         state = server.state
         needed = state.first_index if isinstance(state, Leader) else self.leader_commit()

@@ -77,7 +77,7 @@ class Connections:
         """
         now = self.context.clock()
         if self._unreached_since:
-            self.context.turns.review_by(now + DETOUR_SECONDS / 4)
+            self.context.turns.request_checks_by(now + DETOUR_SECONDS / 4)
         if now < self._check_at:
             return
         self._check_at = now + DETOUR_SECONDS / 4

@@ -111,7 +111,7 @@ class KnownMembers:
             self._followed = None
         if handshake.excluded_index:
             context.turns.post(ev.Excluded(handshake.excluded_index))
-        context.turns.review()
+        context.turns.request_checks()
         return None
 
     def is_wrong_directory(self, handshake: Handshake) -> bool:
@@ -206,7 +206,7 @@ class KnownMembers:
             self._unpinned = self._has_unpinned()
             self.starts.note()
             # Disconnect a peer that was accepted before its id was pinned to another directory.
-            self.network.review(self.is_another)
+            self.network.reauthorize(self.is_another)
         self.connections.try_other_addresses()
         is_out = self._was_member and context.id not in configuration.ids
         if is_out or server.excluded_index or self._is_logged:

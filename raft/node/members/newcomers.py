@@ -65,7 +65,7 @@ class Newcomers:
                 # The report that ended this attempt to join must not end the next one.
                 self.reports.newest.pop(self._unfit.pop(), None)
             return
-        context.turns.review_by(context.clock() + server.options.heartbeat_seconds)
+        context.turns.request_checks_by(context.clock() + server.options.heartbeat_seconds)
         self._allow_for_slow_calls(leader)
         if not membership.may_change(server):
             return

@@ -62,7 +62,7 @@ class Health:
         self.idle_time = IdleTime(context, log.encoding, reports)
         self.tls_condition: Callable[[], dict[str, Any]] = dict if tls is None else tls.condition
 
-    def review(self) -> None:
+    def run_checks(self) -> None:
         """Keep the size limit of the state current."""
         self.memory.update()
 

@@ -82,7 +82,7 @@ class Membership:
             raise StorageFull("the data directory was deleted or moved")
         self._directory.note_peers(peers)
 
-    def review(self) -> None:
+    def run_checks(self) -> None:
         """Follow a change of the members or of their addresses."""
         self.members.update()
         self.relocation.update()

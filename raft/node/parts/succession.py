@@ -96,11 +96,11 @@ class Succession:
             lambda: self.transfer_leadership(target, seconds), STOP_SECONDS
         )
 
-    def review(self) -> None:
+    def run_checks(self) -> None:
         """Begin a transfer that is due. Faults come first, also those of a `Durable` class."""
         self.unfit_leader.update()
         self.lagging_leader.update()
-        self._context.extension.review()
+        self._context.extension.run_checks()
         self.preferred_leader.update()
 
     async def stop(self, seconds: float) -> None:

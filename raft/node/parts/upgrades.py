@@ -40,6 +40,6 @@ class Upgrades:
         self.policy.new_cluster.begin(self._directory.read_hint(hints.NEW_CLUSTER))
         self.policy.inherited.begin(self._directory.read_hint(hints.UPGRADES))
 
-    def review(self) -> None:
+    def run_checks(self) -> None:
         """On the leader, check the versions of new members and append a due switch."""
         self.versions.update()

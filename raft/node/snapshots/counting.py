@@ -53,7 +53,7 @@ class Counting:
         """Note the time of the start."""
         self._started_at = self.context.clock()
 
-    def review(self) -> None:
+    def run_checks(self) -> None:
         """Begin a count if one is due. Call it once a second."""
         if self._child is None and self.context.clock() >= self._due_at:
             Deferred.fromCoroutine(self._count())

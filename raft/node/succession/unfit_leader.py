@@ -62,7 +62,7 @@ class UnfitLeader:
             return
         self._ended_at = now
         if self.is_urgent:
-            context.turns.review_by(now)
+            context.turns.request_checks_by(now)
         if self._since is None:
             self._since = now
         elif now >= self._since + self._wait_seconds and (target := self._target()):

@@ -145,7 +145,7 @@ class Engines:
             self.pending.reads.fail_confirmed(NotAppended(self.pending.pause))
         else:
             _log.info("{id} applies commands again", id=self.context.id)
-        self.context.turns.review()
+        self.context.turns.request_checks()
 
     def cause(self) -> str:
         """Return why this node is paused."""
@@ -214,7 +214,7 @@ class Engines:
 
     # Ending the pauses.
 
-    def review(self) -> None:
+    def run_checks(self) -> None:
         """Take the next step towards a copy, and tell the other members of a change."""
         context, server, was_unsure = self.context, self.context.server, self._is_unsure
         self._update()
@@ -336,13 +336,13 @@ class Engines:
                 self.snapshots.sending.begin(StartSnapshot(id, leader.sequence))
             elif context.replica.last_applied >= least:
                 if not self.snapshots.is_taking and self._is_due(bool(self.snapshots.last_error)):
-                    self.snapshots.take().addBoth(lambda _: context.turns.review())
+                    self.snapshots.take().addBoth(lambda _: context.turns.request_checks())
             elif server.log.last_index < least and not self.pending.writes.queued:
                 # The snapshot needs an index that the member does not know to be committed.
                 deadline = context.clock() + context.settings.timeout_seconds
                 self.pending.write(Batch([encode_sessions([])], deadline, nobody, Kind.KEEP_ALIVE))
         if copies:
-            context.turns.review_by(context.clock() + server.options.heartbeat_seconds)
+            context.turns.request_checks_by(context.clock() + server.options.heartbeat_seconds)
         return copies
 
     def _is_due(self, is_repeated: bool = True) -> bool:

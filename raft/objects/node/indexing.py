@@ -89,7 +89,7 @@ class Indexing:
         context.calls.run("index", builder.step, lambda: context.clock() > end)
         self._note_if_done()
         if not was_warm and builder.is_warm:
-            context.turns.review()
+            context.turns.request_checks()
         if self._began_at is not None and builder.is_warm:
             _log.info("The indexes are built, after {seconds:.1f} s", seconds=now - self._began_at)
             self._began_at = None

@@ -71,7 +71,7 @@ class AuthorizingServer(ClientServer):
                 return str(error.args[0])
         return None
 
-    def review(self) -> None:
+    def reauthorize(self) -> None:
         """Close the connection if its certificate, token or name is no longer accepted."""
         if self.has_handshake and self.is_open:
             former, reason = self._name, self._rejection_reason()

@@ -120,7 +120,7 @@ class NodeTls:
         self.allow_plaintext = allow_plaintext
         self.handshake_pairs = [(b"forwards", b"True")]
         self.turns = HandshakeTurns(reactor)
-        self.reviews: list[Callable[[], object]] = []
+        self.reauthorizers: list[Callable[[], object]] = []
         self.unauthorized: Counter[str] = Counter()
         self.plaintext: set[object] = set()
         self._reactor = reactor
@@ -149,7 +149,7 @@ class NodeTls:
         if self._error or self._current_marks() != self._marks:
             self.reload()
         else:
-            self._review()
+            self._reauthorize()
         now, first = time.time(), self._contexts.first_to_end
         if first.ends_soon(now) and abs(now - self._warned_at) >= WARNING_SECONDS:
             self._warned_at = now
@@ -189,11 +189,11 @@ class NodeTls:
             _log.info(
                 "{id} reloaded its TLS certificates; they are valid until {end}", id=id, end=end
             )
-        self._review()
+        self._reauthorize()
 
-    def _review(self) -> None:
-        for review in self.reviews:
-            review()
+    def _reauthorize(self) -> None:
+        for reauthorize in self.reauthorizers:
+            reauthorize()
 
     def _current_marks(self) -> list[object]:
         files = self._files
@@ -274,7 +274,7 @@ class NodeTls:
         found = self._contexts.access.holder(certificate)
         return node_rejection_reason(found, self.principal.cluster, id) or self.denial(found)
 
-    def review_peers(self, connections: Iterable[BoxConnection]) -> None:
+    def reauthorize_peers(self, connections: Iterable[BoxConnection]) -> None:
         """Close connections to nodes that the access file no longer accepts."""
         for each in connections:
             is_known = each.is_open and each.has_handshake

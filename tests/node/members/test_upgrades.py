@@ -164,7 +164,7 @@ def test_no_switch_is_appended_during_a_restore(tmp_path, monkeypatch):
             yield from restoring(chunks)
             # The backup's schema is active already, as while a large former state is freed.
             for _ in range(5):
-                leader.components.turns.review()
+                leader.components.turns.request_checks()
                 appended.append(leader.status()["last_index"])
                 yield
 

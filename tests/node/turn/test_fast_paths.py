@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from raft.errors import Timeout
-from raft.node.turn.turn import REVIEW_SECONDS
+from raft.node.turn.turn import CHECKS_SECONDS
 from tests.node.turn.quick_disk import quick_cluster
 from tests.node.world import others
 
@@ -58,11 +58,11 @@ def test_an_idle_node_takes_a_general_turn_once_in_a_while_and_if_it_is_told() -
     world, _, leader = quick_cluster(3)
     kinds = []
     leader.turn.turned = lambda: kinds.append(leader.turn.took_fast_path)
-    world.run(10 * REVIEW_SECONDS)
+    world.run(10 * CHECKS_SECONDS)
     assert 8 <= kinds.count(False) <= 10 < kinds.count(True)
     kinds.clear()
     leader.write(["add", 1])
-    leader.context.turns.review()
+    leader.context.turns.request_checks()
     world.run()
     assert kinds == [False]
 

@@ -137,7 +137,7 @@ def test_only_the_turn_that_takes_the_commands_corrects_the_date(leader):
     date = leader.counter.date()
     leader.cluster._epoch += 60
     for _ in range(3):
-        leader.group.context.turns.review()
+        leader.group.context.turns.request_checks()
         leader.cluster.advance(STEP_SECONDS)
     assert leader.entries == 1
     assert abs(leader.cluster.run(date) - leader.cluster.date) < timedelta(seconds=1)
