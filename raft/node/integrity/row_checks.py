@@ -166,8 +166,10 @@ class RowChecks:
         for id, each in sorted(found.items()):
             sides[each.checksum].append(id)
         # A node that got its rows from another node's snapshot is not an independent witness.
-        witnesses = {at: [id for id in ids if not found[id].is_copied] for at, ids in sides.items()}
-        right = next((at for at in sides if configuration.majority(witnesses[at])), None)
+        independent = {
+            at: [id for id in ids if not found[id].is_copied] for at, ids in sides.items()
+        }
+        right = next((at for at in sides if configuration.majority(independent[at])), None)
         engines = {each.engine for each in found.values() if each.checksum == right}
         wrong = {id for id, it in found.items() if it.checksum != right and it.engine in engines}
         if right is not None and self.context.id in wrong:

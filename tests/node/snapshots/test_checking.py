@@ -212,10 +212,10 @@ async def test_the_log_is_compacted_at_a_bound_and_the_problem_stays(nodes, monk
     await until(lambda: node.components.snapshots.policy.is_in_doubt)
     assert not node.status()["snapshot_index"]
     if bound == "periods":
-        for _ in range(5 * policy.DOUBT_PERIODS):
+        for _ in range(5 * policy.KEPT_PERIODS):
             await node.write("a")
     elif bound == "replay":
-        node.components.snapshots.policy.replay_seconds = 20 * policy.DOUBT_REPLAY_SECONDS
+        node.components.snapshots.policy.replay_seconds = 20 * policy.KEPT_REPLAY_SECONDS
     else:
         monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=1 << 20))
     await until(lambda: node.status()["snapshot_index"])
