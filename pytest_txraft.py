@@ -67,7 +67,7 @@ def raft_cluster(request: pytest.FixtureRequest) -> Iterator[InProcessCluster]:
         globalLogPublisher.removeObserver(observer)
         nodes = cluster.nodes.values()
         differ = any(
-            node.is_set_aside or node.components.integrity.divergence.dispute for node in nodes
+            node.is_set_aside or node.components.integrity.divergence.unresolved for node in nodes
         )
     # No caller gets the exception of a timer, so a failed test has to show it.
     request.node.add_report_section("teardown", "txraft log", "\n".join(warnings))

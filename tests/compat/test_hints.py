@@ -100,7 +100,7 @@ def test_a_recorded_dispute_lasts_until_a_majority_agrees():
     with Deployment(Adder) as cluster:
         (hint := cluster.directory("n1") / "disputed").write_bytes(b"3\n")
         cluster.install("n1")
-        assert cluster.nodes["n1"].components.integrity.dispute_end.is_recorded
+        assert cluster.nodes["n1"].components.integrity.restart_recovery.is_recorded
         cluster.until(lambda: not hint.exists())
 
 

@@ -258,7 +258,7 @@ async def test_a_node_whose_state_has_diverged_says_so(node: RaftService) -> Non
     told = samples(await fetch(node, "/metrics"))
     assert told["raft_compared_index", ""] >= 0
     assert told["raft_disputed_index", ""] == 0
-    node._set_aside(DivergenceFound(5, True, 6, 1, 2, ("n2", "n3")))
+    node._stop_serving(DivergenceFound(5, True, 6, 1, 2, ("n2", "n3")))
     told = samples(await fetch(node, "/metrics"))
     assert told["raft_failed", ""] == 1
     assert told["raft_diverged_index", "n1"] == 5

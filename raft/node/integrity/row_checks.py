@@ -24,7 +24,7 @@ from twisted.python.failure import Failure
 from raft.core.outputs import Role
 from raft.formats.records import Kind
 from raft.node.context import NodeContext
-from raft.node.integrity.divergence import Dispute, DivergenceFound, DivergenceWatch
+from raft.node.integrity.divergence import DivergenceFound, DivergenceWatch, UnresolvedDivergence
 from raft.node.reports import Reports, RowsReport
 from raft.node.requests.answers import nobody
 from raft.node.requests.batches import Batch
@@ -70,7 +70,7 @@ class RowChecks:
     divergence: DivergenceWatch
     own: RowsReport = RowsReport()
     agreed_index: int = 0
-    dispute: Dispute | None = None
+    unresolved: UnresolvedDivergence | None = None
     _view: IChecksumView | None = None
     _marked_at: float = float("-inf")
     _retry_seconds: float = RETRY_SECONDS
@@ -146,7 +146,7 @@ class RowChecks:
     def _follow_restore(self) -> None:
         """Forget a checksum of rows that a backup has replaced, and ask for new ones."""
         if 0 < self.own.index < self.context.replica.revived_index:
-            self.own, self.dispute = RowsReport(), None
+            self.own, self.unresolved = RowsReport(), None
             self._marked_at, self._retry_seconds = float("-inf"), RETRY_SECONDS
 
     def _ask(self, found: list[RowsReport], now: float) -> None:
@@ -178,7 +178,7 @@ class RowChecks:
                 "has diverged and the node stops serving"
             )
             majority = tuple(sides[right])
-            self.divergence.set_aside(
+            self.divergence.stop_serving(
                 DivergenceFound(index, False, index, own.checksum, right, majority)
             )
             return
@@ -188,16 +188,19 @@ class RowChecks:
             self._confirmed_index = index
         left = (tuple(id for id in ids if id not in wrong) for ids in sides.values())
         if len(undecided := tuple(filter(None, left))) > 1:
-            self._disputed(Dispute(index, undecided), len({it.engine for it in found.values()}) > 1)
+            self._record_unresolved(
+                UnresolvedDivergence(index, undecided),
+                len({it.engine for it in found.values()}) > 1,
+            )
         elif configuration.majority(sides[own.checksum]):
-            self.agreed_index, self.dispute = index, None
+            self.agreed_index, self.unresolved = index, None
 
-    def _disputed(self, dispute: Dispute, is_mixed: bool) -> None:
-        if self.dispute is None or self.dispute.sides != dispute.sides:
+    def _record_unresolved(self, unresolved: UnresolvedDivergence, is_mixed: bool) -> None:
+        if self.unresolved is None or self.unresolved.sides != unresolved.sides:
             _log.critical(
                 "The SQLite rows of the nodes differ at entry {index}: {sides}. {advice}",
-                index=dispute.index,
-                sides=" | ".join(", ".join(side) for side in dispute.sides),
+                index=unresolved.index,
+                sides=" | ".join(", ".join(side) for side in unresolved.sides),
                 advice=_MIXED if is_mixed else _NO_MAJORITY,
             )
-        self.dispute = dispute
+        self.unresolved = unresolved

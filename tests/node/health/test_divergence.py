@@ -19,8 +19,8 @@ from raft.node.integrity.divergence import (
     PERIOD_ENTRIES,
     PERIOD_SECONDS,
     Accused,
-    Dispute,
     DivergenceWatch,
+    UnresolvedDivergence,
 )
 from raft.replica.digest import BLOCK_ENTRIES
 from raft.transport.handshake import Handshake
@@ -151,7 +151,7 @@ def test_without_a_majority_nobody_is_judged_and_it_is_said_once(told: list[str]
     world.run(3 * PERIOD_SECONDS)
     for node in (leader, *followers):
         assert judged(node) is None
-        dispute = guard_of(node).dispute
+        dispute = guard_of(node).unresolved
         assert dispute is not None
         assert dispute.index >= index
         assert sorted(map(len, dispute.sides)) == [2, 2]
@@ -180,7 +180,7 @@ def test_who_is_set_aside_is_out_of_every_later_judgement(told: list[str]) -> No
     assert not any("No side" in line for line in told)
     index = diverge(world, leader, healthy)
     world.run(3 * PERIOD_SECONDS)
-    dispute = guard_of(leader).dispute
+    dispute = guard_of(leader).unresolved
     assert dispute is not None
     assert dispute.index >= index
     assert set(dispute.sides) == {(leader.id,), (healthy.id,)}
@@ -402,7 +402,7 @@ def test_digests_of_strangers_and_of_other_origins_are_not_compared(told: list[s
         guard.heard(node.id, StateDigest(index, 7, 3))
     world.run(2 * PERIOD_SECONDS)
     assert judged(leader) is None
-    assert guard.dispute is None
+    assert guard.unresolved is None
     assert not told
 
 
@@ -500,7 +500,7 @@ def copying(wrong_leads: bool) -> tuple[World, Wire[Node], Node, Node, Node]:
     wire.isolate(away.id)
     diverge(world, leader, leader if wrong_leads else other, after=200)
     world.run(3 * PERIOD_SECONDS)
-    assert guard_of(leader).dispute
+    assert guard_of(leader).unresolved
     wire.heal()
     world.run(3.0, lambda: away.applied >= leader.applied)
     assert away.replica.copied_index
@@ -518,7 +518,7 @@ def test_who_took_a_snapshot_is_no_second_voice_of_who_sent_it(
     for node in (leader, other, away):
         assert judged(node) is None
         assert guard_of(node).diverged == {}
-        dispute = guard_of(node).dispute
+        dispute = guard_of(node).unresolved
         assert dispute is not None
         copied = tuple(sorted((leader.id, away.id)))
         assert sorted(dispute.sides) == sorted([copied, (other.id,)])
@@ -580,13 +580,13 @@ def test_a_dispute_ends_with_the_removal_of_one_side() -> None:
     wire.isolate(away.id)
     diverge(world, leader, wrong)
     world.run(3 * PERIOD_SECONDS)
-    assert guard_of(leader).dispute
+    assert guard_of(leader).unresolved
     members = leader.context.server.configuration.members
     left = tuple(each for each in members if each.id != wrong.id)
     leader.pending.core.change(left, leader.context.server.log.configuration_index, True)
     world.run(0.2)
     assert wrong.id not in leader.context.server.configuration.ids
-    assert guard_of(leader).dispute is None
+    assert guard_of(leader).unresolved is None
 
 
 def test_an_older_entry_at_which_all_agree_ends_no_dispute() -> None:
@@ -597,11 +597,11 @@ def test_an_older_entry_at_which_all_agree_ends_no_dispute() -> None:
     agreed = guard_of(leader).agreed_index
     diverge(world, leader, *followers[:2])
     world.run(3 * PERIOD_SECONDS)
-    dispute = guard_of(leader).dispute
+    dispute = guard_of(leader).unresolved
     assert dispute is not None
     guard_of(leader).ask(agreed)
     world.run(0.1)
-    assert guard_of(leader).dispute == dispute
+    assert guard_of(leader).unresolved == dispute
 
 
 def test_who_knows_that_it_has_diverged_answers_nothing_from_its_state() -> None:
@@ -651,9 +651,9 @@ def test_a_dispute_ends_once_one_side_is_judged() -> None:
     diverge(world, leader, wrong)
     world.run(3.0, lambda: judged(wrong) and guard_of(leader).diverged)
     guard = guard_of(leader)
-    guard.dispute = Dispute(leader.applied + 1000, ((leader.id,), (wrong.id,)))
+    guard.unresolved = UnresolvedDivergence(leader.applied + 1000, ((leader.id,), (wrong.id,)))
     world.run(0.2)
-    assert guard.dispute is None
+    assert guard.unresolved is None
 
 
 def test_who_took_the_place_of_one_that_diverged_has_a_voice() -> None:

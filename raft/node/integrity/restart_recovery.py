@@ -20,7 +20,7 @@ from raft.node.integrity.checkpoints import CheckpointWriter
 from raft.node.integrity.divergence import DivergenceWatch
 from raft.node.log.entries import READ_BYTES
 from raft.node.log.node_log import NodeLog
-from raft.replica.restoration import ends_dispute
+from raft.replica.restoration import resolves_divergence
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.directory.hints import DISPUTED
 
@@ -28,7 +28,7 @@ _log = Logger()
 
 
 @define(eq=False)
-class DisputeEnd:
+class RestartRecovery:
     """Records a dispute in the data directory, and holds a starting node until it has ended.
 
     Attributes:
@@ -48,7 +48,7 @@ class DisputeEnd:
     _copied_index: int = 0
     _scanned_index: int = 0
 
-    def hold(self, refusal: BadConfiguration) -> None:
+    def pause(self, refusal: BadConfiguration) -> None:
         """Put off the `refusal` of a start, or raise it if the node knew of no dispute."""
         if not self.is_recorded:
             raise refusal
@@ -61,21 +61,23 @@ class DisputeEnd:
         )
         self.refusal, self._copied_index = refusal, context.replica.copied_index
         self._scanned_index = context.replica.last_applied
-        self._set_held(True)
+        self._set_paused(True)
 
-    def _set_held(self, is_held: bool) -> None:
-        self.context.settings = evolve(self.context.settings, hold=is_held)
+    def _set_paused(self, is_paused: bool) -> None:
+        self.context.settings = evolve(self.context.settings, hold=is_paused)
         # Two such nodes may have computed the same state, and would outvote the original one.
-        self.divergence.is_suspended = is_held
+        self.divergence.is_suspended = is_paused
 
     def update(self) -> None:
         """Keep the hint current, and release or stop a held node. It may block."""
         if self.refusal is not None:
             self._decide(self.refusal)
-        elif self.divergence.dispute is not None and not self.is_recorded:
+        elif self.divergence.unresolved is not None and not self.is_recorded:
             self.is_recorded = True
-            self.directory.write_hint(DISPUTED, str(self.divergence.dispute.index))
-        elif self.is_recorded and self.divergence.dispute is None and self.divergence.agreed_index:
+            self.directory.write_hint(DISPUTED, str(self.divergence.unresolved.index))
+        elif (
+            self.is_recorded and self.divergence.unresolved is None and self.divergence.agreed_index
+        ):
             # A start must not replay to a checkpoint from the time of the dispute.
             self.checkpoints.write_now()
             self.is_recorded = False
@@ -85,7 +87,7 @@ class DisputeEnd:
         context, server = self.context, self.context.server
         if context.replica.copied_index != self._copied_index or self._has_restore():
             self.refusal = None
-            self._set_held(False)
+            self._set_paused(False)
             context.turns.request_checks()
             return
         state = server.state
@@ -105,6 +107,6 @@ class DisputeEnd:
                 # A snapshot is replacing them.
                 return False
             self._scanned_index = following - 1
-            if any(map(ends_dispute, decode(records))):
+            if any(map(resolves_divergence, decode(records))):
                 return True
         return False
