@@ -15,7 +15,7 @@ from raft.coordination import CoordinationMachine
 from raft.machines.kv import KeyValueStore
 from raft.machines.sqlite import SQLiteDatabase
 from raft.machines.stack import Stack
-from raft.node.integrity.machine_label import BUILT_IN, Label
+from raft.node.integrity.machine_identity import BUILT_IN, MachineIdentity
 from raft.testing import InProcessCluster
 from raft.testing.cluster.world import NeverHappened
 from tests.contract.disk_mistakes import Tables
@@ -171,7 +171,9 @@ def test_a_machine_that_finds_its_own_state_on_disk_starts_despite_the_label():
     with filled(Tables) as cluster:
         cluster.advance(2)
         cluster.crash("n1")
-        (cluster.directory("n1") / "state-machine").write_text(Label(BUILT_IN, "kv").encode())
+        (cluster.directory("n1") / "state-machine").write_text(
+            MachineIdentity(BUILT_IN, "kv").encode()
+        )
         start(cluster, Tables)
         assert cluster.read(["count", "a"]) == 1
 

@@ -16,8 +16,8 @@ from raft.core.roles import Leader
 from raft.errors import BadConfiguration, cause_of
 from raft.formats.records import decode
 from raft.node.context import NodeContext
-from raft.node.integrity.checkpoints import CheckpointWriter
 from raft.node.integrity.divergence import DivergenceWatch
+from raft.node.integrity.saved_digests import SavedDigestWriter
 from raft.node.log.entries import READ_BYTES
 from raft.node.log.node_log import NodeLog
 from raft.replica.restoration import resolves_divergence
@@ -41,7 +41,7 @@ class RestartRecovery:
     log: NodeLog
     directory: DataDirectory
     divergence: DivergenceWatch
-    checkpoints: CheckpointWriter
+    saved_digests: SavedDigestWriter
     leader_commit: Callable[[], int]
     is_recorded: bool
     refusal: BadConfiguration | None = None
@@ -79,7 +79,7 @@ class RestartRecovery:
             self.is_recorded and self.divergence.unresolved is None and self.divergence.agreed_index
         ):
             # A start must not replay to a checkpoint from the time of the dispute.
-            self.checkpoints.write_now()
+            self.saved_digests.write_now()
             self.is_recorded = False
             self.directory.write_hint(DISPUTED, "")
 

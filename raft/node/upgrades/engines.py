@@ -46,7 +46,7 @@ RETRY_SECONDS: Final = 1.0
 TRANSFER_SECONDS: Final = 3.0
 SCAN_BYTES: Final = 1 << 20
 
-_HINT: Final = re.compile(r"(.+) ([0-9]{1,19}) ([0-9]{1,19})")
+_MARKER: Final = re.compile(r"(.+) ([0-9]{1,19}) ([0-9]{1,19})")
 
 
 @define(eq=False)
@@ -92,14 +92,14 @@ class Engines:
         """This node's engine."""
         return self.context.replica.resolved.engine
 
-    def begin(self, hint: str) -> None:
+    def begin(self, marker: str) -> None:
         """Resume from the stored hint."""
-        context, found = self.context, _HINT.fullmatch(hint)
+        context, found = self.context, _MARKER.fullmatch(marker)
         if found is None:
             is_empty = not context.replica.last_applied
             self._is_founding = is_empty and bool(context.server.configuration.members)
             return
-        self._stored, self.copy_end = hint, int(found[3])
+        self._stored, self.copy_end = marker, int(found[3])
         self.foreign_end = int(found[2]) if found[1] == self.own else OPEN
 
     # What may be applied.
@@ -187,10 +187,10 @@ class Engines:
     def _update(self) -> None:
         """Follow the leader, and store what has changed before anything depends on it."""
         self._follow()
-        hint = f"{self.own} {self.foreign_end} {self.copy_end}"
-        if hint != self._stored and (self._term or self.foreign_end == OPEN):
-            self._stored = hint
-            self.store(hint)
+        marker = f"{self.own} {self.foreign_end} {self.copy_end}"
+        if marker != self._stored and (self._term or self.foreign_end == OPEN):
+            self._stored = marker
+            self.store(marker)
 
     @property
     def _is_unsure(self) -> bool:

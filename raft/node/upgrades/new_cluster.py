@@ -36,13 +36,13 @@ class NewCluster:
     def begin(self, stored: str) -> None:
         """Decide at a start, from the `stored` hint, and record the result for the next start."""
         starts = self.context.identity.start_history.names
-        was_new = len(starts) > 1 and stored == self._hint(starts[1])
+        was_new = len(starts) > 1 and stored == self._marker(starts[1])
         is_empty = not founding.has_history(self.context.server)
         self.is_new = (was_new or is_empty) and not self._has_begun
         if self.is_new or stored:
-            self.store(self._hint(starts[0]) if self.is_new else "")
+            self.store(self._marker(starts[0]) if self.is_new else "")
 
-    def _hint(self, start: str) -> str:
+    def _marker(self, start: str) -> str:
         # A start that does not renew the hint makes it invalid.
         identity = self.context.identity
         return f"{identity.release} {identity.versions[1]} {start}"

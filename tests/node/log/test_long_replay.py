@@ -5,7 +5,7 @@ from tests.node.deployment import Adder, Deployment
 
 
 def test_all_nodes_restart_with_a_long_log_and_no_checkpoint(monkeypatch):
-    monkeypatch.setattr("raft.node.integrity.checkpoints._is_usable", lambda *_: False)
+    monkeypatch.setattr("raft.node.integrity.saved_digests._is_usable", lambda *_: False)
     with Deployment(Adder, bounds=Bounds(unapplied_bytes=5_000)) as cluster:
         for _ in range(10):
             cluster.write("x" * 1_000)

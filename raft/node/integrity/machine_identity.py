@@ -15,7 +15,7 @@ CLASS: Final = "class"
 HAND_WRITTEN: Final = "hand-written"
 
 
-class Label(msgspec.Struct, array_like=True, frozen=True):
+class MachineIdentity(msgspec.Struct, array_like=True, frozen=True):
     """Which state machine has written a log.
 
     Attributes:
@@ -31,7 +31,7 @@ class Label(msgspec.Struct, array_like=True, frozen=True):
     has_data: bool = True
 
     @classmethod
-    def of(cls, replica: Replica) -> Label:
+    def of(cls, replica: Replica) -> MachineIdentity:
         """Return the label of a replica's state machine, which has no data yet."""
         kind, name = type(replica.machine), replica.resolved.name
         if replica.class_machine is not None:
@@ -41,10 +41,10 @@ class Label(msgspec.Struct, array_like=True, frozen=True):
         return cls(HAND_WRITTEN, name[:50], kind.__name__[:50], has_data=False)
 
     @classmethod
-    def decode(cls, hint: str) -> Label | None:
+    def decode(cls, marker: str) -> MachineIdentity | None:
         """Return the label in a hint, or None if it is missing or unreadable."""
         try:
-            return msgspec.json.decode(hint, type=Label)
+            return msgspec.json.decode(marker, type=MachineIdentity)
         except msgspec.DecodeError:
             return None
 
@@ -52,7 +52,7 @@ class Label(msgspec.Struct, array_like=True, frozen=True):
         """Return the label as one line of ASCII."""
         return json.dumps(msgspec.structs.astuple(self))
 
-    def is_same(self, other: Label) -> bool:
+    def is_same(self, other: MachineIdentity) -> bool:
         """Return whether two labels are known to name one state machine, in whatever release."""
         if self.kind != other.kind:
             return False

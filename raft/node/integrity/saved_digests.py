@@ -33,7 +33,7 @@ class OtherResults(BadConfiguration):
     """A starting node has replayed its log to another digest than it had before."""
 
 
-def usable_checkpoint(
+def usable_saved_digest(
     stored: Checkpoint | None, replica: Replica, recovered: Recovered, is_new: bool
 ) -> Checkpoint | None:
     """Return `stored` if a starting node can replay its log up to it, or else None.
@@ -51,7 +51,7 @@ def may_refuse_start(context: NodeContext, stored: Checkpoint) -> bool:
     return context.replica.class_machine is not None or len(configuration.voters) != 1
 
 
-def replay_to_checkpoint(
+def replay_to_saved_digest(
     context: NodeContext,
     recovered: Recovered,
     stored: Checkpoint,
@@ -143,7 +143,7 @@ def _is_usable(stored: Checkpoint, replica: Replica, recovered: Recovered) -> bo
 
 
 @define(eq=False)
-class CheckpointWriter:
+class SavedDigestWriter:
     """Keeps the checkpoint of a running node current, in a thread and without fsync.
 
     A state machine on disk does not replay its log. Its checkpoint serves one that replaces it.
@@ -169,19 +169,19 @@ class CheckpointWriter:
 
         If the replica has no checkpoint to offer, this only postpones `due`.
         """
-        if (checkpoint := self._current()) is None:
+        if (saved_digest := self._current()) is None:
             self.due = now + PERIOD_SECONDS
             return
         self._paid_until = max(self._paid_until, now - BURST * PERIOD_SECONDS) + PERIOD_SECONDS
-        self.due, self.written_index = float("inf"), checkpoint.last_index
-        self.in_thread(self._store, checkpoint, False).addBoth(self._written)
+        self.due, self.written_index = float("inf"), saved_digest.last_index
+        self.in_thread(self._store, saved_digest, False).addBoth(self._written)
 
-    def _store(self, checkpoint: Checkpoint, is_synced: bool) -> None:
+    def _store(self, saved_digest: Checkpoint, is_synced: bool) -> None:
         with self._lock:
             # `write_now` may have overtaken the thread.
-            if checkpoint.last_index >= self.stored_index:
-                self.directory.write_checkpoint(checkpoint, is_synced)
-                self.stored_index = checkpoint.last_index
+            if saved_digest.last_index >= self.stored_index:
+                self.directory.write_checkpoint(saved_digest, is_synced)
+                self.stored_index = saved_digest.last_index
 
     def _current(self) -> Checkpoint | None:
         if self.context.is_directory_lost:
@@ -204,9 +204,9 @@ class CheckpointWriter:
 
     def write_now(self, is_synced: bool = False) -> None:
         """Write the checkpoint as the node stops. It blocks."""
-        if (checkpoint := self._current()) is not None:
+        if (saved_digest := self._current()) is not None:
             try:
-                self._store(checkpoint, is_synced)
+                self._store(saved_digest, is_synced)
             except OSError as error:
                 _log.warn(
                     "The checkpoint of the state digest was not written: {error}. The next start "
