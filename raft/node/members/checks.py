@@ -50,7 +50,7 @@ def check_peer_address(member: Member, client_addresses: Iterable[str]) -> None:
         )
 
 
-def check_founders(members: tuple[Member, ...], founder: str) -> None:
+def check_first_members(members: tuple[Member, ...], founder: str) -> None:
     """Check that `founder` can bootstrap a cluster of `members`.
 
     Raises:

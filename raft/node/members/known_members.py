@@ -15,7 +15,7 @@ from raft.core.server import Server
 from raft.errors import BadConfiguration
 from raft.node.context import NodeContext
 from raft.node.members.bootstrap import BootstrapWatch, new_cluster_id
-from raft.node.members.checks import check_founders
+from raft.node.members.checks import check_first_members
 from raft.node.members.connections import Connections
 from raft.node.members.directory_checks import ClonedDirectories, KnownStarts
 from raft.transport.handshake import Handshake
@@ -55,7 +55,7 @@ class KnownMembers:
 
     context: NodeContext
     network: PeerNetwork
-    founding: BootstrapWatch
+    bootstrap: BootstrapWatch
     clones: ClonedDirectories
     starts: KnownStarts
     connections: Connections
@@ -86,7 +86,7 @@ class KnownMembers:
         """
         context, id = self.context, handshake.server_id
         member = context.server.configuration.member(id)
-        self.founding.handshake_received(handshake)
+        self.bootstrap.handshake_received(handshake)
         for rejection_reason in (
             self.is_another,
             self.starts.rejection_reason,
@@ -334,7 +334,7 @@ class KnownMembers:
                 f"{context.id} belongs to cluster {context.identity.cluster_id or '?'} already; a "
                 "cluster is bootstrapped only once, from an empty node"
             )
-        check_founders(members, context.id)
+        check_first_members(members, context.id)
         self.join_cluster(new_cluster_id())
-        self.founding.ordered()
+        self.bootstrap.ordered()
         context.turns.post(ev.Bootstrap(Configuration(members)))

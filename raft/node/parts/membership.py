@@ -38,7 +38,7 @@ class Membership:
         """Call `take_cluster_id` when the node joins or bootstraps a cluster."""
         context, network, replication = shared.context, shared.network, shared.replication
         self._context, self._directory = context, shared.directory
-        self.founding = BootstrapWatch(context)
+        self.bootstrap = BootstrapWatch(context)
         self.records = ClusterRecords(context, shared.directory, shared.basics.bootstrap_record)
         self.clones = ClonedDirectories(context.clock, network)
         store = partial(shared.directory.write_hint, hints.ADDRESSES)
@@ -53,7 +53,7 @@ class Membership:
         self.members = KnownMembers(
             context,
             network,
-            self.founding,
+            self.bootstrap,
             self.clones,
             KnownStarts(context, noted, dict(noted), self._note_peers),
             self.connections,
@@ -90,4 +90,4 @@ class Membership:
 
     def stop(self) -> None:
         """Cancel the timer of the bootstrap."""
-        self.founding.stop()
+        self.bootstrap.stop()

@@ -145,7 +145,7 @@ class SessionOrder:
                 self._join(batch, sequence_range, covering)
                 return
         if not self._is_next(sequence_range, pending_session):
-            self._hold(batch, sequence_range, pending_session)
+            self._keep_early(batch, sequence_range, pending_session)
             return
         if len(pending_session.pending) >= self.bounds.session_batches:
             batch.finish(Overloaded("the session has too many unanswered batches of commands"))
@@ -185,7 +185,7 @@ class SessionOrder:
         self.joined_count += 1
         self.writes.deadlines.add(batch.deadline, batch)
 
-    def _hold(
+    def _keep_early(
         self, batch: Batch, sequence_range: SequenceRange, pending_session: PendingSession
     ) -> None:
         """Hold a batch until the lower numbers arrive, or refuse it if too many wait [RULES S9]."""

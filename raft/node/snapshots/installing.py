@@ -35,7 +35,7 @@ class Installing:
     """Whether a snapshot is being restored into the state machine."""
     _steps: Iterator[None] | None = None
     _chunks: Iterator[bytes] | None = None
-    _held: int = 0
+    _paused_index: int = 0
     """The index of the snapshot that waits for its log marker to be durable, or 0."""
 
     @property
@@ -44,9 +44,9 @@ class Installing:
         return self.has_steps or self.replica.is_restoring
 
     @property
-    def is_held(self) -> bool:
+    def is_paused(self) -> bool:
         """Whether the restore is waiting for the snapshot's log marker to be durable."""
-        return self._held != 0
+        return self._paused_index != 0
 
     def begin(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
         """Begin a restore with its first step, which for most state machines is the only one.
@@ -62,14 +62,14 @@ class Installing:
         self.has_steps = True
         if self.replica.is_on_disk:
             self.replica.check_snapshot(meta)
-            self._held = meta.index
+            self._paused_index = meta.index
         else:
             self._step()
 
     def marked(self, index: int) -> None:
         """Let the restore proceed if it waits for the now durable marker of snapshot `index`."""
-        if self._held == index:
-            self._held = 0
+        if self._paused_index == index:
+            self._paused_index = 0
 
     def advance(self, deadline: float) -> bool:
         """Take a few steps, at most until `deadline`. Return whether the restore is complete.
@@ -78,7 +78,7 @@ class Installing:
             RaftError: as `Replica.restore`.
         """
         for _ in range(STEPS_AT_ONCE):
-            if self._held:
+            if self._paused_index:
                 return False
             if self._steps is None:
                 return True
@@ -93,7 +93,7 @@ class Installing:
 
     def drop(self) -> None:
         """Release the snapshot, abandoning its restore if that is unfinished."""
-        chunks, self._steps, self._chunks, self._held = self._chunks, None, None, 0
+        chunks, self._steps, self._chunks, self._paused_index = self._chunks, None, None, 0
         self.has_steps = False
         close = getattr(chunks, "close", None)
         if close is not None:

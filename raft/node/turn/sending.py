@@ -14,7 +14,7 @@ from raft.errors import StorageDamaged
 from raft.node.context import NodeContext
 from raft.node.log.node_log import NodeLog
 
-MOST_HELD = 4096
+MOST_WAITING = 4096
 """The maximum number of messages that wait for an fsync. The oldest are dropped, which is safe."""
 
 
@@ -26,7 +26,7 @@ class Sending:
     log: NodeLog
     received_bytes: Callable[[str], int]
     """Returns how many bytes of a snapshot have come from the given peer. `Turn` sets it."""
-    held: deque[out.Send] = Factory(lambda: deque(maxlen=MOST_HELD))
+    waiting: deque[out.Send] = Factory(lambda: deque(maxlen=MOST_WAITING))
     """Messages that must not be sent before a save is durable."""
 
     def carry_out(self, sends: Iterable[out.Send]) -> None:
@@ -35,12 +35,12 @@ class Sending:
         An AppendEntries with entries is dropped if this node no longer leads in its term, or no
         longer has the entries.
         """
-        held, server, network = self.held, self.context.server, self.context.network
+        waiting, server, network = self.waiting, self.context.server, self.context.network
         leaving = []
-        while held and held[0].after <= server.saved_ticket:
-            leaving.append(held.popleft())
+        while waiting and waiting[0].after <= server.saved_ticket:
+            leaving.append(waiting.popleft())
         for send in sends:
-            (held if send.after > server.saved_ticket else leaving).append(send)
+            (waiting if send.after > server.saved_ticket else leaving).append(send)
         # Followers that keep up all get the same records, so each range is sliced only once.
         sliced: dict[tuple[int, int], bytes | None] = {}
         network.gathers = True

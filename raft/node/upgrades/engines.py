@@ -74,7 +74,7 @@ class Engines:
     foreign_end: int = 0
     copy_end: int = 0
     is_paused: bool = False
-    _is_founding: bool = False
+    _is_bootstrapping: bool = False
     """Whether this node waits for the first leader of a new cluster, which has no past."""
     _is_exempt: bool = False
     """Whether this node runs the foreign commands, as the last resort or with consent."""
@@ -97,7 +97,7 @@ class Engines:
         context, found = self.context, _MARKER.fullmatch(marker)
         if found is None:
             is_empty = not context.replica.last_applied
-            self._is_founding = is_empty and bool(context.server.configuration.members)
+            self._is_bootstrapping = is_empty and bool(context.server.configuration.members)
             return
         self._stored, self.copy_end = marker, int(found[3])
         self.foreign_end = int(found[2]) if found[1] == self.own else OPEN
@@ -173,13 +173,13 @@ class Engines:
         if told:
             self.foreign_end = max(self.foreign_end, told.foreign_end)
             self.copy_end = max(self.copy_end, told.copy_end)
-        self._term, self._is_founding = term, False
+        self._term, self._is_bootstrapping = term, False
 
     def _needs_no_report(self, leader: str) -> bool:
         """Return whether `leader` has nothing to tell, or exchanges no reports with this node."""
         return (
             leader == self.context.id
-            or self._is_founding
+            or self._is_bootstrapping
             or not self.context.settings.reports
             or not getattr(self.reports.network.handshake_of(leader), "reports", True)
         )

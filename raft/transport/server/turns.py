@@ -26,7 +26,7 @@ class NodeTurns(Protocol):
     """The listener's view of its node's turn scheduling; see `raft.node.context.TurnQueue`."""
 
     is_due: bool
-    is_held: bool
+    is_paused: bool
     may_answer: bool
     is_taking: bool
 
@@ -116,10 +116,10 @@ class ThrottledConnection(BoxConnection):
         """
         if not self._late and self._turns.has_time():
             node = self._turns.node
-            if node is None or node.is_held or node.is_due:
+            if node is None or node.is_paused or node.is_due:
                 super().dataReceived(data)
                 return
-            node.is_held = True
+            node.is_paused = True
             node.may_answer = True
             try:
                 super().dataReceived(data)

@@ -202,7 +202,7 @@ def test_a_durable_machine_waits_for_the_mark_of_the_latest_snapshot(tmp_path: P
     for meta, chunks in offers:
         restoring.begin(meta, chunks)
         assert restoring.is_active
-        assert restoring.is_held
+        assert restoring.is_paused
     restoring.marked(10)
     assert not restoring.advance(1.0)
     assert replica.last_applied == 0

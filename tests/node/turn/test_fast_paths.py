@@ -20,7 +20,7 @@ def test_a_request_goes_at_once_if_nothing_is_under_way_and_others_gather() -> N
     turns, saves = leader.context.turns, leader.turn.log.saves
     before, told = saves.save_count, []
     for _ in range(5):
-        turns.is_held = True
+        turns.is_paused = True
         told.append(leader.write(["add", 1]))
         turns.release()
         assert saves.save_count == before + 1
@@ -32,7 +32,7 @@ def test_a_request_goes_at_once_if_nothing_is_under_way_and_others_gather() -> N
 def test_a_sole_voter_gathers_always() -> None:
     """Nothing is ever under way there, and each client would get a sync of its own."""
     _, _, leader = quick_cluster(1)
-    leader.context.turns.is_held = True
+    leader.context.turns.is_paused = True
     told = leader.write(["add", 1])
     leader.context.turns.release()
     assert not told.fired

@@ -29,18 +29,18 @@ class _Write:
     number: int
     send: Callable[[float], Deferred[Any]]
     deadline: float
-    held_until: float
+    retry_until: float
     result: Deferred[Any]
     attempt: Deferred[Any] | None = None
     error: RaftError | None = None
 
 
 @define(eq=False)
-class HeldWrites:
+class RetriedWrites:
     """Repeats refused writes. None is sent while an earlier one could still be refused."""
 
     context: NodeContext
-    held: dict[int, _Write] = Factory(dict)
+    waiting: dict[int, _Write] = Factory(dict)
     """The writes that wait for an attempt, by the number of their call."""
     _count: int = 0
     _in_flight: int = 0
@@ -55,14 +55,14 @@ class HeldWrites:
         longest = min(seconds, LONGEST_TIMEOUTS * options.election_timeout_seconds)
         result: Deferred[Any] = Deferred(lambda _: self._cancel(write))
         write = _Write(self._count, send, now + seconds, now + longest, result)
-        if self.held or (self._in_flight and self._term != self.context.server.current_term):
-            self._hold(write)
+        if self.waiting or (self._in_flight and self._term != self.context.server.current_term):
+            self._postpone(write)
         else:
             self._send(write, seconds)
         return result
 
-    def _hold(self, write: _Write) -> None:
-        self.held[write.number] = write
+    def _postpone(self, write: _Write) -> None:
+        self.waiting[write.number] = write
         if self._timer is None:
             self._timer = self.context.reactor.callLater(RETRY_SECONDS, self._retry)
 
@@ -76,37 +76,37 @@ class HeldWrites:
         self._in_flight -= 1
         write.attempt = None
         error = outcome.value if isinstance(outcome, Failure) else None
-        may_wait = self.context.turns.is_open and self.context.clock() < write.held_until
+        may_wait = self.context.turns.is_open and self.context.clock() < write.retry_until
         if isinstance(error, RaftError) and type(error) in REFUSALS and may_wait:
             write.error = error
-            self._hold(write)
+            self._postpone(write)
             return
         # This write may have been appended, so earlier ones must not follow it.
-        for number in sorted(number for number in self.held if number < write.number):
+        for number in sorted(number for number in self.waiting if number < write.number):
             self._fail(number, NotAppended("the leader has changed"))
         write.result.callback(outcome)
 
     def _retry(self) -> None:
         self._timer, now = None, self.context.clock()
-        for number in sorted(self.held):
-            if number in self.held and now >= self.held[number].held_until:
+        for number in sorted(self.waiting):
+            if number in self.waiting and now >= self.waiting[number].retry_until:
                 self._fail(number, NotAppended("the leader has changed"))
         if not self._in_flight and self.context.server.leader_id is not None:
-            for number in sorted(self.held):
-                write = self.held.pop(number, None)
+            for number in sorted(self.waiting):
+                write = self.waiting.pop(number, None)
                 if write is not None:
                     self._send(write, write.deadline - now)
-                if number in self.held:
+                if number in self.waiting:
                     break
-        if self.held and self._timer is None:
+        if self.waiting and self._timer is None:
             self._timer = self.context.reactor.callLater(RETRY_SECONDS, self._retry)
 
     def _fail(self, number: int, otherwise: RaftError) -> None:
-        if (write := self.held.pop(number, None)) is not None:
+        if (write := self.waiting.pop(number, None)) is not None:
             write.result.errback(write.error or otherwise)
 
     def _cancel(self, write: _Write) -> None:
-        write.held_until, write.error = 0.0, None
+        write.retry_until, write.error = 0.0, None
         if write.attempt is not None:
             write.attempt.cancel()
         self._fail(write.number, NotAppended("cancelled"))
@@ -116,6 +116,6 @@ class HeldWrites:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        for number in sorted(self.held):
-            if (write := self.held.pop(number, None)) is not None:
+        for number in sorted(self.waiting):
+            if (write := self.waiting.pop(number, None)) is not None:
                 write.result.errback(error)
