@@ -5,7 +5,7 @@ snapshots in `replication`. From these, `raft.node.components` constructs the si
 order, each from those before it: `integrity`, `upgrades`, `membership`, `frontend`, `health` and
 `succession`.
 
-A part's `run_checks` follows each turn that has not taken the fast path, and its `stop` ends what it
-has begun. Where an earlier object must call a later one, a comment that begins with "Cycle:" says
+A part's `run_checks` follows each turn that has not taken the fast path, and its `stop` ends what
+it has begun. Where an earlier object must call a later one, a comment that begins with "Cycle:" says
 why.
 """

@@ -122,7 +122,7 @@ class Parking:
             self._cancel_timer()
             # With a short timeout, the next heartbeat would come too late for the refusal.
             seconds = max(0, time - self.context.clock()) + TIMER_MARGIN_SECONDS
-            self._timer = self.context.reactor.callLater(seconds, self.context.turns.review)
+            self._timer = self.context.reactor.callLater(seconds, self.context.turns.request_checks)
 
     def _cancel_timer(self) -> None:
         if self._timer is not None and self._timer.active():
