@@ -117,8 +117,6 @@ class Successors:
         common = self.majority_release()
         if not (common or leaders) or own == (common or leaders):
             return ""
-        if own is None:
-            return "its version of txraft does not report the release of the application"
         if leads and common in (None, leaders) and self._is_ahead_of_small_hosts(id):
             return ""
         if common:
