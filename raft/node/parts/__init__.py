@@ -6,6 +6,6 @@ order, each from those before it: `integrity`, `upgrades`, `membership`, `fronte
 `succession`.
 
 A part's `run_checks` follows each turn that has not taken the fast path, and its `stop` ends what
-it has begun. Where an earlier object must call a later one, a comment that begins with "Cycle:" says
-why.
+it has begun. Where an earlier object must call a later one, a comment that begins with "Cycle:"
+says why.
 """
