@@ -28,12 +28,12 @@ from raft.config.parsing import read_tables
 from raft.errors import BadConfiguration, RaftError
 from raft.formats.backup_file import BackupMeta, BackupWriter, encode_meta
 from raft.interfaces import IOnDiskStateMachine, SnapshotMeta
+from raft.replay import run
+from raft.replay.recording import FORMAT_VERSION, Header, Recording, RecordingWriter
+from raft.replay.source import Source
 from raft.replica.versions import VersionRetired
 from raft.security.keys import NO_KEYS, Keyring
 from raft.storage.repair.inspection import stopped_log
-from raft.tools.replay import run
-from raft.tools.replay.recording import FORMAT_VERSION, Header, Recording, RecordingWriter
-from raft.tools.replay.source import Source
 
 REPEAT_SECONDS: Final = 1.0
 """A second signal within this time is ignored, so that it cannot interrupt the cleanup."""

@@ -22,12 +22,12 @@ from raft.errors import BadCommand, RaftError, from_wire
 from raft.formats.records import Kind
 from raft.internal_interfaces import MigrationFailed
 from raft.node.log.entries import entry_of
+from raft.replay.recording import RecordingWriter
+from raft.replay.report import Difference, Report
+from raft.replay.run import Options
+from raft.replay.source import Source
 from raft.replica import Result
 from raft.replica.error_facts import class_name
-from raft.tools.replay.recording import RecordingWriter
-from raft.tools.replay.report import Difference, Report
-from raft.tools.replay.run import Options
-from raft.tools.replay.source import Source
 
 SHOWN: Final = 200
 """How many characters of a command or result are shown."""

@@ -1,1 +1,1 @@
-"""The programs behind `raft bench`, `raft chaos` and `raft replay`."""
+"""The add-on that measures and tests a cluster: `raft bench`, `raft chaos` and `raft check`."""

@@ -17,8 +17,8 @@ from twisted.internet.defer import Deferred
 from raft import errors
 from raft.client.recording import Recording
 from raft.testing.history import Operation
-from raft.testing.history_file import read_history
 from raft.testing.linearizability import KEY_VALUE, Verdict, check
+from raft.tools.checker.history_file import read_history
 from tests.client_bench import Outcome, leading
 
 

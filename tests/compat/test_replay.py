@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from raft.replay.recording import Recording
 from raft.security.keys import NO_KEYS
-from raft.tools.replay.recording import Recording
 from tests.compat.stored_data import ANSWERS, HERE, coordination_log, data_of
 from tests.replay.data import listing, replay
 

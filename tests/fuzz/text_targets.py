@@ -23,8 +23,8 @@ from raft.storage.directory.data_directory import (
     decode_identity,
     encode_identity,
 )
-from raft.testing.history_file import BadHistory, read_history
 from raft.testing.linearizability import MODELS
+from raft.tools.checker.history_file import BadHistory, read_history
 from tests.fuzz.oracle import Source, check, no_failure_logged
 from tests.ops.statuses import status_with
 

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from raft.codec import PLAIN
+from raft.replay.recording import Entry, Recording
 from raft.security.keys import NO_KEYS, Keyring
-from raft.tools.replay.recording import Entry, Recording
 from tests.replay.data import encoded, listing, replay, typed, write_directory
 from tests.replay.machines import Tally
 

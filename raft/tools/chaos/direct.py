@@ -15,7 +15,7 @@ from twisted.internet.task import LoopingCall
 
 from raft.codec import PLAIN
 from raft.errors import RaftError
-from raft.testing.history import Open, Recorder
+from raft.tools.checker.history import Open, Recorder
 from raft.transport.client.dialling import dial
 from raft.transport.client.protocol import ClientConnection
 

@@ -35,7 +35,7 @@ import math
 from collections.abc import Hashable, Iterator, Sequence
 from enum import Enum
 
-from raft.testing.checker.moves import ABSENT, UNREAD, Kind, Move, State, result_of
+from raft.tools.checker.moves import ABSENT, UNREAD, Kind, Move, State, result_of
 
 
 class Outcome(Enum):

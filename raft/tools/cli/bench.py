@@ -12,7 +12,6 @@ from typing import Any
 
 import click
 
-from raft.cli.bench_report import Report
 from raft.cli.cluster_options import NODE_FILE, Cluster, tls_options
 from raft.cli.reactor import perform
 from raft.errors import RaftError
@@ -22,6 +21,7 @@ from raft.tools.bench.plan import Plan, Running, Task
 from raft.tools.bench.plot import svg
 from raft.tools.bench.runner import measured
 from raft.tools.bench.workloads import WORKLOADS, Workload, chosen
+from raft.tools.cli.bench_report import Report
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 

@@ -13,10 +13,10 @@ from typing import Final
 
 from attrs import define, field
 
-from raft.testing.checker.conflicts import list_conflict, queue_conflict
-from raft.testing.checker.models import BuiltInModel, Judged, Model, Plan, hashable, move_of
-from raft.testing.checker.moves import ABSENT, UNREAD, Kind, Move, State
-from raft.testing.history import Operation
+from raft.tools.checker.conflicts import list_conflict, queue_conflict
+from raft.tools.checker.history import Operation
+from raft.tools.checker.models import BuiltInModel, Judged, Model, Plan, hashable, move_of
+from raft.tools.checker.moves import ABSENT, UNREAD, Kind, Move, State
 
 UNREACHABLE: Final = -2
 """A state that never occurs. A move that needs it makes the history illegal."""

@@ -13,8 +13,8 @@ from xml.sax.saxutils import escape
 
 from attrs import frozen
 
-from raft.testing.checker.counterexample import label, since
-from raft.testing.history import Operation
+from raft.tools.checker.counterexample import label, since
+from raft.tools.checker.history import Operation
 
 MOST_OPERATIONS: Final = 200
 """The maximum number of operations drawn. Those that were called last are kept."""

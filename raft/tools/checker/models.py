@@ -2,7 +2,7 @@
 
 A `Model` defines how each operation changes the state, which is all that the search needs. The
 built-in models also have a *plan*: a translation of one key's history into reads, writes and swaps
-of small integers, which is much faster to search (see `raft.testing.checker.ordering`).
+of small integers, which is much faster to search (see `raft.tools.checker.ordering`).
 
 None stands for no value: an absent key, a register that was never written, or an empty queue. A key
 that holds None reads as if it were absent, and only `delete` can distinguish the two.
@@ -15,8 +15,8 @@ from functools import partial
 
 from attrs import field, frozen
 
-from raft.testing.checker.moves import Kind, Move, State
-from raft.testing.history import Operation
+from raft.tools.checker.history import Operation
+from raft.tools.checker.moves import Kind, Move, State
 
 Step = Callable[[State, "Judged"], tuple[bool, State]]
 """A function (state, operation) -> (whether the result is legal in that state, the next state)."""

@@ -40,11 +40,11 @@ from raft.codec import UNREADABLE
 from raft.errors import BadConfiguration
 from raft.formats.encryption import FileCipher
 from raft.formats.partial_files import open_partial, publish
+from raft.replay.states import StateHash
 from raft.replica import Result
 from raft.replica.check.columns import Columns
 from raft.replica.outcomes import NOTHING
 from raft.security.keys import Keyring
-from raft.tools.replay.states import StateHash
 
 FORMAT_VERSION: Final = 1
 MAGIC: Final = b"raft recording"

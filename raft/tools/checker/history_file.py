@@ -17,7 +17,7 @@ from typing import IO, Any, Final
 import msgspec
 from attrs import frozen
 
-from raft.testing.history import Operation
+from raft.tools.checker.history import Operation
 
 DEPTH: Final = 100
 """The maximum nesting depth of lists and mappings."""

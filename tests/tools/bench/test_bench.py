@@ -14,8 +14,6 @@ from click.testing import CliRunner
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import Clock
 
-from raft.cli.bench import Numbers, loadable
-from raft.cli.bench_report import durability
 from raft.cli.main import run
 from raft.errors import BadConfiguration, InvariantViolated, NotLeader, OutcomeUnknown
 from raft.ops.process_usage import Usage, usage
@@ -30,6 +28,8 @@ from raft.tools.bench.generators import (
     summary,
 )
 from raft.tools.bench.workloads import SIZES, WORKLOADS, chosen
+from raft.tools.cli.bench import Numbers, loadable
+from raft.tools.cli.bench_report import durability
 from tests.loaded_side import Side
 
 
@@ -253,14 +253,14 @@ def test_what_is_of_no_meaning_for_a_running_cluster_is_a_wrong_command_line(
 
 def test_a_cluster_is_loaded_only_where_the_command_line_names_it() -> None:
     """The variable that other commands take their endpoints from may name one in production."""
-    from raft.cli.bench import bench
+    from raft.tools.cli.bench import bench
 
     (option,) = (each for each in bench.params if each.name == "endpoints")
     assert not option.envvar
 
 
 def test_help_names_every_workload() -> None:
-    from raft.cli.bench import bench
+    from raft.tools.cli.bench import bench
 
     text = CliRunner().invoke(bench, ["--help"]).output
     for each in WORKLOADS:

@@ -9,15 +9,15 @@ from attrs import define, field, frozen
 
 from raft.errors import BadConfiguration
 from raft.formats.checkpoint import Checkpoint
+from raft.replay.recording import Entry, Recording, State
+from raft.replay.report import Difference, Report
+from raft.replay.source import Source
+from raft.replay.states import BYTES, CONTENT, ORDER, StateHash
 from raft.replica import Result
 from raft.replica.check.columns import Columns, named, rewritten
 from raft.replica.digest import Digest
 from raft.storage.repair.survey import first_id
 from raft.testing.machine_fault import REWRITES
-from raft.tools.replay.recording import Entry, Recording, State
-from raft.tools.replay.report import Difference, Report
-from raft.tools.replay.source import Source
-from raft.tools.replay.states import BYTES, CONTENT, ORDER, StateHash
 
 ReadColumns = Callable[[Collection[str]], Columns | None]
 """Returns the columns of the replay's present state, for the given keys, if it has any."""

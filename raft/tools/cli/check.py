@@ -16,10 +16,10 @@ from typing import Any, Final
 import click
 
 from raft.cli.exit_codes import BadInput, VerdictCommand
-from raft.testing.checker.drawing import svg
-from raft.testing.history import Operation
-from raft.testing.history_file import BadHistory, read_history
-from raft.testing.linearizability import MODELS, Model, Report, Verdict, check
+from raft.tools.checker.drawing import svg
+from raft.tools.checker.history import Operation
+from raft.tools.checker.history_file import BadHistory, read_history
+from raft.tools.checker.linearizability import MODELS, Model, Report, Verdict, check
 
 LINEARIZABLE, NOT_LINEARIZABLE, UNKNOWN = 0, 1, 2
 CODES: Final = {

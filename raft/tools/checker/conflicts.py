@@ -21,8 +21,8 @@ from typing import Final
 
 from attrs import evolve, frozen
 
-from raft.testing.checker.models import hashable
-from raft.testing.history import Operation
+from raft.tools.checker.history import Operation
+from raft.tools.checker.models import hashable
 
 Conflict = tuple[Operation, ...]
 """Operations that contradict each other. An empty tuple means that there is no contradiction."""

@@ -12,9 +12,9 @@ from typing import Final
 
 from attrs import evolve
 
-from raft.testing.checker.models import Model, hashable
-from raft.testing.checker.ordering import Outcome, Search
-from raft.testing.history import Operation
+from raft.tools.checker.history import Operation
+from raft.tools.checker.models import Model, hashable
+from raft.tools.checker.ordering import Outcome, Search
 
 SHRINK_STEPS: Final = 100_000
 """The search steps allowed for one candidate. If they run out, the candidate is rejected."""

@@ -18,18 +18,18 @@ from raft.errors import BadConfiguration, StorageFailed
 from raft.formats.records import HEADER, HEADER_BYTES, SESSION_HEADER, Kind, session_id
 from raft.interfaces import SnapshotMeta
 from raft.internal_interfaces import describe_changes
+from raft.replay.comparison import RecordingComparison, SnapshotComparison, StoredState
+from raft.replay.migrated_rows import describe_samples
+from raft.replay.recording import Entry, Recording, RecordingWriter, State
+from raft.replay.replica import ReplayingReplica
+from raft.replay.report import Difference, Report
+from raft.replay.source import Source
+from raft.replay.states import NoHash, StateHash, hash_state
 from raft.replica import Result
 from raft.replica.check.columns import Columns, columns_of, words_of
 from raft.replica.machine import is_built_in
 from raft.runtime.scratch import make_scratch, remove_scratch
 from raft.testing.restore_check import RestoreCheck, is_hand_written
-from raft.tools.replay.comparison import RecordingComparison, SnapshotComparison, StoredState
-from raft.tools.replay.migrated_rows import describe_samples
-from raft.tools.replay.recording import Entry, Recording, RecordingWriter, State
-from raft.tools.replay.replica import ReplayingReplica
-from raft.tools.replay.report import Difference, Report
-from raft.tools.replay.source import Source
-from raft.tools.replay.states import NoHash, StateHash, hash_state
 
 READ_BYTES: Final = 256 << 10
 LEAST_FREE_BYTES: Final = 1 << 20

@@ -13,8 +13,8 @@ from click.testing import CliRunner
 
 from raft.cli import main
 from raft.testing.history import Operation
-from raft.testing.history_file import BadHistory, read_history
 from raft.testing.linearizability import KEY_VALUE, MODELS
+from raft.tools.checker.history_file import BadHistory, read_history
 
 LEGAL = (
     {"client": "a", "op": "put", "key": "x", "value": 1, "call": 0, "return": 10},

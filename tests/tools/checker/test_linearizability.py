@@ -12,9 +12,9 @@ from attrs import evolve
 from raft.interfaces import Value
 from raft.machines.kv import KeyValueStore
 from raft.replica import CommandContext
-from raft.testing.checker.objects import REGISTER
 from raft.testing.history import Operation, Recorder, read
 from raft.testing.linearizability import KEY_VALUE, Verdict, check
+from raft.tools.checker.objects import REGISTER
 
 CONTEXT = CommandContext(b"")
 

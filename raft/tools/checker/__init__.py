@@ -1,0 +1,1 @@
+"""Records histories of operations, and checks whether they are linearizable."""

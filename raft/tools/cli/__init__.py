@@ -1,0 +1,1 @@
+"""The commands `raft bench`, `raft chaos` and `raft check`."""
