@@ -151,7 +151,7 @@ def _check_database(chunks: Iterator[bytes], memory_bytes: int) -> None:
     """Check a database in memory if it has at most `memory_bytes`, and otherwise in a file."""
     import sqlite3
 
-    from raft.machines.sqlite.damage import check_backup
+    from raft.sqlite.damage import check_backup
 
     memory_bytes = memory_bytes if hasattr(sqlite3.Connection, "deserialize") else 0
     held = bytearray()

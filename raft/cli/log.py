@@ -147,7 +147,7 @@ def _marked_database(directory: Path) -> list[Damage]:
     if not any(directory.glob("*.sqlite")):
         return []
     # Other state machines work on a Python without sqlite3.
-    from raft.machines.sqlite.damage import DatabaseDamaged, refuse_marked
+    from raft.sqlite.damage import DatabaseDamaged, refuse_marked
 
     try:
         refuse_marked(directory)

@@ -20,7 +20,7 @@ MACHINES: Mapping[str, str] = {
     "kv": "raft.machines.kv:KeyValueStore",
     "coordination": "raft.machines.coordination:CoordinationMachine",
     "echo": "raft.machines.echo:Echo",
-    "sqlite": "raft.machines.sqlite:SQLiteDatabase",
+    "sqlite": "raft.sqlite:SQLiteDatabase",
     "stack": "raft.machines.stack:Stack",
 }
 """The built-in state machines, by the name that `node.machine` gives them."""

@@ -38,11 +38,11 @@ from raft.interfaces import IStateMachine
 from raft.machines.coordination import CoordinationMachine
 from raft.machines.kv import KeyValueStore
 from raft.machines.slices import unpacked
-from raft.machines.sqlite import SQLiteDatabase
 from raft.objects.durable.machine import DurableMachine
 from raft.objects.table import MISSING
 from raft.replica import Replica
 from raft.replica.machine import Machine
+from raft.sqlite import SQLiteDatabase
 
 BYTES: Final = "bytes"
 CONTENT: Final = "content"

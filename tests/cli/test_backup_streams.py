@@ -30,7 +30,7 @@ from raft.security.keys import Keyring
 from raft.testing import InProcessCluster
 from raft.transport.ports import address_of
 from tests.node.running import Nodes
-from tests.node.sqlite_damage import HEADER, INDEX, ROW, backup_with
+from tests.sqlite.sqlite_damage import HEADER, INDEX, ROW, backup_with
 
 DEPLOY = Path(__file__).parents[2] / "examples" / "deploy"
 BIN = Path(sys.executable).parent

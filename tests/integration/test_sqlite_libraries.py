@@ -11,10 +11,10 @@ import pytest
 
 from raft.blocking import BlockingClient
 from raft.errors import CommandError
-from raft.machines.sqlite.versions import NEWEST
+from raft.sqlite.versions import NEWEST
 from raft.testing.processes import ProcessCluster
 from tests.contract.callers import until
-from tests.machines.other_sqlite import other_library, output_of
+from tests.sqlite.other_sqlite import other_library, output_of
 
 pytestmark = [
     *(pytest.mark.integration, pytest.mark.slow),
@@ -133,7 +133,7 @@ def test_a_recent_function_works_once_all_members_have_it(other, tmp_path):
 
 def test_the_functions_of_the_other_library(other, tmp_path):
     words = ["-q", f"--basetemp={tmp_path}/inner", "-p", "no:cacheprovider"]
-    words += ["tests/machines/test_sqlite_functions.py", "tests/compat/test_sqlite_log.py"]
+    words += ["tests/sqlite/test_sqlite_functions.py", "tests/compat/test_sqlite_log.py"]
     found = output_of(f"import pytest; raise SystemExit(pytest.main({words!r}))", other)
     assert "skipped" not in found
 

@@ -22,7 +22,7 @@ from raft.interfaces import Context, Value
 from raft.machines.sqlite import SQLiteDatabase
 from raft.replica import Replica
 from raft.replica.on_disk import NeedsNewBatch
-from tests.machines.sqlite_node import outcome
+from tests.sqlite.sqlite_node import outcome
 
 DAY_US = 86_400_000_000
 

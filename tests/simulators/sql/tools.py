@@ -11,8 +11,8 @@ from typing import Any, Final
 
 import click
 
-from raft.cli.sql import staging
-from raft.cli.sql.dump import script_of
+from raft.sqlite.cli import staging
+from raft.sqlite.cli.dump import script_of
 from tests.simulators.sql.expressions import quoted
 from tests.simulators.sql.model import Finding, content_of
 from tests.simulators.sql.nodes import Node

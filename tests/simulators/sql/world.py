@@ -15,8 +15,8 @@ import msgspec
 from raft.codec import PLAIN
 from raft.errors import CommandError, StateMachineFailed, from_wire
 from raft.formats.records import Kind, encode, encode_version
-from raft.machines.sqlite.versions import NEWEST
 from raft.replica import Result
+from raft.sqlite.versions import NEWEST
 from tests.simulators.sql import tools
 from tests.simulators.sql.expressions import LARGEST_ID
 from tests.simulators.sql.model import Finding, Model, Refused, Statement, content_of

@@ -1,0 +1,110 @@
+"""The limit on a statement that multiplies rows, as a join without its condition does.
+
+Such a statement can fill the disk within the limit on steps. That would stop every node, and again
+at each start. Pages and files differ between the nodes, so from version 6 on the SELECT of an
+INSERT or a CREATE TABLE is first run by itself, and its rows are measured. A statement is refused
+only if they are large and also outnumber the rows of the tables that it reads. So a copy of a table
+of any size passes, and so does a join along foreign keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager
+from functools import lru_cache
+from typing import Any, Final
+
+from raft.errors import CommandError
+from raft.sqlite.files import KEPT_STATEMENTS, LONG_TEXT
+from raft.sqlite.parameters import placeholders_in
+from raft.sqlite.tables import Execute, quoted
+from raft.sqlite.tokens import folded, outer_tokens, unquoted, verb_of
+
+PRODUCT_BYTES: Final = 64 << 20
+_VALUE_BYTES: Final = 9
+"""What each value counts, besides the length of a text or a blob."""
+
+_TABLES: Final = "SELECT name FROM main.sqlite_schema WHERE type = 'table'"
+
+Source = tuple[str, str, str]
+"""The WITH and FROM clauses of a query for a statement's rows; and its only table, or ""."""
+
+Select = Callable[[str], AbstractContextManager[tuple[Iterable[Any], set[str]]]]
+"""Runs a query with the statement's parameters; gives its rows, and the tables that it reads."""
+
+
+def source_of(sql: str) -> Source | None:
+    """Return the `Source` of the rows that `sql` would store.
+
+    The result is None if it stores no rows of a SELECT, or if it has a LIMIT, which shows that
+    their number is intended. The query has the same placeholders as the statement.
+    """
+    if "select" not in sql.lower() or verb_of(sql) not in ("insert", "replace", "with", "create"):
+        return None
+    return _short_source(sql) if len(sql) <= LONG_TEXT else _source(sql)
+
+
+def _source(sql: str) -> Source | None:
+    found = [*(each for each in outer_tokens(sql) if each[0] != ";"), ("", len(sql), len(sql))]
+    words = [word for word, _, _ in found]
+    if words[:2] == ["create", "table"] and "as" in words:
+        verb, first = 0, words.index("as") + 1
+    elif "into" in words and words[0] != "create":
+        into = words.index("into")
+        verb = into - (3 if words[max(0, into - 2)] == "or" else 1)
+        first = next((at for at in range(into, len(words)) if words[at] in _BEGINNINGS), -1)
+    else:
+        return None
+    if "from" not in words[first:] or "limit" in words[first:]:
+        return None
+    # The order does not change the size, and sorting would itself fill the disk.
+    ends = (at for at in range(first, len(words)) if _ends_rows(*words[at : at + 2]))
+    start, end = found[first][1], found[next(ends) - 1][2]
+    unused = ", ".join(placeholders_in(sql[end:]))
+    rest = f"FROM ({sql[start:end]}) WHERE 1 OR 0 IN ({unused})"
+    return sql[: found[verb][1]], rest, _only_name(words, words.index("from", first))
+
+
+def _only_name(words: list[str], at: int) -> str:
+    """Return the name after the FROM at position `at`, if the statement reads no other rows."""
+    is_simple = words.count("from") == 1 and "with" not in words
+    is_last = words[at + 2 : at + 3] in ([""], ["where"], ["group"], ["order"], ["returning"])
+    return folded(unquoted(words[at + 1])) if is_simple and is_last else ""
+
+
+_BEGINNINGS: Final = ("select", "with", "values")
+_short_source: Final = lru_cache(KEPT_STATEMENTS)(_source)
+
+
+def _ends_rows(word: str, following: str = "") -> bool:
+    return word in ("", "returning") or (word, following) in (("on", "conflict"), ("order", "by"))
+
+
+def refuse_product(source: Source, select: Select, own: Execute) -> None:
+    """Raise `CommandError` if the rows of `source` are large, and more than its tables have."""
+    common, rest, only_name = source
+    # Unlike a view, one table cannot give more rows than it has.
+    if only_name and any(folded(name) == only_name for (name,) in own(_TABLES)):
+        return
+    with select(f"{common} SELECT * {rest}") as (rows, read):
+        if not any(size_bytes > PRODUCT_BYTES for size_bytes in _sizes_so_far(rows)):
+            return
+    tables = [name for (name,) in own(_TABLES) if folded(name) in read]
+    counts = (own(f"SELECT count(*) FROM main.{quoted(name)}") for name in tables)  # noqa: S608
+    most = sum(count for found in counts for (count,) in found)
+    with select(f"{common} SELECT 1 {rest} LIMIT 1 OFFSET {most}") as (rows, _):
+        if not list(rows):
+            return
+    raise CommandError(
+        "too-large",
+        f"it would store more than {PRODUCT_BYTES >> 20} MiB, in more rows than the {most} of the "
+        "tables that it reads; add the condition that a join lacks, or, if that is intended, end "
+        "its SELECT with a LIMIT, such as LIMIT -1 for all rows",
+    )
+
+
+def _sizes_so_far(rows: Iterable[Any]) -> Iterator[int]:
+    size_bytes = 0
+    for row in rows:
+        size_bytes += _VALUE_BYTES * len(row) + sum([len(it) for it in row if type(it) is bytes])
+        yield size_bytes
