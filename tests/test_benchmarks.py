@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 import raft
-from raft.machines.coordination.machine import COMMANDS, QUERIES
+from raft.coordination.machine.machine import COMMANDS, QUERIES
 
 ROOT = Path(__file__).parents[1]
 

@@ -15,7 +15,8 @@ blocked.
 """
 
 from raft.aio.client import AsyncClient
-from raft.aio.coordination import (
+from raft.aio.node import AsyncNode
+from raft.coordination.aio import (
     AsyncCoordination,
     AsyncCounter,
     AsyncElection,
@@ -27,7 +28,6 @@ from raft.aio.coordination import (
     AsyncSuccession,
     AsyncWatch,
 )
-from raft.aio.node import AsyncNode
 
 __all__ = [
     "AsyncClient",

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from raft.blocking.client import BlockingClient
 
 if TYPE_CHECKING:
-    from raft.blocking.coordination import (
+    from raft.coordination.blocking import (
         BlockingCoordination,
         BlockingCounter,
         BlockingElection,
@@ -45,7 +45,7 @@ __all__ = [
 def _load(name: str) -> object:
     if name not in __all__:
         raise AttributeError(f"module 'raft.blocking' has no attribute {name!r}")
-    return getattr(importlib.import_module("raft.blocking.coordination"), name)
+    return getattr(importlib.import_module("raft.coordination.blocking"), name)
 
 
 if not TYPE_CHECKING:

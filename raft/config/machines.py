@@ -18,7 +18,7 @@ from raft.interfaces import IStateMachine
 
 MACHINES: Mapping[str, str] = {
     "kv": "raft.machines.kv:KeyValueStore",
-    "coordination": "raft.machines.coordination:CoordinationMachine",
+    "coordination": "raft.coordination.machine:CoordinationMachine",
     "echo": "raft.machines.echo:Echo",
     "sqlite": "raft.sqlite:SQLiteDatabase",
     "stack": "raft.machines.stack:Stack",

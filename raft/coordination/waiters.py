@@ -11,8 +11,8 @@ from twisted.internet.defer import Deferred
 from raft.coordination.access import Access
 from raft.coordination.deferreds import Slots, shielded, unheard
 from raft.coordination.leases import Lease
+from raft.coordination.machine.checks import PLACE_BYTES
 from raft.errors import LeaseLost
-from raft.machines.coordination.checks import PLACE_BYTES
 
 AT_LOCK: Final = ("acquire", "place", "release")
 AT_QUEUE: Final = ("take", "given", "leave")

@@ -13,9 +13,9 @@ from datetime import timedelta
 from itertools import chain
 from typing import Any, Final
 
+from raft.coordination.machine import checks
+from raft.coordination.machine.machine import COMMANDS, QUERIES
 from raft.errors import CommandError
-from raft.machines.coordination import checks
-from raft.machines.coordination.machine import COMMANDS, QUERIES
 
 VERBS: Final = frozenset({*COMMANDS.functions, *QUERIES.functions})
 

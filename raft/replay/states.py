@@ -34,8 +34,8 @@ from typing import Any, Final
 import msgspec
 
 from raft.codec import PLAIN
+from raft.coordination.machine import CoordinationMachine
 from raft.interfaces import IStateMachine
-from raft.machines.coordination import CoordinationMachine
 from raft.machines.kv import KeyValueStore
 from raft.machines.slices import unpacked
 from raft.objects.durable.machine import DurableMachine

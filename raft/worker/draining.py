@@ -13,9 +13,9 @@ from twisted.internet.defer import Deferred
 
 from raft.aio import AsyncItem
 from raft.blocking import BlockingCoordination
-from raft.bridge.recipes import RemoteCoordination
 from raft.coordination import Item
 from raft.coordination.finishing import error_text
+from raft.coordination.recipes import RemoteCoordination
 from raft.worker.attempts import Attempt, settle, take
 from raft.worker.contexts import job_context
 from raft.worker.dispatch import Dispatcher

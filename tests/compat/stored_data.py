@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from raft.machines.coordination import CoordinationMachine
+from raft.coordination.machine import CoordinationMachine
 from tests.replay.data import encoded, write_directory
 
 HERE = Path(__file__).parent

@@ -12,8 +12,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from raft.coordination import GONE, CoordinationMachine, Lease
+from raft.coordination.machine.checks import decode
 from raft.errors import CommandError
-from raft.machines.coordination.checks import decode
 
 TABLES = ("keys", "leases", "places", "takers", "items", "timers", "finished", "notes", "history")
 

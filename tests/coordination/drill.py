@@ -8,8 +8,8 @@ from contextlib import suppress
 from typing import Any
 
 from raft.coordination import GONE
+from raft.coordination.machine.checks import decode, encode
 from raft.errors import CommandError
-from raft.machines.coordination.checks import decode, encode
 from raft.replica.machine import CommandContext
 from tests.coordination.audit import Audit, rows_of
 

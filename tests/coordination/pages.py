@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Any
 
 from raft import coordination
-from raft.machines.coordination.checks import Verbs
-from raft.machines.coordination.machine import COMMANDS_3, QUERIES
-from raft.machines.coordination.state import LIMITS
-from raft.machines.coordination.transactions import CONDITIONS
+from raft.coordination.machine.checks import Verbs
+from raft.coordination.machine.machine import COMMANDS_3, QUERIES
+from raft.coordination.machine.state import LIMITS
+from raft.coordination.machine.transactions import CONDITIONS
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 RECIPES = "coordination/recipes.py"

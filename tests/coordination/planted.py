@@ -12,10 +12,10 @@ from typing import Any
 from raft.client.waits import QueryWaiter
 from raft.coordination import Coordination, Lease, SingletonService, Watch
 from raft.coordination.elections import Succession
+from raft.coordination.machine import history, leases, locks, queues, snapshots, ticking, timers
+from raft.coordination.machine.state import Tables
+from raft.coordination.machine.topics import ChangedTopics
 from raft.coordination.waiters import WaitingRequest
-from raft.machines.coordination import history, leases, locks, queues, snapshots, ticking, timers
-from raft.machines.coordination.state import Tables
-from raft.machines.coordination.topics import ChangedTopics
 from raft.node.frontend.waiting_queries import WaitingQueries
 from raft.node.log.record_encoding import RecordEncoding
 from raft.node.turn.ticks import Ticks

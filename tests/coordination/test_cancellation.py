@@ -10,7 +10,7 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
 from twisted.internet.task import LoopingCall, deferLater
 
-from raft.bridge import recipes
+from raft.coordination import recipes
 from raft.errors import LeaseInDoubt, LeaseLost
 from raft.testing.cluster.world import Outcome
 

@@ -12,7 +12,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from raft.machines.coordination.cron import NEAR_SECONDS, CronDates
+from raft.coordination.machine.cron import NEAR_SECONDS, CronDates
 from tests.tiers import ci_and_deep
 
 MINUTE, DAY = 60, 86_400

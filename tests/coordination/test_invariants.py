@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from raft.machines.coordination.machine import COMMANDS
+from raft.coordination.machine.machine import COMMANDS
 from tests.coordination.audit import Audit
 from tests.coordination.drill import drill
 from tests.coordination.planted import FAULTS, injected

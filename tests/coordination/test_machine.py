@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from raft.coordination import CoordinationMachine
+from raft.coordination.machine.checks import encode
+from raft.coordination.machine.machine import COMMANDS, QUERIES
 from raft.errors import CommandError
-from raft.machines.coordination.checks import encode
-from raft.machines.coordination.machine import COMMANDS, QUERIES
 from raft.replica.machine import CommandContext
 from raft.testing import check_determinism
 from tests.coordination.audit import rows_of

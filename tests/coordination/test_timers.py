@@ -9,7 +9,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from raft import errors
-from raft.machines.coordination import checks, cron, timers
+from raft.coordination.machine import checks, cron, timers
 from raft.objects import Durable
 from raft.ops.problems import problems
 from raft.testing import InProcessCluster

@@ -17,10 +17,10 @@ import pytest
 from msgspec import Raw
 
 from raft.coordination import CoordinationMachine
+from raft.coordination.machine import change_log, checks, history, state, values
+from raft.coordination.machine.checks import decode, encode
 from raft.errors import CommandError
 from raft.formats import records
-from raft.machines.coordination import change_log, checks, history, state, values
-from raft.machines.coordination.checks import decode, encode
 from raft.replica import Replica
 from raft.replica.machine import CommandContext
 from tests.coordination.audit import Audit, rows_of

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from raft.machines.coordination import CoordinationMachine
+from raft.coordination.machine import CoordinationMachine
 from raft.machines.sqlite import SQLiteDatabase
 
 

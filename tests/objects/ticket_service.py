@@ -62,8 +62,8 @@ BAD_CALLS = """
 import threading, time
 
 # Workers are killed so often that the real backoff would outlast the drill.
-import raft.machines.coordination.queues
-raft.machines.coordination.queues.backoff_seconds = lambda attempt: 0.2 * attempt
+import raft.coordination.machine.queues
+raft.coordination.machine.queues.backoff_seconds = lambda attempt: 0.2 * attempt
 """
 """What both releases add at their ends: calls that never end, and accounts with a constant sum."""
 ACCOUNTS = 2000

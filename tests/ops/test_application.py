@@ -7,8 +7,8 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
+from raft.coordination.machine.status import LISTED_QUEUES
 from raft.errors import RaftError
-from raft.machines.coordination.status import LISTED_QUEUES
 from raft.objects.durable.state.store import size_of
 from raft.objects.table import MISSING
 from raft.ops.metrics import Metrics
@@ -108,7 +108,7 @@ def test_the_age_of_a_job_begins_after_its_delay_and_survives_a_restart(shop):
 
 
 def test_an_old_job_and_a_long_queue_are_found_among_many_queues(shop, monkeypatch):
-    monkeypatch.setattr("raft.machines.coordination.status.EXAMINED_QUEUES", 55)
+    monkeypatch.setattr("raft.coordination.machine.status.EXAMINED_QUEUES", 55)
     for name, count in {"+old": 1, **dict.fromkeys(map(str, range(60)), 2), "z": 100}.items():
         shop.run(shop.caller.write(["mail", {"queue": name, "count": count}]))
     assert {"+old", "z"} <= {each["name"] for each in shop.nodes[shop.leader].status()["queues"]}

@@ -14,7 +14,7 @@ import pytest
 
 from raft.blocking import BlockingClient
 from raft.cli import main
-from raft.cli.lock import PASSED_ON
+from raft.coordination.cli.lock import PASSED_ON
 from raft.testing.processes import ProcessCluster
 from tests.compat.offered import command_line
 from tests.slips import commands

@@ -3,9 +3,9 @@
 import msgspec
 import pytest
 
-from raft.bridge.recipes import exit_call
+from raft.coordination.machine.rows import NoteRow
+from raft.coordination.recipes import exit_call
 from raft.errors import LeaseLost
-from raft.machines.coordination.rows import NoteRow
 from tests.worker.app import App, Blocking
 
 pytestmark = pytest.mark.raft_cluster(machine=App, nodes=1)

@@ -5,8 +5,8 @@ from collections import Counter
 import pytest
 from twisted.internet.defer import DeferredList
 
+from raft.coordination.machine.state import LIMITS
 from raft.errors import CommandError, LimitReached, NotAppended
-from raft.machines.coordination.state import LIMITS
 from raft.objects import BlockingProxy, Durable, command, query, timers
 from raft.objects.durable.queues.jobs import Jobs
 from raft.replica.chain import Chain

@@ -13,8 +13,8 @@ from typing import Any, Final
 import msgspec
 from attrs import Factory, define, evolve, frozen
 
+from raft.coordination.machine import transactions
 from raft.errors import CommandError
-from raft.machines.coordination import transactions
 from raft.machines.kv import KeyValueStore
 from raft.objects import Durable, Table, command, migration, query
 from raft.replica.machine import CommandContext

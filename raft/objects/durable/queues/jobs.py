@@ -7,11 +7,11 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
 
+from raft.coordination.machine import CoordinationMachine, checks, queues, transactions
+from raft.coordination.machine.machine import _not_ready
+from raft.coordination.machine.state import Queued, Tables
 from raft.errors import CommandError
 from raft.interfaces import Context, Value
-from raft.machines.coordination import CoordinationMachine, checks, queues, transactions
-from raft.machines.coordination.machine import _not_ready
-from raft.machines.coordination.state import Queued, Tables
 from raft.objects.timers import CANCEL, RESUME, TIMER
 
 JOB_OVERHEAD_BYTES: Final = 400

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 import msgspec
 
+from raft.coordination.machine.state import Owned, Tables
 from raft.errors import CommandError
-from raft.machines.coordination.state import Owned, Tables
 
 NAME_BYTES: Final = 512
 PLACE_BYTES: Final = 8

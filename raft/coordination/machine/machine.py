@@ -12,9 +12,7 @@ from zope.interface import alsoProvides, implementer
 
 from raft import interfaces
 from raft.codec.scanning import Steps
-from raft.errors import CommandError
-from raft.interfaces import Context, Value
-from raft.machines.coordination import (
+from raft.coordination.machine import (
     checks,
     cron,
     grants,
@@ -29,12 +27,14 @@ from raft.machines.coordination import (
     version_1,
     wide,
 )
-from raft.machines.coordination.checks import encode
-from raft.machines.coordination.rows import KeyRow
-from raft.machines.coordination.snapshots import TablesView, filling
-from raft.machines.coordination.state import LIMITS, Queued, Tables
-from raft.machines.coordination.status import queue_status
-from raft.machines.coordination.wall_clock import WallClockCheck
+from raft.coordination.machine.checks import encode
+from raft.coordination.machine.rows import KeyRow
+from raft.coordination.machine.snapshots import TablesView, filling
+from raft.coordination.machine.state import LIMITS, Queued, Tables
+from raft.coordination.machine.status import queue_status
+from raft.coordination.machine.wall_clock import WallClockCheck
+from raft.errors import CommandError
+from raft.interfaces import Context, Value
 from raft.machines.encoded import normalizing
 from raft.machines.json_places import with_place
 from raft.machines.overlaid import POUR_KEYS

@@ -6,7 +6,7 @@ from heapq import nlargest, nsmallest
 from itertools import islice
 from typing import Any, Final
 
-from raft.machines.coordination.state import Queued, Tables
+from raft.coordination.machine.state import Queued, Tables
 
 EXAMINED_QUEUES: Final = 1000
 LISTED_QUEUES: Final = 50

@@ -10,11 +10,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from raft.coordination.machine import checks, values
+from raft.coordination.machine.rows import PlaceRow
+from raft.coordination.machine.state import LockLine, Owned, Tables
+from raft.coordination.machine.topics import ANY_REVISION
 from raft.errors import CommandError
-from raft.machines.coordination import checks, values
-from raft.machines.coordination.rows import PlaceRow
-from raft.machines.coordination.state import LockLine, Owned, Tables
-from raft.machines.coordination.topics import ANY_REVISION
 
 
 def acquire(

@@ -7,7 +7,7 @@ the machine is in force, it has that number. Then each table follows: a slice wi
 rows, and slices of keys and encoded rows in turn. The tables are keys, leases, places, takers,
 items, timers, finished timers, the notes of items and the history. Format 2 lacks the notes and the
 field `ready_at` of items, and format 1 also the finished timers.
-`raft/machines/coordination/rows.py` has their fields.
+`raft/coordination/machine/rows.py` has their fields.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import astuple
 
-from raft.machines.coordination import grants
-from raft.machines.coordination.change_log import Stored, row_in
-from raft.machines.coordination.checks import encode
-from raft.machines.coordination.rows import ChangeRow, Head
-from raft.machines.coordination.state import Tables
+from raft.coordination.machine import grants
+from raft.coordination.machine.change_log import Stored, row_in
+from raft.coordination.machine.checks import encode
+from raft.coordination.machine.rows import ChangeRow, Head
+from raft.coordination.machine.state import Tables
 from raft.machines.overlaid import OverlaidView
 from raft.machines.slices import packed, unpacked
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 from msgspec import Raw
 
 from raft.codec.scanning import CONTAINERS
-from raft.machines.coordination import checks
+from raft.coordination.machine import checks
 
 MOST_DECODED_BYTES: Final = 100_000
 """The most bytes of lists and dicts that are decoded for one page."""

@@ -7,10 +7,10 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from raft.coordination.machine import checks, keys, queues
+from raft.coordination.machine.rows import LeaseRow
+from raft.coordination.machine.state import Tables
 from raft.errors import CommandError
-from raft.machines.coordination import checks, keys, queues
-from raft.machines.coordination.rows import LeaseRow
-from raft.machines.coordination.state import Tables
 
 LONGEST_TTL: Final = 86_400
 MOST_RENEWED: Final = 1000

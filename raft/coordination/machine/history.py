@@ -8,13 +8,13 @@ from typing import Any, Final
 
 from msgspec import Raw
 
+from raft.coordination.machine import checks
+from raft.coordination.machine.change_log import SetBatch, Stored, row_of_set
+from raft.coordination.machine.rows import ChangeRow
+from raft.coordination.machine.state import Tables
+from raft.coordination.machine.topics import HISTORY
+from raft.coordination.machine.values import PageValues
 from raft.errors import CommandError
-from raft.machines.coordination import checks
-from raft.machines.coordination.change_log import SetBatch, Stored, row_of_set
-from raft.machines.coordination.rows import ChangeRow
-from raft.machines.coordination.state import Tables
-from raft.machines.coordination.topics import HISTORY
-from raft.machines.coordination.values import PageValues
 
 LOOK_KEYS: Final = 2000
 """The most changes that one query scans, so that a lagging watch does not delay others."""

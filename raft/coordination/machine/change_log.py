@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raft.machines.coordination.rows import ChangeRow, Head
+from raft.coordination.machine.rows import ChangeRow, Head
 
 BLOCK_ROWS: Final = (1024, 32, 1)
 """The sizes of the blocks that are indexed; each begins at a multiple of its size."""

@@ -3,6 +3,6 @@
 Applications use it through `raft.coordination`. `machine` has the table of commands and queries.
 """
 
-from raft.machines.coordination.machine import CoordinationMachine
+from raft.coordination.machine.machine import CoordinationMachine
 
 __all__ = ["CoordinationMachine"]

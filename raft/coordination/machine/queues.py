@@ -10,10 +10,10 @@ from typing import Any, Final
 from msgspec import Raw
 from msgspec.structs import asdict, replace
 
+from raft.coordination.machine import checks, values
+from raft.coordination.machine.rows import ItemRow, NoteRow, TakerRow
+from raft.coordination.machine.state import Owned, Queued, Tables
 from raft.errors import CommandError
-from raft.machines.coordination import checks, values
-from raft.machines.coordination.rows import ItemRow, NoteRow, TakerRow
-from raft.machines.coordination.state import Owned, Queued, Tables
 
 ATTEMPTS: Final = 5
 ERROR_BYTES: Final = 500

@@ -13,11 +13,19 @@ from typing import Any, Generic, ParamSpec, Self, TypeVar, cast, overload
 from zoneinfo import ZoneInfo
 
 from raft.aio.client import AsyncClient
-from raft.bridge import recipes
-from raft.bridge.recipes import LeaseOf, RemoteCoordination, RemoteLock, as_future, inner
 from raft.bridge.remote import Bound
 from raft.bridge.thread import Call
-from raft.coordination import Elected, Hold, Item, KeyChange, KeyEntry, Lease, Watch, WorkQueue
+from raft.coordination import (
+    Elected,
+    Hold,
+    Item,
+    KeyChange,
+    KeyEntry,
+    Lease,
+    Watch,
+    WorkQueue,
+    recipes,
+)
 from raft.coordination.blocks import (
     Block,
     Claim,
@@ -31,10 +39,11 @@ from raft.coordination.blocks import (
 from raft.coordination.client import Clauses
 from raft.coordination.elections import Succession
 from raft.coordination.locks import doubt_of
+from raft.coordination.machine.queues import ATTEMPTS
 from raft.coordination.queues import Loop, V, finished_by, job_type
+from raft.coordination.recipes import LeaseOf, RemoteCoordination, RemoteLock, as_future, inner
 from raft.errors import BadConfiguration
 from raft.interfaces import Value
-from raft.machines.coordination.queues import ATTEMPTS
 from raft.runtime.arguments import refuse_generator
 
 T = TypeVar("T")

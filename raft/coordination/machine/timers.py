@@ -13,11 +13,11 @@ from typing import Annotated, Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from raft.coordination.machine import checks, values
+from raft.coordination.machine.rows import NEVER, FinishedRow, TimerRow
+from raft.coordination.machine.state import Tables
+from raft.coordination.machine.transactions import TIMED
 from raft.errors import CommandError
-from raft.machines.coordination import checks, values
-from raft.machines.coordination.rows import NEVER, FinishedRow, TimerRow
-from raft.machines.coordination.state import Tables
-from raft.machines.coordination.transactions import TIMED
 
 MOST_RUNS: Final = 250
 RUN_BYTES: Final = 64 << 10

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from raft.machines.coordination import locks, queues
-from raft.machines.coordination.state import Tables
+from raft.coordination.machine import locks, queues
+from raft.coordination.machine.state import Tables
 from raft.machines.overlaid import POUR_KEYS
 from raft.machines.sorted_keys import Blocks
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
-from raft.machines.coordination.rows import TableRow
+from raft.coordination.machine.rows import TableRow
 from raft.machines.overlaid import Overlaid
 from raft.machines.sorted_keys import Blocks
 

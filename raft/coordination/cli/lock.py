@@ -1,6 +1,6 @@
 """raft lock: run a command while this process holds a lock.
 
-`raft.cli.lock_guard` implements the helper processes that supervise the command.
+`raft.coordination.cli.lock_guard` implements the helper processes that supervise the command.
 """
 
 from __future__ import annotations
@@ -20,7 +20,6 @@ from typing import Any, Final
 import click
 from attrs import Factory, define, evolve
 
-from raft.cli import lock_guard
 from raft.cli.cluster_options import (
     DEFAULT_ENDPOINTS,
     Cluster,
@@ -29,8 +28,9 @@ from raft.cli.cluster_options import (
     cluster_options_with,
     interruptible,
 )
-from raft.cli.lock_guard import CATCHABLE, Channel, now, wait_for
 from raft.cli.waiting import waiting
+from raft.coordination.cli import lock_guard
+from raft.coordination.cli.lock_guard import CATCHABLE, Channel, now, wait_for
 from raft.errors import RaftError, Timeout
 
 NOT_GRANTED, LOST = 75, 76

@@ -7,10 +7,10 @@ from typing import Any, Final
 from msgspec import Raw
 
 from raft.codec.scanning import Cursor
+from raft.coordination.machine import checks, keys, locks, queues, values
+from raft.coordination.machine.rows import KeyRow
+from raft.coordination.machine.state import Tables
 from raft.errors import CommandError
-from raft.machines.coordination import checks, keys, locks, queues, values
-from raft.machines.coordination.rows import KeyRow
-from raft.machines.coordination.state import Tables
 
 _ABSENT: Final = KeyRow(checks.encode(None), 0, 0, 0, 0.0)
 _INCOMPARABLE: Final = object()

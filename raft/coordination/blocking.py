@@ -13,8 +13,6 @@ from typing import Any, Generic, ParamSpec, Self, TypeVar, Unpack, overload
 from zoneinfo import ZoneInfo
 
 from raft.blocking.futures import as_future, done_future
-from raft.bridge import recipes
-from raft.bridge.recipes import LeaseOf, RemoteCoordination, RemoteLock, inner
 from raft.bridge.remote import Bound, ClientOptions, RemoteClient
 from raft.bridge.thread import Call
 from raft.coordination import (
@@ -27,6 +25,7 @@ from raft.coordination import (
     Lease,
     Watch,
     WorkQueue,
+    recipes,
 )
 from raft.coordination.blocks import (
     GRACE_SECONDS,
@@ -44,10 +43,11 @@ from raft.coordination.client import Clauses
 from raft.coordination.deferreds import shielded
 from raft.coordination.elections import Succession
 from raft.coordination.locks import report_doubt
+from raft.coordination.machine.queues import ATTEMPTS
 from raft.coordination.queues import Loop, V, job_type
+from raft.coordination.recipes import LeaseOf, RemoteCoordination, RemoteLock, inner
 from raft.errors import AlreadyHeld, BadConfiguration
 from raft.interfaces import Value
-from raft.machines.coordination.queues import ATTEMPTS
 from raft.runtime.arguments import refuse_generator
 
 T = TypeVar("T")

@@ -12,10 +12,10 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from attrs import frozen
 
+from raft.coordination.machine import checks, timers
+from raft.coordination.machine.rows import TimerRow
+from raft.coordination.machine.state import Tables
 from raft.interfaces import Value
-from raft.machines.coordination import checks, timers
-from raft.machines.coordination.rows import TimerRow
-from raft.machines.coordination.state import Tables
 
 PLAN_SECONDS: Final = 0.01
 """The CPU time after which the leader stops computing cron dates for one tick."""

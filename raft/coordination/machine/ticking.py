@@ -6,9 +6,9 @@ from typing import Final
 
 from msgspec.structs import astuple
 
-from raft.machines.coordination import checks, grants, keys, leases, queues, timers
-from raft.machines.coordination.state import Tables
-from raft.machines.coordination.wall_clock import STEP_SECONDS
+from raft.coordination.machine import checks, grants, keys, leases, queues, timers
+from raft.coordination.machine.state import Tables
+from raft.coordination.machine.wall_clock import STEP_SECONDS
 
 MOST_THINGS: Final = 1000
 """The most things that one tick expires, except that a lease is always expired as a whole."""

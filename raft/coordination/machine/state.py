@@ -14,11 +14,11 @@ from typing import Any, Final, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
+from raft.coordination.machine import rows
+from raft.coordination.machine.change_log import ChangeLog
+from raft.coordination.machine.tables import RowTable, Undo, update_index
+from raft.coordination.machine.topics import ChangedTopics
 from raft.errors import CommandError
-from raft.machines.coordination import rows
-from raft.machines.coordination.change_log import ChangeLog
-from raft.machines.coordination.tables import RowTable, Undo, update_index
-from raft.machines.coordination.topics import ChangedTopics
 from raft.machines.overlaid import POUR_KEYS
 from raft.machines.sorted_keys import Blocks
 

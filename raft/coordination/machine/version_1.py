@@ -13,9 +13,9 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from raft.machines.coordination import checks, queues, ticking, timers
-from raft.machines.coordination.rows import NEVER, TimerRow
-from raft.machines.coordination.state import Tables
+from raft.coordination.machine import checks, queues, ticking, timers
+from raft.coordination.machine.rows import NEVER, TimerRow
+from raft.coordination.machine.state import Tables
 
 STEP_SECONDS: Final = 3600.0
 MOST_RUNS: Final = 1000

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
+from raft.coordination.machine import checks, values
+from raft.coordination.machine.rows import KeyRow
+from raft.coordination.machine.state import Owned, Tables
 from raft.errors import CommandError
-from raft.machines.coordination import checks, values
-from raft.machines.coordination.rows import KeyRow
-from raft.machines.coordination.state import Owned, Tables
 
 INT_BYTES: Final = 9
 """The maximum size of an encoded integer."""

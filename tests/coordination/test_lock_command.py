@@ -16,7 +16,8 @@ from typing import Any
 import pytest
 
 from raft.blocking import BlockingClient
-from raft.cli import lock_guard, main
+from raft.cli import main
+from raft.coordination.cli import lock_guard
 from raft.testing.processes import ProcessCluster
 
 RAFT = (sys.executable, "-c", "from raft.cli.main import main; main()")
@@ -273,7 +274,7 @@ def test_the_command_of_a_stopped_wrapper_is_dead_before_the_next_holder_begins(
 
 WITHOUT_LINUX = """
 import subprocess, sys
-from raft.cli import lock_guard
+from raft.coordination.cli import lock_guard
 lock_guard._prctl = lambda *_: False
 lock_guard._process_table = lock_guard._table_of_ps
 processes = lock_guard.Descendants()

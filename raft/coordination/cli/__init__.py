@@ -1,0 +1,1 @@
+"""The commands `raft coordination`, `raft lock` and `raft watch`."""
